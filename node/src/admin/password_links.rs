@@ -151,6 +151,7 @@ async fn fingerprint(
     admin: &BareJid,
     token: &SessionToken,
 ) -> Result<Option<String>, StoreError> {
+    let token = token.derived();
     match host.options().foreign_home(admin) {
         None => Ok(host.exists(admin).await?.map(|found| token.public_fingerprint(&found))),
         Some(home) => {

@@ -65,6 +65,11 @@ impl SessionToken {
         Some(Self { account: BareJid::new(&account).ok()?, secret, is_for_account_page: false, branch: None })
     }
 
+    /// A token that depends on this one and opens nothing. Another site may see it.
+    pub(super) fn derived(&self) -> Self {
+        Self { secret: sha256(self.hash(b"derived").as_bytes()), ..self.clone() }
+    }
+
     /// The value that the dashboard must send with each change.
     pub(crate) fn csrf(&self) -> String {
         self.hash(b"csrf")

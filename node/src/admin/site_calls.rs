@@ -2,9 +2,6 @@
 
 use std::net::IpAddr;
 
-use actix_web::http::StatusCode;
-use actix_web::http::header::{HeaderName, HeaderValue};
-use actix_web::{HttpResponse, body};
 use jid::BareJid;
 use muster_actors::AccountService;
 use muster_actors::other_sites::is_moving;
@@ -20,12 +17,12 @@ use serde_json::{Value, json};
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Call {
-    /// A request to the API or for a page. Gives an [`HttpReply`].
+    /// A request to the API or for a page. Gives an `HttpReply`.
     Http(Origin, HttpCall),
-    /// A login to the dashboard with an address, a password and a code. Gives an [`HttpReply`] whose body is the token of the session.
+    /// A login to the dashboard with an address, a password and a code. Gives an `HttpReply` whose body is the token of the session.
     LogIn(Origin, BareJid, String, Option<String>),
-    /// Ends a single sign-on, and opens this page at this URL. Gives an [`HttpReply`].
-    SignOn(Origin, Identity, Value, String),
+    /// Ends a single sign-on for this page. Gives an `HttpReply` whose body is the secret of the session.
+    SignOn(Origin, Identity, Value),
     /// Gives the validity of the session with this token.
     CheckSession(String),
     /// Ends the session with this token.
@@ -74,40 +71,6 @@ pub(crate) enum KnownCaller {
     Token(String, Vec<String>),
     /// An administrator.
     Account(BareJid),
-}
-
-/// An HTTP response.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct HttpReply {
-    pub(crate) status: u16,
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: String,
-}
-
-impl HttpReply {
-    pub(crate) async fn of(response: HttpResponse) -> Self {
-        let (status, headers) =
-            (response.status().as_u16(), response.headers().iter().filter_map(header_text).collect());
-        let body = body::to_bytes(response.into_body()).await.unwrap_or_default();
-        Self { status, headers, body: String::from_utf8_lossy(&body).into_owned() }
-    }
-
-    pub(crate) fn into_response(self) -> HttpResponse {
-        let mut response =
-            HttpResponse::build(StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY));
-        // Another site must run no script in this origin. A browser applies all policies of a response.
-        response.append_header(("content-security-policy", "script-src 'self'"));
-        for (name, value) in self.headers {
-            if !(name.eq_ignore_ascii_case("content-type") && value.to_ascii_lowercase().contains("script")) {
-                response.append_header((name, value));
-            }
-        }
-        response.insert_header(("x-content-type-options", "nosniff")).body(self.body)
-    }
-}
-
-pub(crate) fn header_text((name, value): (&HeaderName, &HeaderValue)) -> Option<(String, String)> {
-    Some((name.to_string(), value.to_str().ok()?.to_owned()))
 }
 
 impl Call {

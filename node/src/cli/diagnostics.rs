@@ -100,7 +100,8 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
     let trace: Trace =
         read(node.post("/traces", &json!({ "jid": command.address, "seconds": command.seconds }))?)?;
     eprintln!("Tracing {} on all nodes until {}. Ctrl-C stops the trace.", trace.jid, time(trace.until));
-    let (path, mut after, mut missing) = (format!("/traces/{}", trace.id), String::new(), BTreeSet::new());
+    let (path, mut after, mut missing) =
+        (format!("/traces/{}", uri::encode(&trace.id)), String::new(), BTreeSet::new());
     loop {
         let page: TraceEvents = read(node.get(&format!("{path}?after={after}"))?)?;
         if page.lost > 0 {

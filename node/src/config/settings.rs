@@ -88,6 +88,8 @@ fn hide(text: &str, hides_paths: bool) -> String {
     let (user, rest) = match rest.rsplit_once('@') {
         Some((credentials, rest)) => match credentials.split_once(':') {
             Some((user, _)) => (format!("{user}:{HIDDEN}@"), rest),
+            // Without a password, the user of an HTTP URL is often a token.
+            None if scheme.starts_with("http") => (format!("{HIDDEN}@"), rest),
             None => (format!("{credentials}@"), rest),
         },
         None => (String::new(), rest),
@@ -131,6 +133,7 @@ mod tests {
             ("https://hooks.example.org/services/T0/s3cret", true, "https://hooks.example.org/…"),
             ("https://hooks.example.org?key=s3cret", true, "https://hooks.example.org?…"),
             ("https://chat.example.org/", true, "https://chat.example.org/"),
+            ("https://token@host/users", false, "https://…@host/users"),
             ("host=db password = 'a b'", false, "host=db …"),
             ("postgres://db/m?password=a@b", false, "postgres://db/m?…"),
             ("info,muster=debug", false, "info,muster=debug"),

@@ -8,19 +8,20 @@ use std::sync::Arc;
 
 use actix_http::{BoxedPayloadStream, Payload, Request};
 use actix_service::{ServiceExt, ServiceFactory, boxed, map_config};
-use actix_web::body::{BoxBody, MessageBody};
+use actix_web::body::BoxBody;
 use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
-use actix_web::http::StatusCode;
-use actix_web::http::header::{HOST, USER_AGENT};
+use actix_web::http::header::{COOKIE, HOST, USER_AGENT};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Bytes, Data};
-use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, Route};
+use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, Route};
 use futures_util::stream;
 use jid::BareJid;
 use muster_actors::{System, now};
 use muster_proto::audit;
 use muster_proto::site::SiteId;
 use muster_sites::{HasSite, SiteCall};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc};
 
@@ -28,19 +29,20 @@ use super::api::{self, ApiError};
 use super::call_limits::CallLimits;
 use super::listener::{self, HttpListener};
 use super::page::{escaped, private};
+use super::reply::{HttpReply, invalid_answer};
 use super::sso;
 use super::state::Shared;
 use crate::admin::rpc::{self, query_all};
 use crate::admin::sessions::SessionToken;
-use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, header_text, other_home};
+use crate::admin::site_calls::{Call, HttpCall, KnownCaller, Origin, other_home};
 use crate::admin::{rotation, sites};
 
 /// The maximum size of the body of a forwarded request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The headers that the API reads after the authentication.
 const API_HEADERS: [&str; 2] = ["content-type", "idempotency-key"];
-/// The headers that pages read.
-const PAGE_HEADERS: [&str; 4] = ["content-type", "cookie", "origin", "user-agent"];
+/// The headers that pages read. [`HomePage::cookie`] selects the only cookie.
+const PAGE_HEADERS: [&str; 3] = ["content-type", "origin", "user-agent"];
 
 /// Marks a request that another site has passed on.
 #[derive(Clone)]
@@ -87,7 +89,9 @@ pub(super) async fn read_body(request: &mut ServiceRequest) -> Result<String, Ap
 pub(super) fn call(request: &HttpRequest, body: String, caller: Option<KnownCaller>) -> Call {
     let names: &[&str] = if caller.is_some() { &API_HEADERS } else { &PAGE_HEADERS };
     let passed = request.headers().iter().filter(|(name, _)| names.contains(&name.as_str()));
-    let mut headers: Vec<_> = passed.filter_map(header_text).collect();
+    let mut headers: Vec<_> = passed
+        .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
+        .collect();
     headers.extend(listener::host(request.head()).map(|host| (HOST.to_string(), host.to_owned())));
     let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
     Call::Http(origin(request), HttpCall { method: request.method().to_string(), uri, headers, body, caller })
@@ -98,39 +102,83 @@ pub(super) async fn send(system: &System, site: SiteId, call: &Call) -> Result<H
     call.send(&system.accounts(), site).await.map_err(ApiError::unavailable)
 }
 
-/// Finds the account of a request for a page, from the request and its body.
-pub(super) type AccountOfPage = fn(&HttpRequest, &System, &str) -> Option<BareJid>;
+/// The data of a page. The home of an account computes it, and the site that the browser has asked renders it.
+pub(super) trait HomePage: Serialize + DeserializeOwned + 'static {
+    /// The account of a request with this body.
+    fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid>;
 
-/// Lets the home of an account answer the requests for a page.
-pub(super) fn at_home(route: Route, account: AccountOfPage) -> Route {
-    route.wrap(from_fn(move |request, next| page_at_home(account, request, next)))
+    /// The cookie that the home of this account may see, as `name=value`.
+    fn cookie(_: &HttpRequest, _: &BareJid) -> Option<String> {
+        None
+    }
+
+    /// Whether the home of this account may answer the request with this data.
+    fn is_allowed(&self, _: &HttpRequest, _: &BareJid) -> bool {
+        true
+    }
+
+    /// The response for the browser. Each value can come from a hostile site.
+    fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse;
+
+    /// The response of a handler: the data for another site, or else the page.
+    fn respond(self, request: &HttpRequest, system: &System) -> HttpResponse {
+        match request.app_data::<Data<HttpListener>>().filter(|_| !is_forwarded(request)) {
+            Some(listener) => self.render(request, system, listener),
+            None => HttpResponse::Ok().json(self),
+        }
+    }
 }
 
-async fn page_at_home(
-    account: AccountOfPage,
+/// Lets the home of an account answer the requests for a page.
+pub(super) fn at_home<P: HomePage>(route: Route) -> Route {
+    route.wrap(from_fn(page_at_home::<P>))
+}
+
+/// The call that asks the home of an account for the data of a page.
+pub(super) fn page_call<P: HomePage>(request: &HttpRequest, body: String, account: &BareJid) -> Call {
+    let mut call = call(request, body, None);
+    if let Call::Http(_, call) = &mut call {
+        call.headers.extend(P::cookie(request, account).map(|cookie| (COOKIE.to_string(), cookie)));
+    }
+    call
+}
+
+/// The data of a page from the home of its account. `None`: this site answers.
+async fn ask_home<P: HomePage>(
+    request: &HttpRequest,
+    system: &System,
+    body: String,
+) -> Result<Option<P>, ApiError> {
+    let Some(account) = P::account(request, system, &body) else { return Ok(None) };
+    let Some(home) = other_home(system.options(), &account).map_err(ApiError::unavailable)? else {
+        return Ok(None);
+    };
+    let page: P = send(system, home, &page_call::<P>(request, body, &account)).await?.page()?;
+    if page.is_allowed(request, &account) { Ok(Some(page)) } else { Err(invalid_answer()) }
+}
+
+async fn page_at_home<P: HomePage>(
     mut request: ServiceRequest,
-    next: Next<impl MessageBody + 'static>,
+    next: Next<BoxBody>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
     let system = system.filter(|it| it.options().sites.is_enabled() && !is_forwarded(request.request()));
     if let Some(system) = system {
         let body = read_body(&mut request).await?;
-        let home = account(request.request(), &system, &body).map(|it| other_home(system.options(), &it));
-        let reply = match home.transpose().map(Option::flatten) {
-            Ok(None) => return Ok(next.call(request).await?.map_into_boxed_body()),
-            Ok(Some(home)) => send(&system, home, &call(request.request(), body, None)).await,
-            Err(why) => Err(ApiError::unavailable(why)),
+        let response = match ask_home::<P>(request.request(), &system, body).await {
+            Ok(None) => return next.call(request).await,
+            Ok(Some(page)) => page.respond(request.request(), &system),
+            Err(error) => {
+                let text = escaped(&error.to_string());
+                let body = format!(
+                    "<h1>This page is unavailable</h1>\n<p class=\"problem\" role=\"alert\">{text}</p>\n"
+                );
+                private("Unavailable", error.status_code(), &body)
+            }
         };
-        let unavailable = |error: ApiError| {
-            let text = escaped(&error.to_string());
-            let body = format!(
-                "<h1>This page is unavailable</h1>\n<p class=\"problem\" role=\"alert\">{text}</p>\n"
-            );
-            private("Unavailable", StatusCode::SERVICE_UNAVAILABLE, &body)
-        };
-        return Ok(request.into_response(reply.map_or_else(unavailable, HttpReply::into_response)));
+        return Ok(request.into_response(response));
     }
-    Ok(next.call(request).await?.map_into_boxed_body())
+    next.call(request).await
 }
 
 /// The routes for forwarded requests.
@@ -188,14 +236,13 @@ impl Responder {
             Call::Http(origin, call) => json!(HttpReply::of(self.run(from, origin, call).await?).await),
             Call::LogIn(origin, account, password, code) => {
                 let token = api::log_in_here(shared, &origin, &account, &password, code.as_deref()).await;
-                let response = token.map(|token| HttpResponse::Ok().body(token.to_string()));
-                json!(HttpReply::of(response.unwrap_or_else(HttpResponse::from_error)).await)
+                json!(HttpReply::of_login(token.map(|token| token.to_string())).await)
             }
-            Call::SignOn(origin, user, page, url) => {
+            Call::SignOn(origin, user, page) => {
                 let page = serde_json::from_value(page).map_err(unknown)?;
-                let listener = HttpListener::forwarded(origin.is_secure);
-                let response = sso::open((shared, &listener, system), &origin, &user, page, &url).await;
-                json!(HttpReply::of(response).await)
+                json!(
+                    HttpReply::of_login(sso::begin_session(shared, system, &origin, &user, page).await).await
+                )
             }
             Call::CheckSession(token) => {
                 let token = parse(&token)?.through(Some(from));

@@ -24,6 +24,7 @@ mod manual;
 mod page;
 mod password;
 pub(crate) mod probes;
+mod reply;
 mod server;
 mod sso;
 pub(crate) mod state;
@@ -115,12 +116,12 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener) {
         app.route("/chat", page::route().to(chat::page))
             .route("/chat/settings.json", page::route().to(chat::settings))
             .route("/chat/demo/{name}", web::post().to(demo::credentials))
-            .route("/chat/logout", at_home(web::post().to(chat_login::log_out), chat_login::account))
+            .route("/chat/logout", at_home::<chat_login::LoggedOut>(web::post().to(chat_login::log_out)))
             .route("/chat/{file:.*}", page::route().to(chat::file))
             .route("/invite/{token}", page::route().to(invite::page))
             .route("/invite/{token}", web::post().to(invite::register))
-            .route("/password/{token}", at_home(page::route().to(password::page), password::account))
-            .route("/password/{token}", at_home(web::post().to(password::set), password::account))
+            .route("/password/{token}", at_home::<password::View>(page::route().to(password::page)))
+            .route("/password/{token}", at_home::<password::View>(web::post().to(password::set)))
             .configure(account::routes);
     }
     if listener.serves(Service::Chat) || listener.serves(Service::Dashboard) {

@@ -8,9 +8,9 @@ use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::registration;
 use muster_proto::audit;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use super::forwarding::calling_site;
+use super::forwarding::{HomePage, calling_site};
 use super::invite::{APPS, starting};
 use super::listener::{self, HttpListener};
 use super::page::{escaped, html};
@@ -26,34 +26,63 @@ pub(super) struct PasswordForm {
     password: String,
 }
 
-/// The account of a link.
-pub(super) fn account(request: &HttpRequest, _: &System, _: &str) -> Option<BareJid> {
-    Some(SessionToken::parse(request.match_info().get("token")?)?.account)
+/// The state of a link.
+#[derive(Serialize, Deserialize)]
+pub(super) enum View {
+    Form,
+    /// The reason why the password is not acceptable.
+    Refused(String),
+    Unconfirmed,
+    Done,
+    Invalid,
+    Unavailable,
+}
+
+impl HomePage for View {
+    fn account(request: &HttpRequest, _: &System, _: &str) -> Option<BareJid> {
+        Some(SessionToken::parse(request.match_info().get("token")?)?.account)
+    }
+
+    fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse {
+        let Some(account) = Self::account(request, system, "") else { return invalid() };
+        match self {
+            Self::Form => form(system, &account, StatusCode::OK, ""),
+            Self::Refused(problem) => form(system, &account, StatusCode::BAD_REQUEST, &problem),
+            Self::Unconfirmed => {
+                let problem = "The server could not confirm the change. Please try again. \
+                               If this link is then no longer valid, try to log in with the new password.";
+                form(system, &account, StatusCode::SERVICE_UNAVAILABLE, problem)
+            }
+            Self::Done => done(request, system, listener, &account),
+            Self::Invalid => invalid(),
+            Self::Unavailable => respond(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "<h1>The link cannot be checked</h1>\n<p>The database is unavailable. Please try again later.</p>\n",
+            ),
+        }
+    }
 }
 
 /// The page with the form.
-pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpResponse {
-    match find(&shared, &text).await {
-        Ok((system, token)) => form(&system, &token.account, StatusCode::OK, ""),
-        Err(response) => response,
-    }
+pub(super) async fn page(request: HttpRequest, shared: Data<Shared>, text: Path<String>) -> HttpResponse {
+    let Some(system) = shared.system() else { return starting() };
+    find(&system, &text).await.err().unwrap_or(View::Form).respond(&request, &system)
 }
 
 /// Sets the password.
 pub(super) async fn set(
     request: HttpRequest,
     shared: Data<Shared>,
-    listener: Data<HttpListener>,
     text: Path<String>,
     filled: Form<PasswordForm>,
 ) -> HttpResponse {
-    let (system, token) = match find(&shared, &text).await {
-        Ok(found) => found,
-        Err(response) => return response,
+    let Some(system) = shared.system() else { return starting() };
+    let token = match find(&system, &text).await {
+        Ok(token) => token,
+        Err(view) => return view.respond(&request, &system),
     };
-    let account = token.account.clone();
-    if let Err(error) = registration::check(&filled.password, chars_min(&system, &account)) {
-        return form(&system, &account, StatusCode::BAD_REQUEST, error.text.as_deref().unwrap_or_default());
+    if let Err(error) = registration::check(&filled.password, chars_min(&system, &token.account)) {
+        return View::Refused(error.text.as_deref().unwrap_or_default().into()).respond(&request, &system);
     }
     let (users, from) = (Users::of_node(&system), calling_site(&request));
     // The change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
@@ -63,31 +92,20 @@ pub(super) async fn set(
         audit!(shared.options(), from, "password link", %account, confirmed, "use of a password link");
         outcome
     });
-    match change.await {
-        Ok(Ok(true)) => done(&request, &system, &listener, &account),
-        Ok(Ok(false)) => invalid(),
-        Ok(Err(_)) | Err(_) => {
-            let problem = "The server could not confirm the change. Please try again. \
-                           If this link is then no longer valid, try to log in with the new password.";
-            form(&system, &account, StatusCode::SERVICE_UNAVAILABLE, problem)
-        }
-    }
+    let view = match change.await {
+        Ok(Ok(true)) => View::Done,
+        Ok(Ok(false)) => View::Invalid,
+        Ok(Err(_)) | Err(_) => View::Unconfirmed,
+    };
+    view.respond(&request, &system)
 }
 
 /// The token of a valid link, or the page that explains the refusal.
-async fn find(shared: &Shared, text: &str) -> Result<(System, SessionToken), HttpResponse> {
-    let system = shared.system().ok_or_else(starting)?;
+async fn find(system: &System, text: &str) -> Result<SessionToken, View> {
     let is_hosted = |token: &SessionToken| system.options().domain(token.account.domain().as_str()).is_some();
-    let token = SessionToken::parse(text).filter(is_hosted).ok_or_else(invalid)?;
+    let token = SessionToken::parse(text).filter(is_hosted).ok_or(View::Invalid)?;
     let is_valid = password_links::is_valid(&system.accounts(), &token, muster_actors::now()).await;
-    match is_valid {
-        Ok(true) => Ok((system, token)),
-        Ok(false) => Err(invalid()),
-        Err(_) => Err(respond(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "<h1>The link cannot be checked</h1>\n<p>The database is unavailable. Please try again later.</p>\n",
-        )),
-    }
+    is_valid.map_err(|_| View::Unavailable)?.then_some(token).ok_or(View::Invalid)
 }
 
 fn chars_min(system: &System, account: &BareJid) -> usize {
@@ -117,8 +135,8 @@ fn done(request: &HttpRequest, system: &System, listener: &HttpListener, account
             host.zip(listener.dashboard_port).map(|(host, port)| format!("https://{host}:{port}"))
         }
     };
-    // A site that answers for another one does not know the listeners there.
-    let has_link = system.options().has_role(account) && !super::forwarding::is_forwarded(request);
+    // Administrators should log in at their home.
+    let has_link = system.options().has_role(account) && system.options().foreign_home(account).is_none();
     let link = |origin| format!(" <a class=\"button\" href=\"{origin}/admin\">Open the dashboard</a>");
     let dashboard = origin.filter(|_| has_link).map(link).unwrap_or_default();
     let body = format!(

@@ -19,12 +19,14 @@ use muster_proto::uri;
 use serde::{Deserialize, Serialize};
 
 use super::account::{self, confidential_peer};
+use super::api::{self, ApiError};
 use super::invite::starting;
 use super::listener::{self, HttpListener};
 use super::page::{escaped, private};
+use super::reply::session_of;
 use super::state::Shared;
-use super::{api, chat_login, forwarding};
-use crate::admin::site_calls::{Call, HttpReply, Origin, other_home};
+use super::{chat_login, forwarding};
+use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
 
 /// The path to which a provider sends the browser back. Each domain, and so each provider, has its own (RFC 9700 §4.4.2.2).
@@ -286,27 +288,33 @@ async fn finish(
     let home = other_home(system.options(), &user.account);
     // The first login of a user creates the account at this site.
     let has_home = system.options().foreign_home(&user.account).is_some();
-    match home.map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?.filter(|_| has_home) {
-        None => Ok(open((shared, listener, system), &origin, &user, flow.page, &url).await),
+    let account = user.account.clone();
+    let secret = match home.map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?.filter(|_| has_home)
+    {
+        None => begin_session(shared, system, &origin, &user, flow.page).await,
         Some(home) => {
-            let call = Call::SignOn(origin, user, serde_json::json!(flow.page), url.clone());
-            let reply = forwarding::send(system, home, &call).await;
-            reply
-                .map(HttpReply::into_response)
-                .map_err(|error| refuse(error.status_code(), &error.to_string()))
+            let call = Call::SignOn(origin, user, serde_json::json!(flow.page));
+            forwarding::send(system, home, &call).await.and_then(|reply| reply.text())
         }
-    }
+    };
+    let opened = secret.and_then(|secret| match flow.page {
+        Page::Admin => Ok(redirect(&url, api::session_cookie(&session_of(&account, &secret)?, listener))),
+        Page::Account => Ok(account::open(listener, session_of(&account, &secret)?.to_string())),
+        Page::Chat => Ok(chat_login::open(&account, &secret)),
+    });
+    opened.map_err(|error| refuse(error.status_code(), &account::sentence(&error)))
 }
 
-/// Begins the session of a user whom the provider has identified, and opens the page at this URL. It runs at the user's home.
-pub(super) async fn open(
-    (shared, listener, system): (&Shared, &HttpListener, &System),
+/// Begins the session of a user whom the provider has identified, and returns its token or password. It runs at the user's home.
+pub(super) async fn begin_session(
+    shared: &Shared,
+    system: &System,
     origin: &Origin,
     user: &Identity,
     page: Page,
-    url: &str,
-) -> HttpResponse {
-    let Some(peer) = origin.address else { return HttpResponse::Forbidden().finish() };
+) -> Result<String, ApiError> {
+    let peer =
+        origin.address.ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "the client has no address"))?;
     let attempt = LoginAttempt {
         account: &user.account,
         address: peer,
@@ -324,18 +332,14 @@ pub(super) async fn open(
         Ok(found) => found,
         Err(error) => {
             system.record_login(&attempt, LoginResult::Failed { reason: &error.to_string(), exists: false });
-            return failed(user.account.domain().as_str(), url, &error);
+            return Err(refusal(user.account.domain().as_str(), &error));
         }
     };
-    let opened = match page {
-        Page::Admin => {
-            let token = api::begin_session(shared, &attempt, &found, origin.site).await;
-            token.map(|token| redirect(url, api::session_cookie(&token, listener)))
-        }
-        Page::Account => account::begin_session(shared, listener, &attempt, &found).await,
+    match page {
+        Page::Admin => Ok(api::begin_session(shared, &attempt, &found, origin.site).await?.to_string()),
+        Page::Account => account::begin_session(shared, &attempt, &found).await,
         Page::Chat => chat_login::begin_session(system, &attempt, &found).await,
-    };
-    opened.unwrap_or_else(|error| problem(error.status_code(), &account::sentence(&error), url))
+    }
 }
 
 /// A redirect that sets a cookie.
@@ -346,7 +350,7 @@ pub(super) fn redirect(url: &str, cookie: Cookie<'_>) -> HttpResponse {
 }
 
 /// The reason of an outage can name internal hosts, so only the log gets it.
-fn failed(domain: &str, back: &str, error: &BearerError) -> HttpResponse {
+fn refusal(domain: &str, error: &BearerError) -> ApiError {
     tracing::info!(domain, reason = %error, "single sign-on failed");
     let (status, text) = match error {
         BearerError::Unavailable(_) => {
@@ -358,7 +362,12 @@ fn failed(domain: &str, back: &str, error: &BearerError) -> HttpResponse {
             format!("The server has refused the login: {error}. Your administrator can help."),
         ),
     };
-    problem(status, &text, back)
+    ApiError::new(status, text)
+}
+
+fn failed(domain: &str, back: &str, error: &BearerError) -> HttpResponse {
+    let error = refusal(domain, error);
+    problem(error.status_code(), &error.to_string(), back)
 }
 
 fn problem(status: StatusCode, text: &str, back: &str) -> HttpResponse {

@@ -36,7 +36,7 @@ export function invitations(owner) {
     row: (one) => {
       const what = one.used_by ? `${one.used_by} has used it` : one.name ?? (one.account ? "A new account" : "A contact");
       const revoke = async () => {
-        const path = `/invitations/${one.token}`;
+        const path = `/invitations/${encodeURIComponent(one.token)}`;
         if (await confirm("Revoke the invitation?", "Its link stops working. Accounts that were created with it remain.", "Revoke", "DELETE", path, "The invitation was revoked.")) shown.refresh();
       };
       return h("div", { class: "entry" },

@@ -94,7 +94,7 @@ export function sites(main) {
 
   function button({ names: [one, other], isCut }) {
     const [verb, done] = isCut ? ["Heal", "The link is healed."] : ["Cut", "The link is cut. The sites notice that within 15 seconds."];
-    const work = () => call("POST", `/network/${one}/${other}/${verb.toLowerCase()}`).then(look);
+    const work = () => call("POST", `/network/${encodeURIComponent(one)}/${encodeURIComponent(other)}/${verb.toLowerCase()}`).then(look);
     return cuts && action("nodes", verb, () => attempt(work, done), "", `the link between ${one} and ${other}`);
   }
 

@@ -36,7 +36,7 @@ function choose(main) {
     h("th", { scope: "row" }, h("a", { href: `#/trace/${encodeURIComponent(jid)}` }, jid)),
     h("td", null, who),
     h("td", null, clock(until)),
-    h("td", { class: "actions" }, action("accounts", "Stop", () => attempt(() => call("DELETE", `/traces/${id}`)).then(look), "", `the trace of ${jid}`)));
+    h("td", { class: "actions" }, action("accounts", "Stop", () => attempt(() => call("DELETE", `/traces/${encodeURIComponent(id)}`)).then(look), "", `the trace of ${jid}`)));
 
   async function look() {
     // A session cannot list traces while the store is unavailable. The form must work then.
@@ -65,7 +65,7 @@ function follow(main, jid) {
     const read = state;
     // The page reads a few answers at most, so that it is drawn also under a flood.
     for (let answers = 0; answers < 10 && !read.isComplete; answers += 1) {
-      const page = await get(`/traces/${read.trace.id}?after=${read.after}`);
+      const page = await get(`/traces/${encodeURIComponent(read.trace.id)}?after=${read.after}`);
       const events = page.events.map((event) => ({ ...event, number: (read.total += 1) }));
       read.events = [...events.reverse(), ...read.events].slice(0, ROWS_MAX);
       Object.assign(read, { after: page.next, lost: read.lost + page.lost, missing: page.missing, isRunning: page.running, isComplete: !page.running && !page.more });
@@ -82,7 +82,7 @@ function follow(main, jid) {
 
   function draw() {
     const { trace, isRunning, events, total, lost, missing } = state;
-    const stop = () => attempt(() => call("DELETE", `/traces/${trace.id}`), "The trace was stopped.");
+    const stop = () => attempt(() => call("DELETE", `/traces/${encodeURIComponent(trace.id)}`), "The trace was stopped.");
     const status = isRunning
       ? `The trace runs on all nodes until ${clock(trace.until)}. The newest event comes first.`
       : trace ? "The trace has ended." : "A trace shows the id and the outcome of each stanza for ten minutes, never its content. The audit log names you.";

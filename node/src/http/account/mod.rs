@@ -2,12 +2,14 @@
 //!
 //! Its sessions are stored like those of the dashboard, but do not open it. Only the main password and single sign-on begin one.
 
+#[cfg(test)]
+mod tests;
 mod view;
 
 use std::net::IpAddr;
 
-use actix_web::http::StatusCode;
 use actix_web::http::header::USER_AGENT;
+use actix_web::http::{Method, StatusCode};
 use actix_web::web::{self, Data, Form, Query, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use jid::BareJid;
@@ -17,12 +19,13 @@ use muster_proto::accounts::{AccountError, device_passwords};
 use muster_proto::audit;
 use muster_proto::sasl::Credentials;
 use muster_proto::sasl::device_passwords::{NAME_CHARS_MAX, has_form};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use self::view::Notice;
+use self::view::{Device, Notice};
 use super::api::{self, ApiError};
-use super::forwarding::{at_home, calling_site};
+use super::forwarding::{HomePage, at_home, calling_site};
 use super::listener::{self, HttpListener};
+use super::reply::session_of;
 use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
 use super::state::Shared;
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
@@ -32,19 +35,66 @@ pub(super) const PATH: &str = "/account";
 const COOKIE: &str = "muster-account";
 
 pub(super) fn routes(app: &mut ServiceConfig) {
-    app.route(PATH, at_home(super::page::route().to(page), account));
-    app.route(PATH, at_home(web::post().to(submit), account));
+    app.route(PATH, at_home::<View>(super::page::route().to(page)));
+    app.route(PATH, at_home::<View>(web::post().to(submit)));
     app.service(web::redirect(format!("{PATH}/"), PATH));
 }
 
-/// The account that a request logs in to, or else that of its session.
-fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid> {
-    let field = |name: &str| url::form_urlencoded::parse(body.as_bytes()).find(|(key, _)| key == name);
-    let Some((_, name)) = field("jid") else {
-        return Some(token(request, request.app_data::<Data<HttpListener>>()?)?.account);
-    };
-    let query = Query::<DomainQuery>::from_query(request.query_string()).ok()?;
-    named_account(request, system, query.domain.as_deref(), name.trim())
+/// The result of a request.
+#[derive(Serialize, Deserialize)]
+enum View {
+    Login(Notice),
+    Devices(Vec<Device>, Notice),
+    /// The token of the new session.
+    LoggedIn(String),
+    LoggedOut,
+}
+
+impl HomePage for View {
+    /// The account that a request logs in to, or else that of its session.
+    fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid> {
+        let field = |name: &str| url::form_urlencoded::parse(body.as_bytes()).find(|(key, _)| key == name);
+        let Some((_, name)) = field("jid") else {
+            return Some(token(request, request.app_data::<Data<HttpListener>>()?)?.account);
+        };
+        let query = Query::<DomainQuery>::from_query(request.query_string()).ok()?;
+        named_account(request, system, query.domain.as_deref(), name.trim())
+    }
+
+    fn cookie(request: &HttpRequest, account: &BareJid) -> Option<String> {
+        let listener = request.app_data::<Data<HttpListener>>()?;
+        let token = token(request, listener).filter(|token| token.account == *account)?;
+        Some(host_cookie(listener, COOKIE, token.to_string(), 0).stripped().to_string())
+    }
+
+    fn is_allowed(&self, request: &HttpRequest, account: &BareJid) -> bool {
+        let is_own_form = request.method() == Method::POST && !listener::is_cross_origin(request.head());
+        let has_session = Self::cookie(request, account).is_some();
+        match self {
+            Self::Login(_) => true,
+            Self::Devices(..) => has_session,
+            Self::LoggedIn(token) => is_own_form && session_of(account, token).is_ok(),
+            Self::LoggedOut => is_own_form && has_session,
+        }
+    }
+
+    fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse {
+        let login = |notice| {
+            let domain =
+                Query::<DomainQuery>::from_query(request.query_string()).ok().and_then(|it| it.0.domain);
+            view::login(&sso::domains_with_provider(request, system, domain.as_deref()), &notice)
+        };
+        match (self, token(request, listener)) {
+            (Self::Login(notice), _) => login(notice),
+            (Self::LoggedIn(token), _) => open(listener, token),
+            (Self::Devices(devices, notice), Some(token)) => view::devices(&token, &devices, &notice),
+            (Self::LoggedOut, Some(token)) => {
+                let url = sso::page_url(system, PATH, token.account.domain().as_str());
+                redirect(&url, host_cookie(listener, COOKIE, String::new(), 0))
+            }
+            (_, None) => login(Notice::None),
+        }
+    }
 }
 
 /// The account with the address or the user name that a user has typed.
@@ -104,18 +154,22 @@ pub(super) fn sentence(error: &ApiError) -> String {
     chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
 }
 
-/// Begins the session of an authenticated user, and opens the page.
+/// Begins the session of an authenticated user, and returns its token.
 pub(super) async fn begin_session(
     shared: &Shared,
-    listener: &HttpListener,
     attempt: &LoginAttempt<'_>,
     found: &Credentials,
-) -> Result<HttpResponse, ApiError> {
+) -> Result<String, ApiError> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let token = SessionToken::new(attempt.account.clone()).for_account_page();
     shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await?;
     system.record_login(attempt, LoginResult::Succeeded);
-    Ok(redirect(PATH, host_cookie(listener, COOKIE, token.to_string(), SESSION_SECONDS)))
+    Ok(token.to_string())
+}
+
+/// Opens the page with the token of a new session.
+pub(super) fn open(listener: &HttpListener, token: String) -> HttpResponse {
+    redirect(PATH, host_cookie(listener, COOKIE, token, SESSION_SECONDS))
 }
 
 async fn page(
@@ -125,7 +179,8 @@ async fn page(
     query: Query<DomainQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return super::invite::starting() };
-    Visit { request, shared, listener, system, domain: query.into_inner().domain }.show(Notice::None).await
+    let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
+    visit.show(Notice::None).await.respond(&visit.request, &visit.system)
 }
 
 async fn submit(
@@ -138,10 +193,11 @@ async fn submit(
     let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
-        match visit.perform(form.into_inner()).await {
-            Ok(response) => response,
-            Err(error) => visit.show(Notice::Problem(error.status_code(), sentence(&error))).await,
-        }
+        let view = match visit.perform(form.into_inner()).await {
+            Ok(view) => view,
+            Err(error) => visit.show(Notice::Problem(error.status_code().as_u16(), sentence(&error))).await,
+        };
+        view.respond(&visit.request, &visit.system)
     });
     change.await.unwrap_or_else(|_| HttpResponse::InternalServerError().finish())
 }
@@ -158,19 +214,27 @@ impl Visit {
         Ok(found.filter(|_| is_valid).map(|found| (token, found)))
     }
 
-    async fn show(&self, notice: Notice) -> HttpResponse {
-        let providers = || sso::domains_with_provider(&self.request, &self.system, self.domain.as_deref());
+    async fn show(&self, notice: Notice) -> View {
         match self.session().await {
-            Ok(Some((token, found))) => view::devices(&token, &found, &notice),
-            Ok(None) => view::login(&providers(), &notice),
+            Ok(Some((_, found))) => {
+                let valid = found.devices.into_iter().filter(|device| device.is_valid(now()));
+                let devices = valid.map(|it| Device {
+                    id: it.id,
+                    name: it.name,
+                    created: it.created,
+                    expires: it.expires,
+                });
+                View::Devices(devices.collect(), notice)
+            }
+            Ok(None) => View::Login(notice),
             Err(_) => {
                 let text = "The database is unavailable. Please try again later.";
-                view::login(&providers(), &Notice::Problem(StatusCode::SERVICE_UNAVAILABLE, text.into()))
+                View::Login(Notice::Problem(StatusCode::SERVICE_UNAVAILABLE.as_u16(), text.into()))
             }
         }
     }
 
-    async fn perform(&self, action: Action) -> Result<HttpResponse, ApiError> {
+    async fn perform(&self, action: Action) -> Result<View, ApiError> {
         // Another web site must not submit a form, also not the login to an account of its choice.
         if listener::is_cross_origin(self.request.head()) {
             return Err(foreign_request());
@@ -204,8 +268,7 @@ impl Visit {
             Action::Logout { csrf } => {
                 let (token, _) = self.authorize(&csrf).await?;
                 sessions.end(&*self.system.storage(), &token).await?;
-                let url = sso::page_url(&self.system, PATH, token.account.domain().as_str());
-                Ok(redirect(&url, host_cookie(&self.listener, COOKIE, String::new(), 0)))
+                Ok(View::LoggedOut)
             }
         }
     }
@@ -216,7 +279,7 @@ impl Visit {
         is_same_secret(&token.csrf(), csrf).then_some((token, found)).ok_or_else(foreign_request)
     }
 
-    async fn log_in(&self, name: &str, password: &str) -> Result<HttpResponse, ApiError> {
+    async fn log_in(&self, name: &str, password: &str) -> Result<View, ApiError> {
         let peer = confidential_peer(&self.request, &self.listener);
         let peer = peer.ok_or_else(|| {
             ApiError::new(StatusCode::FORBIDDEN, "this page accepts passwords only over TLS")
@@ -229,7 +292,7 @@ impl Visit {
         let account = account.ok_or_else(|| ApiError::bad_request("this is not a chat address"))?;
         let attempt = attempt(&self.request, &account, peer);
         let found = api::authenticate(&self.system, &attempt, password, calling_site(&self.request)).await?;
-        begin_session(&self.shared, &self.listener, &attempt, &found).await
+        begin_session(&self.shared, &attempt, &found).await.map(View::LoggedIn)
     }
 
     fn audit(&self, account: &BareJid, change: &str, confirmed: bool) {

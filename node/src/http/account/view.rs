@@ -2,20 +2,31 @@
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use muster_actors::now;
 use muster_proto::datetime;
 use muster_proto::machine::Timestamp;
-use muster_proto::sasl::Credentials;
-use muster_proto::sasl::device_passwords::{DevicePassword, NAME_CHARS_MAX};
+use muster_proto::sasl::device_passwords::NAME_CHARS_MAX;
+use serde::{Deserialize, Serialize};
 
 use crate::admin::sessions::SessionToken;
 use crate::http::invite::APPS;
 use crate::http::page::{escaped, private};
+use crate::http::reply::allowed_status;
+
+/// A device password without its keys.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Device {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) created: Timestamp,
+    pub(super) expires: Option<Timestamp>,
+}
 
 /// The result of the last form.
+#[derive(Serialize, Deserialize)]
 pub(super) enum Notice {
     None,
-    Problem(StatusCode, String),
+    /// An HTTP status and a text.
+    Problem(u16, String),
     Created {
         name: String,
         password: String,
@@ -28,9 +39,10 @@ impl Notice {
     fn respond(&self, head: &str, body: &str) -> HttpResponse {
         let (status, notice) = match self {
             Self::None => (StatusCode::OK, String::new()),
-            Self::Problem(status, text) => {
-                (*status, format!("<p class=\"problem\" role=\"alert\">{}</p>\n", escaped(text)))
-            }
+            Self::Problem(status, text) => (
+                allowed_status(*status),
+                format!("<p class=\"problem\" role=\"alert\">{}</p>\n", escaped(text)),
+            ),
             Self::Revoked(name) => {
                 let name = escaped(name);
                 (
@@ -41,6 +53,7 @@ impl Notice {
                 )
             }
             Self::Created { name, password } => {
+                let password = escaped(password);
                 let text = format!(
                     "<h2>The password for {}</h2>\n<pre id=\"new-password\" role=\"status\">{password}</pre>\n\
                      <p>Enter your address and this password in the app now. This page shows the password only once.</p>\n",
@@ -78,7 +91,7 @@ pub(super) fn login(providers: &[String], notice: &Notice) -> HttpResponse {
 }
 
 /// The device passwords of a user.
-pub(super) fn devices(token: &SessionToken, found: &Credentials, notice: &Notice) -> HttpResponse {
+pub(super) fn devices(token: &SessionToken, devices: &[Device], notice: &Notice) -> HttpResponse {
     let csrf = token.csrf();
     let form = |action: &str, content: &str| {
         format!(
@@ -86,7 +99,7 @@ pub(super) fn devices(token: &SessionToken, found: &Credentials, notice: &Notice
              <input type=\"hidden\" name=\"csrf\" value=\"{csrf}\">{content}</form>\n"
         )
     };
-    let row = |device: &DevicePassword| {
+    let row = |device: &Device| {
         let (name, id) = (escaped(&device.name), escaped(&device.id));
         let button = format!(
             "<input type=\"hidden\" name=\"id\" value=\"{id}\"><button aria-label=\"Revoke {name}\">Revoke</button>"
@@ -97,7 +110,7 @@ pub(super) fn devices(token: &SessionToken, found: &Credentials, notice: &Notice
             form("revoke", &button)
         )
     };
-    let rows: String = found.devices.iter().filter(|device| device.is_valid(now())).map(row).collect();
+    let rows: String = devices.iter().map(row).collect();
     let table = match rows.is_empty() {
         true => "<p>You have no device passwords.</p>\n".to_owned(),
         false => format!(

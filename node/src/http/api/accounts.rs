@@ -290,7 +290,7 @@ pub(super) async fn import(
                 // The query can name another site.
                 call.uri = request.path().to_owned();
             }
-            ApiError::check_reply(forwarding::send(&system, site, &call).await?)?;
+            forwarding::send(&system, site, &call).await?.text()?;
         }
     }
     Ok(Json(ImportResult { added }))

@@ -24,7 +24,7 @@ pub(super) struct Cursor {
     prefix: String,
     /// Only addresses after this one: `next` of the previous page.
     #[serde(default)]
-    after: String,
+    pub(super) after: String,
     /// The maximum number of entries: 50 by default, at most 1000.
     limit: Option<usize>,
 }
@@ -125,7 +125,7 @@ impl Cursor {
         (entries.into_values().take(self.limit()).collect(), next)
     }
 
-    fn limit(&self) -> usize {
+    pub(super) fn limit(&self) -> usize {
         self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX)
     }
 }

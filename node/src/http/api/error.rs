@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::totp::TotpChallenge;
-use crate::admin::site_calls::HttpReply;
 use crate::admin::users::UserError;
 
 /// The body of an error: a readable description.
@@ -37,7 +36,7 @@ impl ApiError {
         Self { status, error: error.into(), totp: None }
     }
 
-    pub(super) fn with_totp(self, challenge: TotpChallenge) -> Self {
+    pub(crate) fn with_totp(self, challenge: TotpChallenge) -> Self {
         Self { totp: Some(challenge), ..self }
     }
 
@@ -55,17 +54,6 @@ impl ApiError {
 
     pub(crate) fn starting() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
-    }
-
-    /// The body of a successful response of another site, or its error.
-    pub(super) fn check_reply(reply: HttpReply) -> Result<String, Self> {
-        let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        if status.is_success() {
-            return Ok(reply.body);
-        }
-        let Refusal { error, totp } =
-            serde_json::from_str(&reply.body).unwrap_or(Refusal { error: reply.body, totp: None });
-        Err(Self { status, error, totp })
     }
 }
 

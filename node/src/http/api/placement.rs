@@ -1,5 +1,6 @@
 //! The site at which a call of the API runs: the home of its address, the primary site, all sites, or the one that it names.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix_web::body::{BoxBody, MessageBody};
@@ -9,10 +10,12 @@ use actix_web::middleware::Next;
 use actix_web::web::{Data, Query};
 use actix_web::{Error, HttpRequest, HttpResponse, ResponseError};
 use futures_util::future::{join, join_all};
-use jid::Jid;
+use jid::{BareJid, Jid};
 use muster_actors::System;
+use muster_proto::invitations::Token;
 use muster_proto::options::Options;
 use muster_proto::site::SiteId;
+use muster_proto::site::trust::Senders;
 use muster_sites::LIST_TIME_MAX;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -21,8 +24,9 @@ use super::caller::Caller;
 use super::connections::Cursor;
 use super::error::{ApiError, malformed};
 use super::{Operation, messages};
-use crate::admin::site_calls::{Call, HttpReply, other_home};
+use crate::admin::site_calls::{Call, other_home};
 use crate::http::forwarding::{self, is_forwarded};
+use crate::http::reply::{HttpReply, invalid_answer};
 use crate::http::state::Shared;
 
 /// The time for which a change at the primary site waits until the other sites have it.
@@ -132,6 +136,22 @@ fn choose(
     if chosen.is_some() { Ok(chosen) } else { named_site(options, request) }
 }
 
+/// The call for other sites. It names an invitation only by its digest, because each site could use the token.
+fn call(request: &HttpRequest, body: String, caller: &Caller) -> Call {
+    let mut call = forwarding::call(request, body, Some(caller.known()));
+    if let (Call::Http(_, call), Some(digest)) =
+        (&mut call, request.match_info().get("token").and_then(digest))
+    {
+        call.uri = format!("{}/invitations/{}", super::PATH, muster_proto::uri::encode(&digest));
+    }
+    call
+}
+
+/// The form in which lists show the token of an invitation. It does not depend on the domain.
+fn digest(token: &str) -> Option<String> {
+    Token::parse(token, "invalid").map(|token| Token::stored(token.owner, token.id).to_string())
+}
+
 /// Runs an authorised request at its site.
 pub(super) async fn dispatch(
     operation: &Operation,
@@ -156,21 +176,29 @@ pub(super) async fn dispatch(
         Err(refused) => return Ok(request.into_response(refused.error_response())),
     };
     let is_first_site = !is_forwarded(request.request());
-    let call = forwarding::call(request.request(), body, Some(caller.known()));
+    let call = call(request.request(), body, caller);
     if let Some(site) = site.filter(|site| *site != system.options().sites.me()) {
         let reply = match is_first_site {
             true => forwarding::send(&system, site, &call).await,
             false => Err(ApiError::unavailable("the address has just changed its home; please try again")),
         };
-        return Ok(
-            request.into_response(reply.map_or_else(|it| it.error_response(), HttpReply::into_response))
-        );
+        let response = reply.and_then(|reply| match placement {
+            Placement::List(member) => Ok(HttpResponse::Ok().json(page_of(
+                system.options(),
+                request.request(),
+                member,
+                site,
+                reply,
+            )?)),
+            _ => Ok(reply.into_response()),
+        });
+        return Ok(request.into_response(response.unwrap_or_else(|refused| refused.error_response())));
     }
     match placement {
         Placement::List(member) if is_first_site && site.is_none() => {
             let (own, others) = join(here(request), ask_peers(&system, &call, LIST_TIME_MAX)).await;
             let (request, own) = own?.into_parts();
-            let response = merged(&request, member, HttpReply::of(own).await, others);
+            let response = merged(system.options(), &request, member, HttpReply::of(own).await, others);
             Ok(ServiceResponse::new(request, response.unwrap_or_else(|refused| refused.error_response())))
         }
         Placement::Holder if is_first_site && site.is_none() => {
@@ -191,16 +219,16 @@ pub(super) async fn dispatch(
     }
 }
 
-/// The name of each other site, with its answer if that has come in time.
+/// Each other site, with its answer if that has come in time.
 async fn ask_peers<T: DeserializeOwned>(
     system: &System,
     call: &Call,
     time_max: Duration,
-) -> Vec<(String, Option<T>)> {
+) -> Vec<(SiteId, Option<T>)> {
     let (Some(table), host) = (system.options().sites.table(), &system.accounts()) else { return vec![] };
-    let ask = table.peers().map(|(id, site)| async move {
+    let ask = table.peers().map(|(id, _)| async move {
         let answer = tokio::time::timeout(time_max, call.send(host, id)).await;
-        (site.name.clone(), answer.ok().and_then(Result::ok))
+        (id, answer.ok().and_then(Result::ok))
     });
     join_all(ask).await
 }
@@ -214,7 +242,7 @@ async fn from_holder(system: &System, call: &Call) -> Option<HttpResponse> {
                 return Some(reply.into_response());
             }
             Some(_) => {}
-            None => silent = Some(site),
+            None => silent = Some(system.options().site_name(site)),
         }
     }
     let why = format!("no site that answers knows this, and the site {} cannot be reached now", silent?);
@@ -223,18 +251,61 @@ async fn from_holder(system: &System, call: &Call) -> Option<HttpResponse> {
 
 /// The page of all sites. An error of this site is the response.
 fn merged(
+    options: &Options,
     request: &HttpRequest,
     member: &str,
     own: HttpReply,
-    others: Vec<(String, Option<HttpReply>)>,
+    others: Vec<(SiteId, Option<HttpReply>)>,
 ) -> Result<HttpResponse, ApiError> {
-    let page = |reply: &HttpReply| {
-        serde_json::from_str::<Value>(&reply.body).ok().filter(|page| page[member].is_array())
-    };
-    let Some(own) = page(&own) else { return Ok(own.into_response()) };
-    let cursor = Query::<Cursor>::from_query(request.query_string()).map_err(|error| malformed(&error))?;
-    let others = others.into_iter().map(|(site, reply)| (site, reply.as_ref().and_then(page))).collect();
-    Ok(HttpResponse::Ok().json(merge(&cursor, member, own, others)))
+    let own = own.json()?;
+    let others = others.into_iter().map(|(site, reply)| {
+        (options.site_name(site), reply.and_then(|reply| page_of(options, request, member, site, reply).ok()))
+    });
+    Ok(HttpResponse::Ok().json(merge(&cursor(request)?, member, own, others.collect())))
+}
+
+fn cursor(request: &HttpRequest) -> Result<Cursor, ApiError> {
+    Query::from_query(request.query_string()).map(Query::into_inner).map_err(|error| malformed(&error))
+}
+
+/// The checked page of another site.
+fn page_of(
+    options: &Options,
+    request: &HttpRequest,
+    member: &str,
+    site: SiteId,
+    reply: HttpReply,
+) -> Result<Value, ApiError> {
+    let mut page = reply.json()?;
+    // Only this filter removes entries after the page has been read.
+    let may_be_short = parameter(request, "waiting").is_some();
+    if !is_page(&page, member, &cursor(request)?, may_be_short) {
+        return Err(invalid_answer());
+    }
+    attribute(&mut page[member], &options.site_name(site), |address| {
+        options.home_record(address).is_some() && !options.is_among(site, Senders::HomeOf(address))
+    });
+    Ok(page)
+}
+
+/// Whether a page has distinct entries within the limit. Its `next` ends the merged page, so `next` must end a full page.
+fn is_page(page: &Value, member: &str, cursor: &Cursor, may_be_short: bool) -> bool {
+    let Some(entries) = page[member].as_array().filter(|it| it.len() <= cursor.limit()) else { return false };
+    let addresses = BTreeSet::from_iter(entries.iter().filter_map(|entry| entry["jid"].as_str()));
+    let is_end =
+        |next: &str| may_be_short || (addresses.len() == cursor.limit() && addresses.last() == Some(&next));
+    addresses.len() == entries.len()
+        && page["next"].as_str().is_none_or(|next| next > cursor.after.as_str() && is_end(next))
+}
+
+/// Writes the sending site into each entry. It removes the addresses that have another home, which lists them itself.
+fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) -> bool) {
+    let Some(entries) = entries.as_array_mut() else { return };
+    let address = |jid: &str| BareJid::new(jid).ok().filter(|address| address.as_str() == jid);
+    entries.retain(|entry| !entry["jid"].as_str().and_then(address).is_some_and(|it| is_elsewhere(&it)));
+    for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
+        entry.insert("site".into(), site.into());
+    }
 }
 
 /// Merges pages that are sorted by `jid`. The result ends with the page that ends first, so the next page misses no entry.
@@ -280,6 +351,37 @@ mod tests {
     fn merged(own: Value, other: Value) -> Value {
         let cursor = Query::<Cursor>::from_query("limit=3").unwrap();
         merge(&cursor, "rooms", own, vec![("mantua".into(), Some(other))])
+    }
+
+    #[test]
+    fn only_a_full_page_can_end_the_merged_page() {
+        let cursor = Query::<Cursor>::from_query("limit=2&after=b").unwrap();
+        let is_valid = |names: &[&str], next| is_page(&page(names, next), "rooms", &cursor, false);
+        assert!(is_valid(&["c"], None) && is_valid(&["c", "d"], Some("d")));
+        for names in [&[][..], &["c"], &["c", "c"], &["c", "d"]] {
+            assert!(!is_valid(names, Some("c")), "{names:?}");
+        }
+        assert!(!is_valid(&["a", "b"], Some("b")));
+        assert!(!is_valid(&["c", "d", "e"], None));
+        assert!(is_page(&page(&[], Some("c")), "rooms", &cursor, true));
+    }
+
+    #[test]
+    fn a_site_lists_entries_only_in_its_own_name() {
+        let mut entries = json!([{ "jid": "ghost@a.lit", "site": "verona" }, { "jid": "juliet@a.lit" }]);
+        attribute(&mut entries, "mantua", |address| address.as_str() == "juliet@a.lit");
+        assert_eq!(entries, json!([{ "jid": "ghost@a.lit", "site": "mantua" }]));
+    }
+
+    #[test]
+    fn the_digest_of_a_token_finds_its_invitation_and_does_not_open_it() {
+        for owner in ["a.lit", "juliet@a.lit"] {
+            let token = Token::new(BareJid::new(owner).unwrap(), [7; 12]);
+            let digest = digest(&token.to_string()).unwrap();
+            assert!(Token::parse(&digest, "a.lit").is_none());
+            let found = Token::parse_stored(&digest, "a.lit").unwrap();
+            assert_eq!((found.owner, found.id), (token.owner, token.id));
+        }
     }
 
     #[test]

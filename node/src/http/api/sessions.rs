@@ -23,7 +23,7 @@ use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
 use crate::http::state::Shared;
-use crate::http::{HttpListener, forwarding, listener};
+use crate::http::{HttpListener, forwarding, listener, reply};
 
 pub(super) const COOKIE: &str = "muster-admin";
 
@@ -125,9 +125,8 @@ pub(super) async fn log_in(
     let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {
         None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
         Some(home) => {
-            let reply =
-                forwarding::send(&system, home, &Call::LogIn(origin, account, password, code)).await?;
-            SessionToken::parse(&ApiError::check_reply(reply)?).ok_or_else(wrong_credentials)?
+            let call = Call::LogIn(origin, account.clone(), password, code);
+            reply::session_of(&account, &forwarding::send(&system, home, &call).await?.text()?)?
         }
     };
     let cookie = session_cookie(&token, &listener);
