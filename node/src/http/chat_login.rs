@@ -78,10 +78,10 @@ pub(super) async fn log_out(
     let devices = system.providers().exists(&account).await?.map(|found| found.devices).unwrap_or_default();
     if let Some(device) = devices.into_iter().find(|it| it.expires.is_some() && it.matches(&logout.password))
     {
+        let host = system.accounts();
         // The revocation has its own task, because the page may close at once.
-        let revoked = actix_rt::spawn(async move {
-            device_passwords::revoke(&system.accounts(), &account, &device.id).await
-        });
+        let revoked =
+            actix_rt::spawn(async move { device_passwords::revoke(&host, &account, &device.id).await });
         revoked.await.unwrap_or(Ok(()))?;
     }
     Ok(LoggedOut.respond(&request, &system))
