@@ -63,7 +63,7 @@ pub use diagnostics::push_failures::FailingAppServer;
 pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
-pub use overload::rate_limits::{Admission, network};
+pub use overload::rate_limits::{Admission, LoginSource, network};
 pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::queued_messages::keep_longest;

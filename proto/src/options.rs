@@ -64,6 +64,8 @@ crate::with_defaults! {
         pub components: Vec<Component>,
         /// The limits of the logs to other sites.
         pub links: LinkLimits,
+        /// Whether the limits for failed logins apply to every relayed client, whatever the visited site says.
+        pub limits_relayed_logins: bool,
         /// The rules for communication with other servers.
         pub federation: Federation,
     }

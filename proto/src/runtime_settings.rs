@@ -89,10 +89,15 @@ impl OnlineUsers {
         }
     }
 
-    /// Adds the counts of another node.
+    /// The number of online accounts.
+    pub fn total(&self) -> u64 {
+        self.active.saturating_add(self.idle)
+    }
+
+    /// Adds the counts of another node or site. The sums saturate.
     pub fn merge(&mut self, other: Self) {
-        self.active += other.active;
-        self.idle += other.idle;
+        self.active = self.active.saturating_add(other.active);
+        self.idle = self.idle.saturating_add(other.idle);
         self.accounts.extend(other.accounts);
     }
 }
@@ -281,5 +286,12 @@ mod tests {
             forbids(&live.for_domain("capulet.lit"), "x@d.e")
                 && !forbids(&live.for_domain("capulet.lit"), "x@b.c")
         );
+    }
+
+    #[test]
+    fn the_counts_of_another_site_cannot_overflow() {
+        let mut users = OnlineUsers { active: 1, idle: 1, ..OnlineUsers::default() };
+        users.merge(OnlineUsers { active: u64::MAX, idle: u64::MAX, ..OnlineUsers::default() });
+        assert_eq!([users.active, users.idle, users.total()], [u64::MAX; 3]);
     }
 }

@@ -167,7 +167,7 @@ impl Socket {
     fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
         crate::metrics::muster_logins_total().increment(1);
         if self.take_attempt().as_ref() == Some(account) {
-            self.context.overload.rate_limits.succeeded(self.peer(), account);
+            self.context.overload.rate_limits.succeeded(self.login_source(), account);
         }
         self.record_login(account, method);
     }
@@ -198,9 +198,11 @@ impl Socket {
         let is_counted = self.listener.rate_limited && mechanism != Mechanism::OAuthBearer.name();
         match (self.take_attempt(), is_judged && is_counted) {
             // The refund goes to the account that was charged. The client can name another account in the failed attempt.
-            (Some(charged), false) => self.context.overload.rate_limits.refund(self.peer(), Some(&charged)),
+            (Some(charged), false) => {
+                self.context.overload.rate_limits.refund(self.login_source(), Some(&charged))
+            }
             // The login failed before the account was looked up.
-            (None, true) => drop(self.context.overload.rate_limits.attempt(self.peer(), account)),
+            (None, true) => drop(self.context.overload.rate_limits.attempt(self.login_source(), account)),
             (Some(_), true) | (None, false) => {}
         }
     }
@@ -211,7 +213,7 @@ impl Socket {
         if !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
         }
-        match self.context.overload.rate_limits.attempt(self.peer(), Some(&account)) {
+        match self.context.overload.rate_limits.attempt(self.login_source(), Some(&account)) {
             Ok(wait) => {
                 self.note_attempt(account.clone());
                 if wait.is_zero() {
@@ -314,7 +316,7 @@ impl Socket {
     /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt
     /// counts as a failed login, so no client can register many accounts or try many tokens.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
-        let attempt = || self.context.overload.rate_limits.attempt(self.peer(), None);
+        let attempt = || self.context.overload.rate_limits.attempt(self.login_source(), None);
         let is_refused = self.listener.rate_limited && attempt() != Ok(Duration::ZERO);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";

@@ -12,6 +12,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::options::Limits;
+use muster_proto::site::SiteId;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
@@ -31,12 +32,45 @@ const LOG_RATE: Rate = Rate { tokens: 1, period: WINDOW };
 const WAIT_MAX: Duration = Duration::from_secs(8);
 /// The number of addresses and of accounts that are remembered.
 const ENTRIES_MAX: usize = 100_000;
+/// All clients of a branch together can fail as often as this number of addresses.
+const ADDRESSES_PER_BRANCH: u64 = 50;
+/// The number of connections without a session that one other site can relay to this node.
+const RELAYED_CONNECTIONS_MAX: usize = 10_000;
+
+/// The origin of a login. A branch can invent addresses, so the addresses that it names have counters of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LoginSource {
+    address: IpAddr,
+    branch: Option<SiteId>,
+}
+
+impl LoginSource {
+    /// A client at this address. `site` is the other site that has named the address, if any.
+    pub fn new(address: IpAddr, site: Option<SiteId>) -> Self {
+        Self { address: network(address), branch: site.filter(|site| *site != SiteId::PRIMARY) }
+    }
+}
+
+impl From<IpAddr> for LoginSource {
+    fn from(address: IpAddr) -> Self {
+        Self::new(address, None)
+    }
+}
+
+/// The key by which connections without a session are counted.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum ConnectionKey {
+    Network(IpAddr),
+    Site(SiteId),
+}
 
 /// The counters.
 pub struct RateLimits {
     limits: Limits,
     /// Connections without a session, by network.
-    connections: KeyedSemaphore<IpAddr>,
+    connections: KeyedSemaphore<ConnectionKey>,
+    /// Relayed connections without a session, by site.
+    relayed: KeyedSemaphore<ConnectionKey>,
     connects: Mutex<HashMap<IpAddr, AddressConnections>>,
     /// New connections of all addresses together.
     accepts: Mutex<TokenBucket>,
@@ -62,9 +96,11 @@ struct Attempts {
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum AttemptKey {
     /// All attempts from an address.
-    Address(IpAddr),
+    Address(LoginSource),
+    /// Attempts through a branch from unfamiliar addresses.
+    Branch(SiteId),
     /// Attempts to an account from an address.
-    Pair(IpAddr, BareJid),
+    Pair(LoginSource, BareJid),
     /// Attempts to an account from unfamiliar addresses.
     UnfamiliarAddresses(BareJid),
     /// New accounts from an address.
@@ -74,8 +110,8 @@ enum AttemptKey {
 /// Accounts with the addresses from which they have logged in. When the new set is full, it replaces the old one.
 #[derive(Default)]
 struct KnownAddresses {
-    new: HashSet<(IpAddr, BareJid)>,
-    old: HashSet<(IpAddr, BareJid)>,
+    new: HashSet<(LoginSource, BareJid)>,
+    old: HashSet<(LoginSource, BareJid)>,
 }
 
 /// Too many attempts have failed.
@@ -87,7 +123,7 @@ pub struct Admission {
     /// The address.
     pub address: IpAddr,
     /// Boxed, so that a connection with a session keeps only a pointer.
-    permit: Option<Box<Permit<IpAddr>>>,
+    permit: Option<Box<Permit<ConnectionKey>>>,
 }
 
 impl Admission {
@@ -98,14 +134,14 @@ impl Admission {
 }
 
 impl KnownAddresses {
-    fn add(&mut self, pair: (IpAddr, BareJid)) {
+    fn add(&mut self, pair: (LoginSource, BareJid)) {
         if self.new.len() >= ENTRIES_MAX / 2 {
             self.old = std::mem::take(&mut self.new);
         }
         self.new.insert(pair);
     }
 
-    fn has(&self, pair: &(IpAddr, BareJid)) -> bool {
+    fn has(&self, pair: &(LoginSource, BareJid)) -> bool {
         self.new.contains(pair) || self.old.contains(pair)
     }
 }
@@ -128,6 +164,7 @@ impl RateLimits {
         let burst = (ACCEPT_BURST * per_second).as_secs().max(1);
         Self {
             connections: KeyedSemaphore::new(usize::MAX, limits.connections_per_address_max),
+            relayed: KeyedSemaphore::new(usize::MAX, RELAYED_CONNECTIONS_MAX),
             connects: Mutex::default(),
             accepts: Mutex::default(),
             accept_rate: Rate { tokens: burst, period: Duration::from_secs(burst) / per_second.max(1) },
@@ -149,6 +186,12 @@ impl RateLimits {
         self.admit_at(address, clock::now())
     }
 
+    /// Counts a connection that a site relays. That site has applied the limits of the address. `None` refuses the connection.
+    pub fn admit_relayed(&self, address: IpAddr, site: SiteId) -> Option<Admission> {
+        let permit = self.relayed.try_acquire(ConnectionKey::Site(site))?;
+        Some(Admission { address, permit: Some(Box::new(permit)) })
+    }
+
     fn admit_at(&self, address: IpAddr, now: Duration) -> Option<(Admission, Duration)> {
         let mut all = self.connects.lock();
         // The map grows only if its entries are still needed.
@@ -158,7 +201,7 @@ impl RateLimits {
             all.reserve(needed);
         }
         let connects = all.entry(network(address)).or_default();
-        let Some(permit) = self.connections.try_acquire(network(address)) else {
+        let Some(permit) = self.connections.try_acquire(ConnectionKey::Network(network(address))) else {
             if connects.logged.take(1, &LOG_RATE, now) {
                 tracing::info!(peer = %address, "an address has too many connections without a session; more are closed");
             }
@@ -174,6 +217,10 @@ impl RateLimits {
             AttemptKey::Address(_) => self.limits.failures_per_address_max,
             AttemptKey::Pair(..) => self.limits.failures_per_account_max,
             AttemptKey::UnfamiliarAddresses(_) => self.limits.failures_from_new_addresses_max,
+            AttemptKey::Branch(_) => {
+                let tokens = u64::from(self.limits.failures_per_address_max) * ADDRESSES_PER_BRANCH;
+                return Rate { tokens, period: WINDOW };
+            }
             AttemptKey::Registrations(_) => {
                 let tokens = self.limits.registrations_per_address_max.into();
                 return Rate { tokens, period: REGISTRATION_WINDOW };
@@ -186,25 +233,32 @@ impl RateLimits {
     ///
     /// # Errors
     /// Too many attempts have failed, so this one must not be checked.
-    pub fn attempt(&self, address: IpAddr, account: Option<&BareJid>) -> Result<Duration, TooManyFailures> {
-        self.attempt_at(address, account, clock::now())
+    pub fn attempt(
+        &self,
+        source: impl Into<LoginSource>,
+        account: Option<&BareJid>,
+    ) -> Result<Duration, TooManyFailures> {
+        self.attempt_at(source, account, clock::now())
     }
 
     fn attempt_at(
         &self,
-        address: IpAddr,
+        source: impl Into<LoginSource>,
         account: Option<&BareJid>,
         now: Duration,
     ) -> Result<Duration, TooManyFailures> {
         let mut attempts = self.attempts.lock();
         attempts.make_room(now);
-        let attempt_keys = attempts.attempt_keys(address, account);
+        let attempt_keys = attempts.attempt_keys(source.into(), account);
         let mut longest = Duration::ZERO;
         for attempt_key in &attempt_keys {
             let left = attempts.left.get(attempt_key).copied().unwrap_or_default();
             let wait = left.wait_time(1, &self.rate(attempt_key), now);
-            let wait_max =
-                if matches!(attempt_key, AttemptKey::Address(_)) { WAIT_MAX } else { Duration::ZERO };
+            let wait_max = if matches!(attempt_key, AttemptKey::Address(_) | AttemptKey::Branch(_)) {
+                WAIT_MAX
+            } else {
+                Duration::ZERO
+            };
             if wait > wait_max {
                 return Err(TooManyFailures);
             }
@@ -218,9 +272,9 @@ impl RateLimits {
     }
 
     /// The attempt was successful or not a guess: subtracts it again.
-    pub fn refund(&self, address: IpAddr, account: Option<&BareJid>) {
+    pub fn refund(&self, source: impl Into<LoginSource>, account: Option<&BareJid>) {
         let mut attempts = self.attempts.lock();
-        for attempt_key in attempts.attempt_keys(address, account) {
+        for attempt_key in attempts.attempt_keys(source.into(), account) {
             let rate = self.rate(&attempt_key);
             if let Some(left) = attempts.left.get_mut(&attempt_key) {
                 left.refund(1, &rate);
@@ -251,23 +305,22 @@ impl RateLimits {
     }
 
     /// An account has logged in from this address, which becomes familiar.
-    pub fn succeeded(&self, address: IpAddr, account: &BareJid) {
-        self.refund(address, Some(account));
-        self.attempts.lock().known.add((network(address), account.clone()));
+    pub fn succeeded(&self, source: impl Into<LoginSource>, account: &BareJid) {
+        let source = source.into();
+        self.refund(source, Some(account));
+        self.attempts.lock().known.add((source, account.clone()));
     }
 }
 
 impl Attempts {
     /// All counters that an attempt belongs to.
-    fn attempt_keys(&self, address: IpAddr, account: Option<&BareJid>) -> Vec<AttemptKey> {
-        let address = network(address);
-        let Some(account) = account else { return vec![AttemptKey::Address(address)] };
-        let pair = AttemptKey::Pair(address, account.clone());
-        match self.known.has(&(address, account.clone())) {
+    fn attempt_keys(&self, source: LoginSource, account: Option<&BareJid>) -> Vec<AttemptKey> {
+        let shared = [AttemptKey::Address(source)].into_iter().chain(source.branch.map(AttemptKey::Branch));
+        let Some(account) = account else { return shared.collect() };
+        let pair = AttemptKey::Pair(source, account.clone());
+        match self.known.has(&(source, account.clone())) {
             true => vec![pair],
-            false => {
-                vec![pair, AttemptKey::UnfamiliarAddresses(account.clone()), AttemptKey::Address(address)]
-            }
+            false => shared.chain([pair, AttemptKey::UnfamiliarAddresses(account.clone())]).collect(),
         }
     }
 
@@ -398,5 +451,29 @@ mod tests {
         let later = NOW + Duration::from_secs(1);
         let nurse = limits.attempt_at(HOME, Some(&account("nurse")), later).unwrap();
         assert!(nurse > Duration::ZERO && nurse <= WAIT_MAX);
+    }
+
+    #[test]
+    fn a_branch_that_invents_addresses_has_finite_guesses_and_connections() {
+        let limits = RateLimits::new(Limits::default(), 1);
+        let address = |number: u32| IpAddr::from(number.to_be_bytes());
+        let guess = |site, number, name: &str| {
+            let source = LoginSource::new(address(number), Some(SiteId(site)));
+            limits.attempt_at(source, Some(&account(name)), NOW) == Ok(Duration::ZERO)
+        };
+        assert_eq!((0..4_000).filter(|number| guess(1, *number, &format!("n{number}"))).count(), 3_000);
+        assert_eq!((0..100).filter(|number| guess(2, *number, "juliet")).count(), 20);
+        let open =
+            Vec::from_iter((0..11_000).filter_map(|number| limits.admit_relayed(address(number), SiteId(1))));
+        assert_eq!(open.len(), RELAYED_CONNECTIONS_MAX);
+        assert!(limits.admit_relayed(HOME, SiteId(2)).is_some());
+    }
+
+    #[test]
+    fn a_branch_cannot_use_up_the_attempts_of_a_familiar_address() {
+        let (limits, juliet) = (RateLimits::new(Limits::default(), 1), account("juliet"));
+        limits.succeeded(HOME, &juliet);
+        while limits.attempt_at(LoginSource::new(HOME, Some(SiteId(1))), Some(&juliet), NOW).is_ok() {}
+        assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
     }
 }

@@ -52,17 +52,17 @@ impl System {
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
     /// attempts have failed.
-    pub fn login_attempt(&self, address: std::net::IpAddr, account: Option<&BareJid>) -> Option<Duration> {
-        self.context().overload.rate_limits.attempt(address, account).ok()
+    pub fn login_attempt(&self, source: crate::LoginSource, account: Option<&BareJid>) -> Option<Duration> {
+        self.context().overload.rate_limits.attempt(source, account).ok()
     }
 
     /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
-    pub fn login_undecided(&self, address: std::net::IpAddr, account: Option<&BareJid>) {
-        self.context().overload.rate_limits.refund(address, account);
+    pub fn login_undecided(&self, source: crate::LoginSource, account: Option<&BareJid>) {
+        self.context().overload.rate_limits.refund(source, account);
     }
 
     /// The account has logged in from this address.
-    pub fn login_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
-        self.context().overload.rate_limits.succeeded(address, account);
+    pub fn login_succeeded(&self, source: crate::LoginSource, account: &BareJid) {
+        self.context().overload.rate_limits.succeeded(source, account);
     }
 }

@@ -200,6 +200,7 @@ impl Config {
                 upload: sections.upload.options().map(Into::into),
                 started: muster_actors::now(),
                 links: sections.sites.link_limits(),
+                limits_relayed_logins: sites::limits_relayed_logins(&sections.listener),
                 federation: Federated::new(peers::rules(&sections.federation, &sections.peer)),
                 ..Options::default()
             },

@@ -8,6 +8,7 @@ use muster_proto::site::membership::check_addresses;
 use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
+use super::{Kind, Listener};
 
 muster_proto::with_defaults! {
     /// The links of this node to other sites.
@@ -35,6 +36,12 @@ impl Sites {
         let Self { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds, .. } = *self;
         LinkLimits { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds }
     }
+}
+
+/// Only a node whose listeners for clients all have `rate_limited = false` lets another site turn off its limits.
+pub(super) fn limits_relayed_logins(listeners: &[Listener]) -> bool {
+    let of_clients = listeners.iter().filter(|listener| listener.kind == Kind::Client);
+    of_clients.map(|listener| listener.rate_limited).max().unwrap_or(true)
 }
 
 pub(super) fn check(sites: &Sites, errors: &mut ConfigErrors) {

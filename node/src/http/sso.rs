@@ -272,7 +272,7 @@ async fn finish(
         return Err(refuse(StatusCode::FORBIDDEN, &text));
     }
     // The attempt counts against the address, because each one costs a request to the provider.
-    let wait = system.login_attempt(peer, None);
+    let wait = system.login_attempt(peer.into(), None);
     let wait = wait.ok_or_else(|| {
         refuse(StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please wait a minute.")
     })?;
@@ -281,7 +281,7 @@ async fn finish(
         .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref())
         .await;
     if !matches!(user, Err(BearerError::Invalid(_))) {
-        system.login_undecided(peer, None);
+        system.login_undecided(peer.into(), None);
     }
     let user = user.map_err(|error| failed(&flow.domain, &url, &error))?;
     let origin = forwarding::origin(request);

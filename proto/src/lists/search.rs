@@ -23,6 +23,8 @@ const CANDIDATES_FIRST: usize = 256;
 const WORDS_MAX: usize = 4;
 /// The number of entries that are read at once, if the first candidates have not filled the page.
 const ENTRIES_AT_ONCE: usize = 500;
+/// The number of records for which a user pays at most, whatever other sites report. A search with an index reads fewer.
+const RECORDS_MAX: usize = 40_000;
 /// The beginning of the field of a reply that has a [`Summary`]. No sort key begins so.
 const SUMMARY: char = '\n';
 
@@ -76,7 +78,7 @@ pub struct Matches {
     pub is_whole: bool,
     /// Whether the search has reached its limit of candidates before it had enough matches.
     pub is_cut: bool,
-    /// The number of records that were read.
+    /// The number of records that were read, up to 40,000.
     pub records: usize,
 }
 
@@ -109,7 +111,7 @@ impl Search {
             if let Some(json) = key.strip_prefix(SUMMARY) {
                 let summary: Summary = serde_json::from_str(json).unwrap_or_default();
                 matches.is_whole &= summary.is_whole;
-                matches.records = matches.records.saturating_add(summary.records);
+                matches.records = matches.records.saturating_add(summary.records).min(RECORDS_MAX);
                 cuts.extend(summary.cut_at);
             } else if let Some((number, json)) = value.split_first_chunk() {
                 let occupants = usize::try_from(u64::from_be_bytes(*number)).unwrap_or(usize::MAX);
@@ -342,5 +344,24 @@ impl<S: Store> Scan<'_, S> {
             limit = ENTRIES_AT_ONCE.min(CANDIDATES_MAX - checked);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_site_cannot_report_unlimited_work() {
+        let search = Search {
+            owner: String::new(),
+            filter: Filter::PublicRooms,
+            after: String::new(),
+            is_backwards: false,
+            limit: 1,
+        };
+        let json = serde_json::to_string(&Summary { records: usize::MAX, ..Summary::default() }).unwrap();
+        let reply = Reply::Map(vec![(format!("{SUMMARY}{json}"), vec![]); 2]);
+        assert_eq!(search.matches(reply).records, RECORDS_MAX);
     }
 }

@@ -19,7 +19,7 @@ use super::upgrade::{NewKeys, Upgrade};
 pub const ITERATIONS: u32 = 10_000;
 /// The minimum number of iterations (RFC 7677 §4).
 pub const ITERATIONS_MIN: u32 = 4_096;
-/// The maximum number of PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
+/// The maximum number of PBKDF2 iterations. Each login with PLAIN runs them on the server.
 pub const ITERATIONS_MAX: u32 = 1_000_000;
 
 /// Why a password cannot be used.
@@ -203,7 +203,8 @@ impl Credentials {
 impl Keys {
     /// Derives keys from a prepared password.
     pub(crate) fn derive(hash: Hash, password: &[u8], salt: &[u8], iterations: u32) -> Self {
-        Self::of_salted(hash, &hash.pbkdf2(password, salt, iterations), salt, iterations)
+        // Another site can have chosen the stored number. No password matches keys above the maximum.
+        Self::of_salted(hash, &hash.pbkdf2(password, salt, iterations.min(ITERATIONS_MAX)), salt, iterations)
     }
 
     /// Keys that match no password. They are the same for each call with this owner.

@@ -41,6 +41,8 @@ impl Stream {
         let common = settings.imported.scram.as_deref();
         let is_common = |hash: &Hash| common.map(|common| common.contains(hash));
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
+            // A guest stays at the visited site.
+            (Mechanism::Anonymous, Peer::Relayed(_)) => false,
             (_, Peer::Relayed(login)) => login.mechanisms.iter().any(|name| name == mechanism.name()),
             (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
             (Mechanism::Scram { hash, .. }, Peer::Named(named)) => {

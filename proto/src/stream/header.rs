@@ -156,7 +156,7 @@ pub(super) fn write_features(features: &[Element], step: &mut StreamStep<'_>) {
 }
 
 /// Whether a text can be a language tag (RFC 5646) or the name of a locale. The stream ignores other values.
-fn is_language(text: &str) -> bool {
+pub(super) fn is_language(text: &str) -> bool {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
     (1..=LANG_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_legal)
 }

@@ -30,6 +30,10 @@ impl Stream {
         let securing = matches!(state, State::TlsHandshake);
         let next = match (state, input) {
             (State::Closed, _) => return,
+            // Before a login, another site sends only the elements of that login. With bytes it could register accounts.
+            (_, Input::Bytes([_, ..])) if matches!(self.peer, Peer::Relayed(_)) => {
+                Err(StreamCondition::NotAuthorized.into())
+            }
             (state, Input::Bytes(bytes)) => {
                 self.state = state;
                 if !self.has_unparsed() {
@@ -317,6 +321,11 @@ impl Stream {
                 _,
                 ns::SASL | ns::SASL2,
             ) => self.sasl(state, element, step),
+            (State::AwaitingRelayedResponse(_), "auth" | "authenticate", ns::SASL | ns::SASL2) => {
+                // The new login can be for an account of another home.
+                let state = self.end_remote_login(step)?;
+                self.sasl(state, element, step)
+            }
             (State::AwaitingRelayedResponse(login), _, ns::SASL | ns::SASL2) => {
                 Ok(relay::pass_on(login, element, step))
             }

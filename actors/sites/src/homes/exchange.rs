@@ -16,7 +16,7 @@ use muster_proto::site::homes::{HomeEntry, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::HomeError;
 use super::records::HomesChanged;
@@ -29,6 +29,10 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The interval of exchanges without a cause.
 const INTERVAL: Duration = Duration::from_secs(300);
 const RECORDS_PER_PAGE: usize = 1_000;
+/// The number of pages of one bucket. All buckets then have 65 million records.
+const PAGES_MAX: usize = 256;
+/// The time limit for the exchange with one site, which delays the next exchange with the others.
+const FETCH_TIME_MAX: Duration = Duration::from_secs(600);
 const BUCKETS_AT_ONCE: usize = 8;
 
 /// Asks for the digests of all buckets.
@@ -161,12 +165,17 @@ impl Homes {
         let digests = (0..=u8::MAX).zip(registry.digests().into_iter().zip(theirs));
         let differing = digests.filter(|(_, (ours, theirs))| ours != theirs);
         let buckets = stream::iter(differing.map(|(bucket, _)| bucket)).map(Ok);
-        buckets.try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket)).await
+        let fetched =
+            buckets.try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket));
+        timeout(FETCH_TIME_MAX, fetched)
+            .await
+            .map_err(|_| HomeError::busy("The site sends its records too slowly."))?
     }
 
     async fn fetch_bucket(self: &Arc<Self>, site: SiteId, bucket: u8) -> Result<(), HomeError> {
         let (registry, mut next) = (self.options.sites.homes(), Some(String::new()));
-        while let Some(after) = next {
+        for _ in 0..PAGES_MAX {
+            let Some(after) = next.take() else { break };
             let (mut entries, after) = self.sites.ask(site, ReadRecords { bucket, after }).await?;
             next = after;
             // This site may have forgotten a removal that the other site still keeps.
@@ -178,6 +187,6 @@ impl Homes {
                 self.keep_records(site, entries).await?;
             }
         }
-        Ok(())
+        if next.is_none() { Ok(()) } else { Err(HomeError::busy("The site sends too many records.")) }
     }
 }

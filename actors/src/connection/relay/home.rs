@@ -23,6 +23,7 @@ use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
 use crate::key_derivation;
 use crate::other_sites::SiteConnection;
+use crate::overload::rate_limits::LoginSource;
 use crate::requests::{Request, SiteSenders};
 
 /// The time in which the visited site must send its first frame.
@@ -57,13 +58,12 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
         {
             return;
         }
-        // The visited site has delayed the connection already.
-        let Some((admission, _)) = context.overload.rate_limits.admit(client.address, client.is_rate_limited)
-        else {
+        let Some(admission) = context.overload.rate_limits.admit_relayed(client.address, visited) else {
             return crate::metrics::connection_refused();
         };
         let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
-        let listener = Arc::new(ClientListener::new(tls, client.is_rate_limited, None));
+        let is_limited = client.is_rate_limited_at_home(&context.options);
+        let listener = Arc::new(ClientListener::new(tls, is_limited, None));
         if let Some(stream) = Stream::relayed(client.stream, visited, key_derivation::seed(), &context.env())
         {
             let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
@@ -73,6 +73,11 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
 }
 
 impl Socket {
+    /// The origin for which the failed logins of this connection count.
+    pub(in crate::connection) fn login_source(&self) -> LoginSource {
+        LoginSource::new(self.peer(), if let Io::Relay(link) = &self.io { Some(link.peer) } else { None })
+    }
+
     /// Ends the connection when the visited site falls silent. A managed client can resume its session.
     pub(in crate::connection) fn watch_visited_site(ctx: &mut Context<Self>) {
         ctx.run_interval(HEARTBEAT_TIME, |socket, ctx| {

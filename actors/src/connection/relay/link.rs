@@ -18,7 +18,7 @@ const SILENT_INTERVALS_MAX: u8 = 5;
 
 /// One end of a relay.
 pub struct RelayLink {
-    peer: SiteId,
+    pub(super) peer: SiteId,
     stream: Box<dyn SiteStream>,
     /// Received bytes. The link stops reading at [`FRAME_BYTES_MAX`].
     input: Vec<u8>,

@@ -159,7 +159,9 @@ impl Socket {
         {
             frames += 1;
             match frame {
-                Some(RelayFrame::Data(bytes)) => self.unsent.buffer().extend_from_slice(&bytes),
+                Some(RelayFrame::Data(bytes)) if self.stream.is_relayed() => {
+                    self.unsent.buffer().extend_from_slice(&bytes)
+                }
                 Some(RelayFrame::Heartbeat) => {}
                 Some(RelayFrame::Managed) => self.io.reset_unless_shut_down(),
                 Some(frame) => self.feed(Input::Relay(frame), ctx),

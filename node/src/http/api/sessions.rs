@@ -202,7 +202,8 @@ pub(crate) async fn authenticate(
     let (account, peer) = (attempt.account, attempt.address);
     require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
-    let wait = system.login_attempt(peer, Some(account)).ok_or_else(|| {
+    let source = muster_actors::LoginSource::new(peer, site);
+    let wait = system.login_attempt(source, Some(account)).ok_or_else(|| {
         record(RATE_LIMITED, false);
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
@@ -210,7 +211,7 @@ pub(crate) async fn authenticate(
     let checked = system.accounts().log_in(account, password, system.iterations()).await;
     if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason }) = &checked {
         record(reason, false);
-        system.login_undecided(peer, Some(account));
+        system.login_undecided(source, Some(account));
         let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
@@ -221,7 +222,7 @@ pub(crate) async fn authenticate(
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         wrong_credentials()
     })?;
-    system.login_succeeded(peer, account);
+    system.login_succeeded(source, account);
     Ok(credentials)
 }
 

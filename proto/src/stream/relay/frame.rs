@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::options::Options;
 use crate::stream::{Framing, StreamError, TlsInfo};
 
 /// The maximum number of the stream's bytes in one frame.
@@ -33,7 +34,7 @@ pub enum RelayFrame {
     Continue,
     /// From the home: the login has failed. The visited site handles the next attempt, which can name another account.
     Failed,
-    /// From the home: it reads and writes the rest of the stream.
+    /// From the home: it reads and writes the rest of the stream. This takes effect only with a `<success/>`.
     TakenOver,
     /// From the home: the client has enabled stream management.
     Managed,
@@ -54,6 +55,13 @@ pub struct RelayedClient {
     pub is_direct_tls: bool,
     /// Its stream.
     pub stream: RelayedStream,
+}
+
+impl RelayedClient {
+    /// Whether a home with these options limits the failed logins of the client. The visited site can only turn the limits on.
+    pub fn is_rate_limited_at_home(&self, options: &Options) -> bool {
+        self.is_rate_limited || options.limits_relayed_logins
+    }
 }
 
 /// The state of a stream before a login.

@@ -4,6 +4,7 @@ use super::{RelayEffect, RelayFrame, RelayedStream};
 use crate::machine::Env;
 use crate::site::SiteId;
 use crate::stream::framing::StreamStep;
+use crate::stream::header::is_language;
 use crate::stream::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError};
 use crate::xml;
 use crate::xml::reader::Event;
@@ -21,9 +22,10 @@ pub(in crate::stream) struct RelayedLogin {
 
 impl Stream {
     /// Continues the stream of a client that is connected to another site. `seed` is as in [`Stream::new`].
-    /// `None`: the start tag cannot be read.
+    /// `None`: the domain is unknown, or the start tag cannot be read.
     pub fn relayed(relayed: RelayedStream, visited: SiteId, seed: [u8; 16], env: &Env<'_>) -> Option<Self> {
         let RelayedStream { id, framing, mut tls, start_tag, domain, lang, mechanisms } = relayed;
+        env.options.domain(&domain)?;
         let is_of_branch = visited != SiteId::PRIMARY;
         // The home cannot verify that a branch has seen a client certificate.
         tls.iter_mut().filter(|_| is_of_branch).for_each(|tls| tls.client_identities.clear());
@@ -33,7 +35,7 @@ impl Stream {
             is_header_sent: true,
             domain: Some(domain),
             peer: Peer::Relayed(Box::new(RelayedLogin { mechanisms, is_of_branch, is_answer_due: false })),
-            lang,
+            lang: lang.filter(|lang| is_language(lang)),
             ..Self::new(tls.map_or(Channel::Plain, Channel::tls), seed).framed(framing)
         };
         let mut reader = stream.new_reader(env);

@@ -24,13 +24,16 @@ use crate::site::{Location, SiteId};
 use crate::xml::reader::Reader;
 use crate::xml::{Build, el, writer};
 
+/// The bytes that are kept of an answer of the home: a WebSocket header and the start tag of `<success/>`.
+const ANSWER_BYTES_MAX: usize = 64;
+
 /// The effects of a stream that concern another site.
 #[derive(Debug)]
 pub enum RelayEffect {
     /// Ask the home for the [`super::offered_hashes`] of the account, and answer with [`Input::Hashes`].
     FindHashes(SiteId, BareJid),
     /// Connect to the home, and send [`RelayFrame::Open`] and this [`RelayFrame::Login`]. Answer with [`Input::Relay`] for
-    /// each control frame, or with [`Input::RelayLost`].
+    /// each control frame and for data before the takeover, or with [`Input::RelayLost`].
     Connect(SiteId, Box<RelayedStream>, RelayFrame),
     /// Send this frame to the other site, after all earlier output.
     Send(RelayFrame),
@@ -46,6 +49,31 @@ pub(super) struct RemoteLogin {
     ns: &'static str,
     method: LoginMethod,
     account: BareJid,
+    /// The first bytes that the home has written since the client's last element.
+    answer: Vec<u8>,
+    /// The home has sent [`RelayFrame::TakenOver`].
+    is_takeover_requested: bool,
+}
+
+impl RemoteLogin {
+    /// Whether the answer begins with `<success/>`. `None`: too few bytes have arrived.
+    fn is_success(&self, framing: Framing) -> Option<bool> {
+        // RFC 6455 §5.2.
+        let header_bytes = match (framing, self.answer.get(1)?) {
+            (Framing::Document | Framing::Elements, _) => 0,
+            (Framing::WebSocket, 126) => 4,
+            (Framing::WebSocket, 127) => 10,
+            (Framing::WebSocket, _) => 2,
+        };
+        let (xml, tag) = (self.answer.get(header_bytes..)?, format!("<success xmlns='{}'", self.ns));
+        (!tag.as_bytes().starts_with(xml)).then(|| xml.starts_with(tag.as_bytes()))
+    }
+}
+
+/// Ends a stream that the home has claimed without a success, as after a stream error. The home gets no further input.
+fn end_relay(step: &mut StreamStep<'_>) -> State {
+    send(RelayFrame::Disconnected, step);
+    State::RelayEnding
 }
 
 fn send(frame: RelayFrame, step: &mut StreamStep<'_>) {
@@ -69,7 +97,8 @@ pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> E
 }
 
 /// Passes on a further element of a login.
-pub(super) fn pass_on(login: Box<RemoteLogin>, element: &Element, step: &mut StreamStep<'_>) -> State {
+pub(super) fn pass_on(mut login: Box<RemoteLogin>, element: &Element, step: &mut StreamStep<'_>) -> State {
+    login.answer.clear();
     send(login_frame(element), step);
     State::AwaitingHome(login)
 }
@@ -137,7 +166,13 @@ impl Stream {
         begin: &Element,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let login = Box::new(RemoteLogin { ns: login.ns(), method: login.method(), account });
+        let login = Box::new(RemoteLogin {
+            ns: login.ns(),
+            method: login.method(),
+            account,
+            answer: Vec::new(),
+            is_takeover_requested: false,
+        });
         let is_offer_guessed = matches!(&self.peer, Peer::Named(named) if named.is_offer_guessed && named.account == login.account);
         let why = match (step.options.location(&login.account), &self.peer) {
             (Location::Moving | Location::Here, _) => "the account moves to another site",
@@ -187,23 +222,45 @@ impl Stream {
                 Ok(State::AwaitingRelayedResponse(login))
             }
             // The home has written, logged and counted the failure.
-            (State::AwaitingHome(_), Input::Relay(RelayFrame::Failed)) => {
-                step.push(Effect::Relay(RelayEffect::Disconnect));
-                self.count_failure(step)
+            (State::AwaitingHome(_), Input::Relay(RelayFrame::Failed)) => self.end_remote_login(step),
+            (state, Input::Relay(RelayFrame::Data(bytes))) => {
+                step.write(|_, out| out.extend_from_slice(&bytes));
+                let State::AwaitingHome(mut login) = state else { return Ok(state) };
+                login.answer.extend(bytes.iter().take(ANSWER_BYTES_MAX - login.answer.len()));
+                Ok(self.check_takeover(login, step))
             }
-            (_, Input::Relay(RelayFrame::TakenOver)) => {
-                step.push(Effect::Relay(RelayEffect::TakenOver));
-                (self.reader, self.peer) = (None, Peer::Unknown);
-                if let Channel::Tls(tls_info) = &mut self.channel {
-                    *tls_info = None;
-                }
-                Ok(State::Relayed)
+            (State::AwaitingHome(mut login), Input::Relay(RelayFrame::TakenOver)) => {
+                login.is_takeover_requested = true;
+                Ok(self.check_takeover(login, step))
             }
+            (_, Input::Relay(RelayFrame::TakenOver)) => Ok(end_relay(step)),
             (State::AwaitingHome(login), Input::RelayLost(why)) => {
                 self.refuse_remote_login(*login, why.into(), step)
             }
             // A client whose turn it is learns of a loss after its response.
             (state, _) => Ok(state),
+        }
+    }
+
+    /// Ends a login that has failed at the home, or that the client has abandoned.
+    pub(super) fn end_remote_login(&mut self, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
+        step.push(Effect::Relay(RelayEffect::Disconnect));
+        self.count_failure(step)
+    }
+
+    /// Gives the stream to the home once it has asked for that and has written a success. With SASL2 the request can come first.
+    fn check_takeover(&mut self, login: Box<RemoteLogin>, step: &mut StreamStep<'_>) -> State {
+        match login.is_success(self.framing).filter(|_| login.is_takeover_requested) {
+            None => State::AwaitingHome(login),
+            Some(false) => end_relay(step),
+            Some(true) => {
+                step.push(Effect::Relay(RelayEffect::TakenOver));
+                (self.reader, self.peer) = (None, Peer::Unknown);
+                if let Channel::Tls(tls_info) = &mut self.channel {
+                    *tls_info = None;
+                }
+                State::Relayed
+            }
         }
     }
 

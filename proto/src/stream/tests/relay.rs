@@ -75,11 +75,13 @@ impl Journey {
             Effect::Write(bytes) => self.written.extend(bytes),
             Effect::Relay(RelayEffect::Connect(HOME, stream, login)) => {
                 let (address, stream) = ([192, 0, 2, 1].into(), *stream);
-                let client = RelayedClient { address, is_rate_limited: true, is_direct_tls: false, stream };
+                let client = RelayedClient { address, is_rate_limited: false, is_direct_tls: false, stream };
                 let RelayFrame::Open(client) = over_the_wire(&RelayFrame::Open(client.into())) else {
                     panic!()
                 };
                 let mut home = site(HOME, Channel::Clear);
+                home.options.limits_relayed_logins = true;
+                assert!(client.is_rate_limited_at_home(&home.options), "the home decides");
                 let (options, features) = (&home.options, &home.features);
                 let env = Env {
                     now: Timestamp(1),
@@ -111,7 +113,8 @@ impl Journey {
     fn step_home(&mut self) {
         let home = self.home.as_mut().unwrap();
         match home.next() {
-            Effect::Write(bytes) => self.written.extend(bytes),
+            Effect::Write(bytes) if self.visited.stream.is_relayed() => self.written.extend(bytes),
+            Effect::Write(bytes) => self.visited.answers(Input::Relay(RelayFrame::Data(bytes))),
             Effect::Relay(RelayEffect::Send(frame)) => {
                 self.visited.answers(Input::Relay(over_the_wire(&frame)))
             }
@@ -306,4 +309,41 @@ fn the_home_accepts_no_client_certificate_from_a_branch() {
     let mut journey = Journey::on(Channel::tls(tls));
     assert!(journey.says(HEADER).contains("EXTERNAL"));
     assert!(journey.says(&auth("EXTERNAL", JULIET)).contains("<failure"));
+}
+
+#[test]
+fn a_home_that_has_written_no_success_does_not_get_the_next_login() {
+    use RelayFrame::{Continue, Data, TakenOver};
+    let failure = || Data(format!("<failure {SASL}><not-authorized/></failure>").into());
+    for frames in [
+        vec![TakenOver],
+        vec![failure(), TakenOver],
+        vec![TakenOver, failure()],
+        vec![failure(), Continue],
+        vec![failure(), Continue, TakenOver],
+        vec![failure(), Data(format!("<success {SASL}/>").into()), TakenOver],
+    ] {
+        let mut visited = Journey::opened().visited;
+        visited.says(&auth("PLAIN", "\0juliet\0r0m30"));
+        frames.iter().for_each(|frame| visited.answers(Input::Relay(frame.clone())));
+        visited.effects.clear();
+        visited.says(&auth("PLAIN", "\0mantua-romeo\0r0m30"));
+        assert!(
+            !visited.effects.iter().any(|it| matches!(it, Effect::Relay(RelayEffect::Send(_)))),
+            "{frames:?}"
+        );
+    }
+}
+
+#[test]
+fn the_home_checks_the_language_and_reads_no_bytes_before_the_login() {
+    for (lang, is_kept) in [("it".to_owned(), true), ("a".repeat(65), false), ("en'".to_owned(), false)] {
+        let mut journey = Journey::opened();
+        journey.visited.stream.lang = Some(lang.into());
+        journey.says(&auth("SCRAM-SHA-256", "n,,n=juliet,r=abc"));
+        let mut home = journey.home.unwrap();
+        assert_eq!(home.stream.lang.is_some(), is_kept);
+        home.says("<iq");
+        assert!(home.stream.is_closed());
+    }
 }

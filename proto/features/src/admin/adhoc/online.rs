@@ -64,7 +64,7 @@ impl Online {
             return Field::new(FieldKind::JidMulti, self.var).label(self.label).values(accounts);
         }
         let number = match self.which {
-            UserFilter::Online => users.active + users.idle,
+            UserFilter::Online => users.total(),
             UserFilter::Active => users.active,
             UserFilter::Idle => users.idle,
         };
