@@ -20,6 +20,8 @@ use crate::runtime::http_client::{HttpClient, Limits};
 /// The timeout of a request. A drain or a large import takes longest.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(600);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// The number of pages of a list. Another site can invent entries without end.
+const PAGES_MAX: usize = 20_000;
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub(super) const JSON: &str = "application/json";
 
@@ -113,7 +115,7 @@ impl Remote {
     /// Reads all pages of a list. `field` names the list in each page.
     pub(super) fn get_all<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>, Failure> {
         let (mut all, mut after, mut missing) = (Vec::new(), String::new(), BTreeSet::new());
-        loop {
+        for _ in 0..PAGES_MAX {
             let mut page =
                 self.get(&format!("{path}?limit=1000&after={}", uri::encode(&after)))?.into_result()?;
             all.extend(serde_json::from_value::<Vec<T>>(page[field].take()).map_err(to_failure)?);
@@ -127,6 +129,7 @@ impl Remote {
                 None => return Ok(all),
             }
         }
+        Err(to_failure(format!("the list has more than {PAGES_MAX} pages")))
     }
 
     pub(super) fn delete(&self, path: &str) -> Result<Response, Failure> {
