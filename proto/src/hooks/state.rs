@@ -228,7 +228,7 @@ impl States {
     }
 
     /// Whether a field of [`FEATURES`] has the type of its state. An unknown state has no type.
-    pub(crate) fn decodes(field: &str, json: &[u8]) -> bool {
+    pub fn decodes(field: &str, json: &[u8]) -> bool {
         let states = Self::collect(&[(field.to_owned(), String::from_utf8_lossy(json).into_owned())]);
         !states.0.iter().any(Entry::is_damaged)
     }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Batch, StartError, Storage};
 use muster_proto::archive::HISTORY;
+use muster_proto::domains::{DOMAINS, DomainState};
+use muster_proto::hooks::{FEATURES, Features, States};
 use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS};
 use muster_proto::store::{Key, Write, catalogue};
 use muster_proto::upload::FileLocation;
@@ -16,6 +18,7 @@ use super::format::Writer;
 use super::*;
 use crate::config::{Config, KeyFile};
 use crate::runtime::data_dir::write_private;
+use crate::runtime::domains::DomainRecord;
 use crate::runtime::setup;
 
 const EVERYTHING: Choices = Choices { files: true, secret: true };
@@ -113,25 +116,65 @@ async fn every_collection_is_restored_except_those_of_processes() {
     new.start().await.unwrap();
 }
 
-/// The file has the format and the records of build b734912e, and must never be written again. Its secrets belong to no server.
+/// Whether a record has the shape and the types of its table. Two tables leave the type to their readers.
+fn decodes(record: Record<'_>) -> bool {
+    let (shape, field) = match record.position {
+        Position::Document => (catalogue::Shape::Document, ""),
+        Position::Field(field) => (catalogue::Shape::Map, field),
+        Position::Entry(_) => (catalogue::Shape::Log, ""),
+    };
+    let Record { collection, value, .. } = record;
+    catalogue::find(collection).is_some_and(|table| table.shape == shape && (table.decodes)(field, value))
+        && (collection != FEATURES.name || States::decodes(field, value))
+        && (collection != DOMAINS.name || serde_json::from_slice::<DomainRecord>(value).is_ok())
+}
+
+/// Build b734912e wrote the file, and no later build may replace it. Its secrets belong to no server.
 #[tokio::test]
 async fn the_oldest_supported_backup_is_restored() {
     use muster_proto::accounts::stored::CREDENTIALS;
-    use muster_proto::{archive, room, sasl, store::Page};
-    let (new, hall) = (Server::new(IN_DIRECTORY).await, "r243e0b70@conference.localhost");
+    use muster_proto::runtime_settings::{LiveSettings, SETTINGS};
+    use muster_proto::store::{CLUSTER, Codec};
+    use muster_proto::{invitations::Token, room, sasl};
+    use serde_json::json;
+    // The features register the types of their states.
+    drop(Features::new(muster_features::all()));
+    let (new, hall) = (Server::new(IN_DIRECTORY).await, "hall@conference.localhost");
     new.restore(include_bytes!("golden/oldest.backup")).await.unwrap();
     new.start().await.unwrap();
+    let mut count = 0;
+    let mut visit = |record: Record<'_>| {
+        if record.collection != "lock" {
+            assert!(decodes(record), "{}: {}", record.collection, String::from_utf8_lossy(record.value));
+            count += 1;
+        }
+        ControlFlow::Continue(())
+    };
+    storage::scan(&new.config.storage, &mut visit).await.unwrap();
+    assert_eq!(count, 158);
+
     let store = &*new.storage;
-    let keys = CREDENTIALS.get("v@localhost").read(store).await.unwrap();
-    assert!(sasl::is_password("pw", keys.as_ref(), 4_096));
-    assert!(room::ROOM.get(hall).read(store).await.unwrap().is_some());
-    assert_eq!(room::AFFILIATIONS.all(hall).read(store).await.unwrap()[0].0.as_str(), "v@localhost");
-    let history = archive::HISTORY.page(hall, Page { limit: 9, ..Page::default() });
-    assert_eq!(history.read(store).await.unwrap().len(), 1);
-    let token = muster_proto::invitations::Token::parse("c6779bf460a269182c279e51", "localhost").unwrap();
-    let records = new.records().await;
-    assert!(records.iter().any(|(table, record)| table == "invitations" && record.contains(&token.id)));
-    assert_eq!(records.iter().filter(|(table, _)| table != "lock").count(), 28, "{records:#?}");
+    let keys = CREDENTIALS.get("juliet@localhost").read(store).await.unwrap();
+    assert!(sasl::is_password("pw", keys.as_ref(), 10_000));
+    assert!(CREDENTIALS.get("paris@localhost").read(store).await.unwrap().unwrap().disabled);
+    let stored = room::ROOM.get(hall).read(store).await.unwrap();
+    assert_eq!(json!(stored)["config"]["password"], "rose");
+    let ban = room::AFFILIATIONS.get(hall, &"tybalt@localhost".parse().unwrap()).read(store).await.unwrap();
+    assert_eq!(json!(ban)["affiliation"], "outcast");
+    let domain = DOMAINS.with(Codec::<DomainRecord>::JSON).get(CLUSTER, "mantua.example");
+    assert_eq!(domain.read(store).await.unwrap().unwrap().state, DomainState::Suspended);
+    let token = Token::parse("6183f2acc8f42ea27a835ad6", "localhost").unwrap();
+    let invitation = INVITATIONS.get("localhost", &token.id).read(store).await.unwrap().unwrap();
+    assert_eq!(invitation.name.as_deref(), Some("friar"));
+    let live = LiveSettings::default();
+    live.replace(
+        "localhost",
+        live.revision("localhost"),
+        SETTINGS.raw().all("localhost").read(store).await.unwrap(),
+    );
+    let settings = live.for_domain("localhost");
+    assert!(settings.blocked.contains("spammer@localhost") && !settings.blocks_all());
+    assert!(settings.allowed.contains("verona.example") && settings.admins.contains("benvolio@localhost"));
 }
 
 #[tokio::test]
