@@ -165,7 +165,7 @@ async fn the_oldest_supported_backup_is_restored() {
     assert_eq!(domain.read(store).await.unwrap().unwrap().state, DomainState::Suspended);
     let token = Token::parse("6183f2acc8f42ea27a835ad6", "localhost").unwrap();
     let invitation = INVITATIONS.get("localhost", &token.id).read(store).await.unwrap().unwrap();
-    assert_eq!(invitation.name.as_deref(), Some("friar"));
+    assert_eq!(invitation.name.as_deref(), Some("friar@localhost"));
     let live = LiveSettings::default();
     live.replace(
         "localhost",
