@@ -9,6 +9,7 @@ use muster_proto::stanza::{Stanza, Trace};
 
 use super::System;
 use crate::completion::{DeliveryContext, IdempotencyKey};
+use crate::overload::rate_limits::LoginSource;
 use crate::requests::{RequestError, Requests};
 use crate::router::entity_requests::{parse_response, until_safe};
 
@@ -52,17 +53,17 @@ impl System {
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
     /// attempts have failed.
-    pub fn login_attempt(&self, source: crate::LoginSource, account: Option<&BareJid>) -> Option<Duration> {
+    pub fn login_attempt(&self, source: LoginSource, account: Option<&BareJid>) -> Option<Duration> {
         self.context().overload.rate_limits.attempt(source, account).ok()
     }
 
     /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
-    pub fn login_undecided(&self, source: crate::LoginSource, account: Option<&BareJid>) {
+    pub fn login_undecided(&self, source: LoginSource, account: Option<&BareJid>) {
         self.context().overload.rate_limits.refund(source, account);
     }
 
     /// The account has logged in from this address.
-    pub fn login_succeeded(&self, source: crate::LoginSource, account: &BareJid) {
+    pub fn login_succeeded(&self, source: LoginSource, account: &BareJid) {
         self.context().overload.rate_limits.succeeded(source, account);
     }
 }

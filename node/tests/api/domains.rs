@@ -255,7 +255,7 @@ fn the_next_user_of_a_removed_administrators_name_has_no_role() {
 
 #[test]
 fn a_damaged_domain_is_suspended_until_its_record_is_repaired() {
-    let api = Api::with("");
+    let api = Api::with("[[domain]]\nname = \"capulet.lit\"");
     api.does("POST", "/domains", "/domains", json!({ "name": VERONA }));
     let storage = api.running.as_ref().unwrap().system().unwrap().storage();
     let leads_to = |writes, state: &str| {
