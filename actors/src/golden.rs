@@ -161,8 +161,9 @@ fn records_on_file_are_read() {
 /// The samples have the defaults of these two settings. They are the last two fields.
 #[test]
 fn the_configuration_of_a_room_keeps_its_settings_on_links() {
-    let json = r#"{"slow_mode_seconds":20,"forward_mentions":true}"#;
-    let config: room::config::Config = serde_json::from_str(json).unwrap();
+    let mut json = serde_json::to_value(room::config::Config::default()).unwrap();
+    (json["slow_mode_seconds"], json["forward_mentions"]) = (20.into(), true.into());
+    let config: room::config::Config = serde_json::from_str(&json.to_string()).unwrap();
     for version in supported() {
         NodeMessage::with_version(version, || {
             let payload = bench::payload(&config).unwrap();
