@@ -69,6 +69,7 @@ pub(crate) async fn check(
             .decrypt(account.as_str(), sealed)
             .and_then(|json| serde_json::from_slice::<Record>(&json).ok());
         record.ok_or_else(|| {
+            TOTP.report_damage(account.as_str(), "");
             StoreError::Failed("the TOTP secret is unreadable: run `muster user reset-totp`".into())
         })
     };

@@ -20,7 +20,7 @@
 //!
 //! A node refuses messages for a kind of entity that it does not know, and keeps no replica of such an entity.
 //!
-//! State of features needs none of this: `feature/state.rs` sends it as JSON, and carries state along that it does not know.
+//! State of features needs none of this: `hooks/state.rs` sends it as JSON, and carries state along that it does not know.
 //!
 //! # What is stored
 //! Documents are JSON and stanzas are XML, so they name their fields. A new field has `#[serde(default)]`, and no field is
