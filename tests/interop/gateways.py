@@ -86,7 +86,9 @@ async def channel(cluster, base, irc, chosen):
 
     for number in range(MESSAGES):
         if number == MESSAGES // 2:
-            assert "0" in heard, "nothing has come from the channel"
+                        # On a busy machine the node can have a backlog, which would be lost with it.
+            await until_async(lambda: str(number - 5) in heard)
+
             os.kill(int((cluster / f"node-{killed}" / "pid").read_text()), signal.SIGKILL)
         romeo.send_message(room, str(number), mtype="groupchat")
         nurse.say(f"PRIVMSG {CHANNEL} :{number}")

@@ -135,12 +135,19 @@ pub struct Item {
     /// The id of the item.
     pub id: String,
     /// The size of its content.
+    #[serde(deserialize_with = "item_size")]
     pub bytes: usize,
     /// When it was published, in milliseconds since 1970. Later items have greater numbers.
     pub at: u64,
     /// The publisher, if it was not the account itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<BareJid>,
+}
+
+/// Refuses a size of 4 GiB or more, so that sums of sizes cannot overflow.
+fn item_size<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
+    let bytes = usize::deserialize(deserializer)?;
+    u32::try_from(bytes).map(|_| bytes).map_err(serde::de::Error::custom)
 }
 
 /// A change of one node: entries with `None` are removed.
@@ -498,4 +505,15 @@ pub(super) fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>)
         Some(value) => map.insert(key, value),
         None => map.remove(&key),
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_item_with_an_impossible_size_is_damaged() {
+        let item = |bytes: u64| Item::deserialize(serde_json::json!({ "id": "a", "bytes": bytes, "at": 1 }));
+        assert!(item(1 << 20).is_ok() && item(u64::MAX).is_err());
+    }
 }

@@ -298,11 +298,13 @@ fn is_page(page: &Value, member: &str, cursor: &Cursor, may_be_short: bool) -> b
         && page["next"].as_str().is_none_or(|next| next > cursor.after.as_str() && is_end(next))
 }
 
-/// Writes the sending site into each entry. It removes the addresses that have another home, which lists them itself.
+/// Writes the sending site into each entry. It removes addresses that are not normalised or have another home.
 fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) -> bool) {
     let Some(entries) = entries.as_array_mut() else { return };
-    let address = |jid: &str| BareJid::new(jid).ok().filter(|address| address.as_str() == jid);
-    entries.retain(|entry| !entry["jid"].as_str().and_then(address).is_some_and(|it| is_elsewhere(&it)));
+    let address = |jid: &str| Jid::new(jid).ok().filter(|address| address.as_str() == jid);
+    entries.retain(|entry| {
+        entry["jid"].as_str().and_then(address).is_some_and(|it| !is_elsewhere(&it.to_bare()))
+    });
     for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
         entry.insert("site".into(), site.into());
     }
@@ -368,7 +370,8 @@ mod tests {
 
     #[test]
     fn a_site_lists_entries_only_in_its_own_name() {
-        let mut entries = json!([{ "jid": "ghost@a.lit", "site": "verona" }, { "jid": "juliet@a.lit" }]);
+        let addresses = ["ghost@a.lit", "juliet@a.lit", "Juliet@a.lit", "juliet@a.lit/x"];
+        let mut entries = json!(addresses.map(|jid| json!({ "jid": jid, "site": "verona" })));
         attribute(&mut entries, "mantua", |address| address.as_str() == "juliet@a.lit");
         assert_eq!(entries, json!([{ "jid": "ghost@a.lit", "site": "mantua" }]));
     }
