@@ -100,8 +100,13 @@ fn log_in(mut stream: impl Read + Write) {
     assert!(answer.contains("sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"), "{answer}");
     assert!(answer.contains("sec-websocket-protocol: xmpp\r\n"), "{answer}");
     say(&mut stream, OPEN);
-    assert!(until(&mut stream, "</stream:features>").contains("<mechanism>ANONYMOUS</mechanism>"));
-    say(&mut stream, "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'>=</auth>");
+    let features = until(&mut stream, "</stream:features>");
+    assert!(features.contains("<mechanism>ANONYMOUS</mechanism>"));
+    assert!(
+        !["-PLUS", "-EXPR", "-ENDP", "channel-binding"].iter().any(|it| features.contains(it)),
+        "{features}"
+    );
+    say(&mut stream, "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'/>");
     until(&mut stream, "<success");
     say(&mut stream, OPEN);
     until(&mut stream, "</stream:features>");

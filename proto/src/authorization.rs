@@ -228,7 +228,7 @@ impl Options {
         self.has_role(account) || self.is_named_in_settings(account)
     }
 
-    /// Whether a setting gives this address a role, or names it as a contact (XEP-0157), which receives reports of abuse.
+    /// Whether a setting gives this address a role or an exemption, or names it as a contact (XEP-0157), which receives reports of abuse.
     /// Only the contacts of its own domain and of configured domains count.
     pub fn is_named_in_settings(&self, account: &BareJid) -> bool {
         let names_account = |uri: &String| {
@@ -240,6 +240,7 @@ impl Options {
         let mut domains = self.domains.configured().chain(self.domain(account.domain().as_str()));
         self.roles.admins.contains(account)
             || self.roles.viewers.contains(account)
+            || self.limits.exempt_accounts.contains(account)
             || !self.domains.administered_by(account).is_empty()
             || !self.runtime_settings.administered_by(account.as_str()).is_empty()
             || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))

@@ -94,6 +94,8 @@ pub struct Domain {
     pub admins: Vec<BareJid>,
     /// Whether clients may log in without an account (SASL ANONYMOUS).
     pub anonymous: bool,
+    /// Whether SASL ANONYMOUS is the only mechanism.
+    pub anonymous_only: bool,
     /// Whether clients without an account may exchange stanzas with other servers (XEP-0175 §3).
     pub anonymous_federation: bool,
     /// The users who may create rooms (XEP-0045 §10.1.1).
@@ -304,6 +306,8 @@ crate::with_defaults! {
         pub sent_bytes_per_day_max: usize = 256 * 1024 * 1024,
         /// Work that one account may cause in a minute, in points. A small request is one point, a query of an archive 50.
         pub work_per_minute_max: usize = 30_000,
+        /// Accounts without these three rate limits, and with a higher limit of directed presence.
+        pub exempt_accounts: Vec<BareJid>,
 
         /// Occupants of one room.
         pub room_occupants_max: usize = 2_000,

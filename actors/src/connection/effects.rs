@@ -8,7 +8,7 @@ use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::machine::SessionRequest;
-use muster_proto::sasl::{Failure, Mechanism, Refusal};
+use muster_proto::sasl::{Failure, Refusal};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::store::StoreError;
@@ -18,11 +18,9 @@ use muster_proto::stream::{
 
 use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
-use crate::diagnostics::RATE_LIMITED;
 use crate::federation::dane::PeerCertificates;
 use crate::key_derivation;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
-use crate::overload::rate_limits::TooManyFailures;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -32,9 +30,15 @@ impl Socket {
     pub(super) fn feed(&mut self, input: Input<'_>, ctx: &mut Context<Self>) {
         let mut effects = Vec::new();
         let context = self.context.clone();
+        if self.login.is_some() {
+            self.resume_attempt();
+        }
         self.stream.handle(input, &context.env(), &mut effects);
         for effect in effects {
             self.perform(effect, ctx);
+        }
+        if self.login.is_some() && !self.stream.is_waiting_for_server() {
+            self.suspend_attempt();
         }
     }
 
@@ -52,6 +56,7 @@ impl Socket {
             Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => {
+                self.note_password_test();
                 let (options, domain) =
                     (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
                 let derived = key_derivation::offload(&domain, move || derivation.run());
@@ -166,9 +171,7 @@ impl Socket {
 
     fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
         crate::metrics::muster_logins_total().increment(1);
-        if self.take_attempt().as_ref() == Some(account) {
-            self.context.overload.rate_limits.succeeded(self.login_source(), account);
-        }
+        self.count_success(account);
         self.record_login(account, method);
     }
 
@@ -186,54 +189,12 @@ impl Socket {
             );
         }
         self.record_login_failure(account, &method, reason);
-        // Only failures that can be password guesses count against the address and the account.
-        let is_guess = self.note_guess(false)
-            || matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
-        if is_guess {
-            crate::metrics::muster_login_failures_total().increment(1);
-        }
         self.note_token(None);
-        let is_judged = is_guess || refusal.failure == Failure::AccountDisabled;
-        // `verify_bearer` has counted a bearer token.
-        let is_counted = self.listener.rate_limited && mechanism != Mechanism::OAuthBearer.name();
-        match (self.take_attempt(), is_judged && is_counted) {
-            // The refund goes to the account that was charged. The client can name another account in the failed attempt.
-            (Some(charged), false) => {
-                self.context.overload.rate_limits.refund(self.login_source(), Some(&charged))
-            }
-            // The login failed before the account was looked up.
-            (None, true) => drop(self.context.overload.rate_limits.attempt(self.login_source(), account)),
-            (Some(_), true) | (None, false) => {}
-        }
+        self.count_failure(account, mechanism, refusal);
     }
 
-    /// Counts a login attempt, and looks up the keys of the account when the rate limit allows it.
-    fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        self.take_limit();
-        if !self.listener.rate_limited {
-            return self.fetch_keys(account, ctx);
-        }
-        match self.context.overload.rate_limits.attempt(self.login_source(), Some(&account)) {
-            Ok(wait) => {
-                self.note_attempt(account.clone());
-                if wait.is_zero() {
-                    return self.fetch_keys(account, ctx);
-                }
-                ctx.run_later(wait, |socket, ctx| {
-                    socket.fetch_keys(account, ctx);
-                    socket.wake();
-                });
-            }
-            Err(TooManyFailures) => {
-                crate::metrics::muster_logins_throttled_total().increment(1);
-                self.note_limit(RATE_LIMITED);
-                let throttled = Err(StoreError::Unavailable("too many failed logins".into()));
-                self.feed(Input::Credentials(throttled), ctx);
-            }
-        }
-    }
-
-    fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
+    /// Looks up the keys of the account when a login permit is available.
+    pub(super) fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         let entered = self.with_login_permit(LoginPriority::Authenticate, ctx, |socket, ctx| {
             let providers = socket.context.providers.clone();
             let revision = providers.cache.revision();

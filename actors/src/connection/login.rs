@@ -26,9 +26,9 @@ pub(super) struct LoginState {
     keys: Option<Vec<u8>>,
     /// The user whose SCRAM keys were fetched last, if that user has no account yet.
     new_user: Option<Box<External>>,
-    /// The account for which the current attempt was counted against the limits.
-    charged: Option<BareJid>,
-    /// The current attempt tests a password against a verifier, so any failure counts against the limits.
+    /// The current attempt, if the listener has rate limits.
+    pub(super) attempt: Option<super::guesses::OpenAttempt>,
+    /// The current attempt tests a password against a verifier, so a temporary failure counts against the limits.
     is_guess: bool,
     /// The name of the client's stored tokens, if the client has used or received one.
     token: Option<String>,
@@ -44,18 +44,6 @@ impl Socket {
         if let Some(login) = &mut self.login {
             login.permit = permit;
         }
-    }
-
-    /// Notes that the current attempt was counted for this account.
-    pub(super) fn note_attempt(&mut self, account: BareJid) {
-        if let Some(login) = &mut self.login {
-            login.charged = Some(account);
-        }
-    }
-
-    /// Ends the current attempt. Returns the account for which the attempt was counted.
-    pub(super) fn take_attempt(&mut self) -> Option<BareJid> {
-        self.login.as_mut()?.charged.take()
     }
 
     /// Notes whether the current attempt tests a password against a verifier. Returns the previous value.
@@ -86,7 +74,8 @@ impl Socket {
     }
 
     /// Lets the provider of the account check a password. The login holds no permit meanwhile, because a source can be slow.
-    pub(super) fn verify_password(&self, check: PasswordCheck, ctx: &mut Context<Self>) {
+    pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
+        self.note_password_test();
         let host = self.context.accounts();
         let (account, iterations) = (check.account.clone(), self.context.options.sasl_iterations);
         let verdict = async move { host.log_in(&check.account, &check.password, iterations).await };

@@ -9,6 +9,7 @@ pub(crate) mod certificate_selection;
 pub(crate) mod dialer;
 mod effects;
 pub mod fence;
+mod guesses;
 mod io;
 mod key_upgrades;
 pub mod listener;
@@ -357,6 +358,7 @@ impl Socket {
     fn detach(&mut self, resumable: bool) {
         self.sid = None;
         self.set_login_permit(None);
+        self.suspend_attempt();
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
             let gone = SessionInput::Closed { socket: self.id, resumable };
             self.call_entity(account, gone, DeliveryContext::default());

@@ -348,3 +348,40 @@ async fn a_client_notices_that_its_node_was_killed() {
         }
     }
 }
+
+/// A client of a listener with rate limits. It has named Romeo in its header, and has then sent this text.
+fn limited(context: &Arc<NodeContext>, text: &str) -> TcpStream {
+    let listener = crate::ClientListener::new(crate::ListenerTls::None, true, None);
+    let (_, mut client) = testing::connection_to(context, listener);
+    let header = "<stream:stream from='romeo@capulet.lit' to='capulet.lit' version='1.0' xmlns='jabber:client' \
+                  xmlns:stream='http://etherx.jabber.org/streams'>";
+    client.write_all(format!("{header}{text}").as_bytes()).unwrap();
+    client.set_nonblocking(true).unwrap();
+    TcpStream::from_std(client).unwrap()
+}
+
+#[actix::test]
+async fn only_tested_passwords_count_and_parallel_attempts_get_no_more_tests() {
+    let context = context(Limits { failures_per_account_max: 1, ..Limits::default() }).await;
+    let sasl = "xmlns='urn:ietf:params:xml:ns:xmpp-sasl'";
+    let auth = |mechanism: &str, text: &str| format!("<auth {sasl} mechanism='{mechanism}'>{text}</auth>");
+    // `n,,n=romeo,r=abc`, the right password, and a wrong one.
+    let scram = auth("SCRAM-SHA-1", "biwsbj1yb21lbyxyPWFiYw==");
+    let (right, wrong) = (auth("PLAIN", "AHJvbWVvAHIwbTMw"), auth("PLAIN", "AHJvbWVvAHg="));
+    let mut named = limited(&context, "");
+    hears(&mut named, "</stream:features>").await;
+    let mut challenged = limited(&context, &scram);
+    hears(&mut challenged, "</challenge>").await;
+    for mut client in [(); 3].map(|()| limited(&context, &right)) {
+        hears(&mut client, "<success").await;
+    }
+    let mut answers = String::new();
+    for mut client in [(); 3].map(|()| limited(&context, &wrong)) {
+        answers += &hears(&mut client, "</failure>").await;
+    }
+    assert_eq!(answers.matches("<not-authorized").count(), 1, "{answers}");
+    for (mut client, text) in [(named, right), (challenged, format!("<response {sasl}>=</response>"))] {
+        client.write_all(text.as_bytes()).await.unwrap();
+        hears(&mut client, "<temporary-auth-failure").await;
+    }
+}

@@ -76,6 +76,8 @@ pub struct RateLimits {
     accepts: Mutex<TokenBucket>,
     accept_rate: Rate,
     attempts: Mutex<Attempts>,
+    /// The counted attempts that have no result yet. A connection has one at most.
+    pub(crate) undecided: KeyedSemaphore<(LoginSource, BareJid)>,
 }
 
 /// The new connections of an address.
@@ -169,6 +171,7 @@ impl RateLimits {
             accepts: Mutex::default(),
             accept_rate: Rate { tokens: burst, period: Duration::from_secs(burst) / per_second.max(1) },
             attempts: Mutex::default(),
+            undecided: KeyedSemaphore::new(usize::MAX, usize::MAX),
             limits,
         }
     }

@@ -41,6 +41,11 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
         Self(Arc::new(Mutex::new(Counts { available, per_key_max, held: HashMap::new() })))
     }
 
+    /// Whether this key has a permit.
+    pub fn is_held(&self, key: &K) -> bool {
+        self.0.lock().held.contains_key(key)
+    }
+
     /// A permit for this key. `None`: the key or the semaphore is at its limit.
     pub fn try_acquire(&self, key: K) -> Option<Permit<K>> {
         let mut counts = self.0.lock();

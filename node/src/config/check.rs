@@ -420,6 +420,13 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
         let fix = "10000 is the least that RFC 6120 §13.12 allows; 262144 is the default";
         errors.at("limits.stanza_bytes_max", "is too small", fix);
     }
+    for account in &limits.exempt_accounts {
+        if account.node().is_none() || !BareJid::new(account.as_str()).is_ok_and(|normal| normal == *account)
+        {
+            let fix = "write it in lower case, for example \"bot@example.org\"";
+            errors.at("limits.exempt_accounts", format!("{account} is not the address of an account"), fix);
+        }
+    }
     // A limit of 0 would refuse every client. Only two keys give 0 a meaning.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {

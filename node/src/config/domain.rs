@@ -37,6 +37,7 @@ muster_proto::with_defaults! {
         /// The accounts that administer the domain.
         admins: Vec<String>,
         anonymous: bool = false,
+        anonymous_only: bool = false,
         anonymous_federation: bool = false,
         /// `accounts`, `components` or `anyone`.
         #[schema(value_type = String)]
@@ -157,13 +158,14 @@ pub(super) fn check_one(
         pubsub: pubsub?,
         upload: if has_upload { upload? } else { String::new() },
         admins,
-        anonymous: domain.anonymous,
+        anonymous: domain.anonymous || domain.anonymous_only,
+        anonymous_only: domain.anonymous_only,
         anonymous_federation: domain.anonymous_federation,
         room_creators: domain.room_creators,
-        registration: domain.registration,
+        registration: domain.registration && !domain.anonymous_only,
         password_chars_min: domain.password_chars_min,
         search: domain.search,
-        invitations: domain.invitations,
+        invitations: if domain.anonymous_only { Inviters::Nobody } else { domain.invitations },
         web_url: domain.web_url.clone(),
         web_hosts: domain.web_hosts().collect(),
         title: domain.title.clone(),

@@ -17,6 +17,13 @@ fn a_short_file_is_enough() {
 }
 
 #[test]
+fn an_exempt_account_has_a_normal_and_reserved_address() {
+    let exempt = |name: &str| parse(&format!("{LEAST}[limits]\nexempt_accounts = [\"{name}\"]\n"), &[]);
+    assert!(exempt("bot@example.org").unwrap().options.is_reserved(&"bot@example.org".parse().unwrap()));
+    assert!(exempt("example.org").is_err() && exempt("Bot@example.org").is_err());
+}
+
+#[test]
 fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
     let text = "[node]\nid = \"A B\"\nwieght = 2\nweight = \"x\"\n\n[[listener]]\nkind = \"client\"\n\
                 address = \"0.0.0.0:5222\"\ntls = \"none\"\n[limits]\nstanza_bytes_max = 10\n[nodes]\n";

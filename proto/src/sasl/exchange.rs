@@ -5,7 +5,7 @@ mod certificate;
 mod outage;
 mod scram;
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 
 use super::bearer::{BearerCheck, BearerSupport, is_jwt};
 use super::credentials::{Credentials, Derivation, Derived, Hash, PasswordCheck, prepare};
@@ -144,7 +144,7 @@ enum State {
     Tokens(Vec<u8>, Vec<String>),
     /// A bearer token waits for the verdict of the provider.
     Bearer,
-    /// OAUTHBEARER has reported an error, and waits for the client's answer.
+    /// The client's next message gets this refusal.
     Rejected(Refusal),
     /// The exchange has ended.
     Finished,
@@ -153,6 +153,15 @@ enum State {
 impl Exchange {
     /// Starts an exchange, with the initial response if the client has sent one.
     pub fn start(mechanism: Mechanism, initial: Option<&[u8]>, context: SaslContext) -> (Self, Step) {
+        // Clients such as Strophe.js omit a message without content, and cannot answer a challenge (XEP-0175).
+        let has_one_identity = |tls: &TlsInfo| tls.identities_at(&context.domain).len() == 1;
+        let initial: Option<&[u8]> = match mechanism {
+            Mechanism::Anonymous => Some(&[]),
+            Mechanism::External if context.tls.as_ref().is_some_and(has_one_identity) => {
+                Some(initial.unwrap_or_default())
+            }
+            _ => initial,
+        };
         let mut exchange = Self {
             context,
             mechanism,
@@ -358,7 +367,11 @@ impl Exchange {
     }
 
     fn or_failure(&mut self, step: Result<Step, Refusal>) -> Step {
-        step.unwrap_or_else(|refusal| Step::Failure(refusal, self.account.clone()))
+        step.unwrap_or_else(|mut refusal| {
+            // Certificates and login tokens cannot be guessed. A client with an old token must not block the password.
+            refusal.is_guess &= !matches!(self.mechanism, Mechanism::External | Mechanism::Token(_));
+            Step::Failure(refusal, self.account.clone())
+        })
     }
 
     fn success(&mut self, data: Option<Vec<u8>>) -> Result<Step, Refusal> {
@@ -412,8 +425,10 @@ impl Exchange {
         if takes_jwt && self.account.is_some() && is_jwt(password) {
             return Ok(self.verify_bearer(password));
         }
-        let prepared =
-            prepare(password).map_err(|error| Failure::NotAuthorized.because(error.to_string()))?;
+        let prepared = prepare(password).map_err(|error| Refusal {
+            is_guess: false,
+            ..Failure::NotAuthorized.because(error.to_string())
+        })?;
         Ok(match self.account.clone() {
             Some(account) => {
                 self.state = State::Password { sent: password.to_owned(), prepared };
@@ -451,10 +466,13 @@ impl Exchange {
         imported.respell(user, domain).or_else(|| account_of(user, domain))
     }
 
-    /// A client can only act for its own account (RFC 6120 §6.3.8).
+    /// A client can only act for its own account (RFC 6120 §6.3.8). Some clients write its user name or a full address.
     fn check_authzid(&self, authzid: Option<&str>) -> Result<(), Failure> {
         let Some(authzid) = authzid else { return Ok(()) };
-        let wanted = BareJid::new(authzid).map_err(|_| Failure::InvalidAuthzid)?;
+        if self.account.is_some() && self.account == self.account_of(authzid) {
+            return Ok(());
+        }
+        let wanted = Jid::new(authzid).map_err(|_| Failure::InvalidAuthzid)?.to_bare();
         let wanted = self.context.imported.respell_address(&wanted).unwrap_or(wanted);
         if self.account.as_ref().is_none_or(|account| *account == wanted) {
             Ok(())

@@ -44,12 +44,15 @@ pub struct Refusal {
     pub failure: Failure,
     /// The text for the log.
     pub reason: Cow<'static, str>,
+    /// Whether a password was tested. Only such failures count against the rate limits.
+    pub is_guess: bool,
 }
 
 impl Failure {
     /// Adds a reason for the log.
     pub fn because(self, reason: impl Into<Cow<'static, str>>) -> Refusal {
-        Refusal { failure: self, reason: reason.into() }
+        let is_guess = matches!(self, Self::NotAuthorized | Self::AccountDisabled);
+        Refusal { failure: self, reason: reason.into(), is_guess }
     }
 }
 

@@ -84,6 +84,7 @@ impl Mechanism {
             Channel::Tls(tls_info) => tls_info.as_deref(),
         };
         match self {
+            _ if domain.anonymous_only => self == Self::Anonymous,
             Self::External => tls.is_some_and(|tls_info| !tls_info.identities_at(&domain.name).is_empty()),
             Self::Scram { bound: true, .. } => {
                 tls.is_some_and(|tls_info| tls_info.bindings().next().is_some())

@@ -244,6 +244,13 @@ fn malformed_scram_messages_are_refused() {
 
 #[test]
 fn clients_cannot_act_for_other_accounts() {
+    for (authzid, is_own) in
+        [("juliet", true), ("juliet@capulet.lit/r", true), ("romeo", false), ("juliet@montague.lit", false)]
+    {
+        let message = format!("{authzid}\0juliet\0r0m30");
+        let (_, step) = Exchange::start(Mechanism::Plain, Some(message.as_bytes()), at("s"));
+        assert_eq!(matches!(step, Step::Lookup(_)), is_own, "{authzid}");
+    }
     let (_, step) =
         Exchange::start(scram(Hash::Sha1, false), Some(b"n,a=romeo@capulet.lit,n=juliet,r=c"), at("s"));
     assert_eq!(failure(&step), Failure::InvalidAuthzid);

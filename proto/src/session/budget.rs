@@ -195,6 +195,11 @@ fn pause(time: Duration) -> ToSocket {
 }
 
 impl Session {
+    /// Whether `limits.exempt_accounts` names the account. Its budgets are never charged.
+    pub(super) fn is_exempt(&self, env: &Env<'_>) -> bool {
+        env.options.limits.exempt_accounts.contains(&self.address)
+    }
+
     /// Charges a client's stanza to its account.
     ///
     /// # Errors
@@ -215,6 +220,9 @@ impl Session {
         if let Err(error) = check_size(stanza, presence_bytes_max) {
             self.count_refusal(sid, step);
             return Err(error);
+        }
+        if self.is_exempt(step) {
+            return Ok(());
         }
         if let Some(charged) = self.charge_requester(stanza, step) {
             return charged;
@@ -285,8 +293,8 @@ impl Session {
     pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
         let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
-        let work = &mut self.transient.budget.work;
-        if work.wait_time(0, &rate, now) < MINUTE {
+        let (is_exempt, work) = (self.is_exempt(env), &mut self.transient.budget.work);
+        if !is_exempt && work.wait_time(0, &rate, now) < MINUTE {
             work.charge(points.min(per_minute), &rate, now);
         }
     }
@@ -294,9 +302,9 @@ impl Session {
     /// Charges work that follows from a message, unless the account is far over its budget. Then the work is not done.
     pub fn try_charge_work(&mut self, points: u64, env: &Env<'_>) -> bool {
         let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
-        let work = &mut self.transient.budget.work;
+        let (is_exempt, work) = (self.is_exempt(env), &mut self.transient.budget.work);
         let may = work.wait_time(0, &rate, now) <= DEBT_MAX;
-        if may {
+        if may && !is_exempt {
             work.charge(points, &rate, now);
         }
         may

@@ -11,6 +11,8 @@ use crate::{ns, room};
 
 /// The maximum length of all addresses to which a client sends directed presence: the snapshot of the account must stay small.
 const ADDRESS_BYTES_MAX: usize = 128 * 1024;
+/// The limits of directed presence are this many times higher for an account in `limits.exempt_accounts`.
+const EXEMPT_FACTOR: usize = 20;
 
 impl Session {
     /// A client has sent presence to a specific address.
@@ -35,12 +37,13 @@ impl Session {
             stale.remove(0);
         }
         if kind == PresenceType::Available {
-            let is_full =
-                !has_nickname && resource.directed.len() >= step.options.limits.directed_presence_max;
+            let factor = if self.is_exempt(step) { EXEMPT_FACTOR } else { 1 };
+            let is_full = !has_nickname
+                && resource.directed.len() / factor >= step.options.limits.directed_presence_max;
             let gets_broadcast = resource.is_available() && self.receives_broadcasts(&to);
             if !is_tracked && !gets_broadcast {
                 let bytes: usize = resource.directed.iter().map(|to| to.as_str().len()).sum();
-                if is_full || bytes > ADDRESS_BYTES_MAX {
+                if is_full || bytes > ADDRESS_BYTES_MAX * factor {
                     let text = "You send your presence to too many addresses at once.";
                     let error = Condition::ResourceConstraint.text(text);
                     return self.bounce(sid, &stanza, error, step);

@@ -1,6 +1,6 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 
-use super::stream_management::{self, ExpiredResource, SmEvent};
+use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, Responder};
 use crate::machine::{Machine, SocketId, Step, Timestamp, ToSocket};
@@ -13,6 +13,8 @@ use crate::stream::error::{StreamCondition, StreamError};
 const JITTER_FROM_SECONDS: u64 = 60;
 /// The maximum jitter, in milliseconds.
 const JITTER_MILLIS_MAX: u64 = 60_000;
+/// The time in which a guest can resume. It is short, because anybody can leave such sessions behind.
+const GUEST_SECONDS_MAX: u32 = 120;
 /// The extension for a session whose stanzas are not stored yet: six hours.
 const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
 
@@ -100,15 +102,25 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Option<ToSocket> {
         if let Some(managed) = &self.resource(sid)?.managed {
-            return Some(enabled(sid, managed));
+            return Some(self.enabled(sid, managed, step));
         }
         let limit = u32::try_from(step.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
-        // Anonymous users cannot resume, because they get another address with each login.
-        let resume_seconds_max = if resume && !self.anonymous { max.unwrap_or(limit).min(limit) } else { 0 };
+        let limit = if self.anonymous { limit.min(GUEST_SECONDS_MAX) } else { limit };
+        let resume_seconds_max = if resume { max.unwrap_or(limit).min(limit) } else { 0 };
         let managed = SmQueue { nonce: step.random, resume_seconds_max, ..SmQueue::default() };
-        let answer = enabled(sid, &managed);
+        let answer = self.enabled(sid, &managed, step);
         self.commit(Change::Managed(sid, managed), step);
         Some(answer)
+    }
+
+    /// The answer to a client whose stream is now managed.
+    fn enabled(&self, sid: u64, managed: &SmQueue, step: &Step<'_, Self>) -> ToSocket {
+        let id = managed.is_resumable().then(|| stream_management::resumption_id(sid, managed.nonce));
+        let id = id.map(|id| match self.anonymous {
+            true => stream_management::guest_id(&id, &self.address, &step.options.sasl_secret.current()),
+            false => id,
+        });
+        ToSocket::Enabled { id, max: managed.resume_seconds_max }
     }
 
     fn acked(&mut self, sid: u64, h: u32, step: &mut Step<'_, Self>) {
@@ -133,8 +145,11 @@ impl Session {
         let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
-            // A restricted login must not gain the rights of another credential.
-            let has_credential = id.rfind(ID_START).is_none_or(|at| id_of(&resource.jid) == Some(&id[at..]));
+            // A guest or a restricted login must not gain the rights of another credential.
+            let has_credential = match id.contains(GUEST_SEPARATOR) {
+                true => self.anonymous,
+                false => id.rfind(ID_START).is_none_or(|at| id_of(&resource.jid) == Some(&id[at..])),
+            };
             (managed.nonce == nonce && managed.is_resumable() && has_credential)
                 .then_some((resource, managed))
         });
@@ -293,12 +308,6 @@ impl Session {
         let resource = self.resource(sid)?;
         Some((resource.socket, resource.managed.as_deref()?))
     }
-}
-
-/// The answer to a client whose stream is now managed.
-fn enabled(sid: u64, managed: &SmQueue) -> ToSocket {
-    let id = managed.is_resumable().then(|| stream_management::resumption_id(sid, managed.nonce));
-    ToSocket::Enabled { id, max: managed.resume_seconds_max }
 }
 
 /// Adds the original time to a delayed message (XEP-0203 §2), unless it has one.

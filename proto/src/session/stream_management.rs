@@ -1,11 +1,17 @@
 //! The events of managed streams (XEP-0198), and the ids by which clients resume them.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
 
 use crate::machine::Timestamp;
+use crate::sasl::Hash;
 use crate::sasl::device_passwords::ID_START;
 use crate::stanza::Stanza;
+
+/// Separates the parts of a guest's resumption id. No other id contains it.
+pub(super) const GUEST_SEPARATOR: char = '.';
 
 /// An event of a managed client, in the order of its stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,9 +56,25 @@ pub fn resumption_id(sid: u64, nonce: u64) -> String {
     STANDARD.encode([sid.to_be_bytes(), nonce.to_be_bytes()].concat())
 }
 
-/// The number of the session and the nonce in an id. The id of a device password can follow.
+/// Extends a resumption id to `id.signature.localpart`. The result is a guest's only credential.
+pub(crate) fn guest_id(id: &str, guest: &BareJid, secret: &[u8; 32]) -> String {
+    let signature = STANDARD.encode(Hash::Sha256.hmac(secret, format!("guest {guest} {id}").as_bytes()));
+    let name = guest.as_str().split('@').next().unwrap_or_default();
+    format!("{id}{GUEST_SEPARATOR}{signature}{GUEST_SEPARATOR}{name}")
+}
+
+/// The guest of this domain for which [`guest_id`] has made the id.
+pub(crate) fn guest_of(id: &str, domain: &str, secret: &[u8; 32]) -> Option<BareJid> {
+    let (session, rest) = id.split_once(GUEST_SEPARATOR)?;
+    let guest = BareJid::of(rest.split_once(GUEST_SEPARATOR)?.1, domain).ok()?;
+    let is_signed = guest_id(session, &guest, secret).as_bytes().ct_eq(id.as_bytes());
+    bool::from(is_signed).then_some(guest)
+}
+
+/// The number of the session and the nonce in an id. The id of a device password or the parts of a guest can follow.
 pub fn parse_resumption_id(id: &str) -> Option<(u64, u64)> {
-    let bytes: [u8; 16] = STANDARD.decode(id.split(ID_START).next()?).ok()?.try_into().ok()?;
+    let bytes: [u8; 16] =
+        STANDARD.decode(id.split([ID_START, GUEST_SEPARATOR]).next()?).ok()?.try_into().ok()?;
     let both = u128::from_be_bytes(bytes);
     Some((u64::try_from(both >> 64).ok()?, u64::try_from(both & u128::from(u64::MAX)).ok()?))
 }

@@ -45,12 +45,8 @@ impl Stream {
         let next = match state {
             State::Opening if self.channel == Channel::Clear => State::AwaitingStartTls,
             State::Opening => State::Unauthenticated,
-            State::Reopening => {
-                if header.from.is_some() && from.as_ref() != self.account() {
-                    return Err(StreamCondition::InvalidFrom.into());
-                }
-                State::Unbound
-            }
+            // The login decides the account, so `from` is not checked. Net::XMPP writes `localhost` there.
+            State::Reopening => State::Unbound,
             // A reader yields one header.
             _ => return Err(StreamCondition::BadFormat.into()),
         };
@@ -67,7 +63,8 @@ impl Stream {
             });
             return Ok(State::LookingUpAccount(Box::new(account)));
         }
-        self.write_header(from.as_ref(), step);
+        let to = from.filter(|from| self.account().is_none_or(|account| account == from));
+        self.write_header(to.as_ref(), step);
         Ok(self.send_features(next, step))
     }
 

@@ -151,7 +151,8 @@ impl Stream {
     fn next_inline_request(&mut self, requests: Box<InlineRequests>, step: &mut StreamStep<'_>) -> State {
         let Peer::LoggedIn(user) = self.peer.clone() else { return State::Closed };
         if let Some((id, h)) = &requests.resume {
-            step.push(self.resumption_request(id, *h));
+            let request = self.resumption_request(id, *h, step);
+            step.push(request);
             return State::AwaitingSession(requests);
         }
         let (Some(bind), false) = (&requests.bind, self.is_resumption_only()) else {
@@ -180,6 +181,7 @@ impl Stream {
         match input {
             Input::Resumed(resumption) => self.finish_inline_resume(requests, resumption, step),
             Input::NotResumed(h) => {
+                self.abandon_resumption();
                 requests.resume = None;
                 requests.answers.push(failed(h, Condition::ItemNotFound));
                 self.next_inline_request(requests, step)
@@ -190,6 +192,7 @@ impl Stream {
             }
             // The client may still ask for another resource.
             Input::Refused(_) => {
+                self.abandon_resumption();
                 let account = self.account().map(ToString::to_string).unwrap_or_default();
                 write_success(&account, requests.answers, step);
                 self.send_features(State::Unbound, step)

@@ -18,7 +18,13 @@ use crate::sasl::device_passwords::VISITING;
 use crate::sasl::upgrade::Upgrade;
 use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
 use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
+use crate::session::stream_management::guest_of;
+use crate::site::Location;
 use crate::xml::{Build, el};
+
+/// The failures without a test of a password that a connection has in addition to `limits.login_attempts_max`.
+/// A client can try each mechanism before it finds one that works.
+const FREE_FAILURES_MAX: u8 = 10;
 
 /// How a client has tried to log in.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +60,8 @@ pub(super) struct PresentedTokens {
     verifier: Option<Verifier>,
     /// See [`Exchange::is_resumption_only`].
     is_resumption_only: bool,
+    /// The new address of a guest, while the guest tries to resume the session of an earlier address.
+    new_guest: Option<BareJid>,
 }
 
 impl LoginState {
@@ -87,9 +95,36 @@ impl Stream {
     }
 
     /// The request to resume a session. The restriction follows the id, and the session must have the same one.
-    pub(super) fn resumption_request(&self, id: &str, h: u32) -> Effect {
+    pub(super) fn resumption_request(&mut self, id: &str, h: u32, env: &Env<'_>) -> Effect {
+        // Each login of a guest has a new address, so the id names the earlier one.
+        if let Peer::LoggedIn(AuthenticatedClient { account, anonymous: true }) = &mut self.peer
+            && let Some(earlier) = guest_of(id, account.domain().as_str(), &env.options.sasl_secret.current())
+            && env.options.location(&earlier) == Location::Here
+        {
+            self.presented_tokens.get_or_insert_default().new_guest =
+                Some(std::mem::replace(account, earlier));
+        }
         let id = [id, self.restriction().unwrap_or_default()].concat();
         Effect::RequestSession(SessionRequest::Resume { id, h })
+    }
+
+    /// Gives a guest its new address again, because the resumption has failed.
+    pub(super) fn abandon_resumption(&mut self) {
+        if let Some(account) = self.presented_tokens.as_mut().and_then(|presented| presented.new_guest.take())
+        {
+            self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous: true });
+        }
+    }
+
+    /// Forgets the result of the last [`Effect::Lookup`] while the stream waits for the client. The stream then tests no
+    /// password without a new lookup.
+    pub fn withdraw_credentials(&mut self) {
+        if let Peer::Named(named) = &mut self.peer {
+            named.credentials = None;
+        }
+        if let State::AwaitingSaslResponse(login) = &mut self.state {
+            login.exchange.withdraw_keys();
+        }
     }
 
     /// The verifier for the session that the client has just got, if a source has confirmed its password.
@@ -184,7 +219,7 @@ impl Stream {
                 .flatten()
                 .and_then(|message| account_named(&message, self.domain.as_deref().unwrap_or_default())),
         };
-        self.refuse_login(ns, failure.into(), method, account, step)
+        self.refuse_login(ns, Refusal { is_guess: false, ..Refusal::from(failure) }, method, account, step)
     }
 
     /// Why the domain of the stream accepts no logins.
@@ -342,20 +377,22 @@ impl Stream {
         account: Option<BareJid>,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        if let Peer::Named(named) = &mut self.peer {
-            // The next attempt needs its own lookup, which counts against the limits.
-            named.credentials = None;
-        }
+        // The next attempt needs its own lookup, which counts against the limits.
+        self.withdraw_credentials();
         let failure = refusal.failure;
+        let is_free = !refusal.is_guess && failure != Failure::TemporaryAuthFailure;
         step.push(Effect::LoginFailed { account, method, refusal });
         let text = self.unavailability(step).map(|text| el("text", ns).text_of(text.as_str()));
         step.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
-        self.count_failure(step)
+        self.count_failure(is_free, step)
     }
 
     /// Returns the state for the next attempt, unless too many have failed.
-    pub(super) fn count_failure(&mut self, env: &Env<'_>) -> Result<State, StreamError> {
-        self.failures += 1;
+    pub(super) fn count_failure(&mut self, is_free: bool, env: &Env<'_>) -> Result<State, StreamError> {
+        match is_free && self.free_failures < FREE_FAILURES_MAX {
+            true => self.free_failures += 1,
+            false => self.failures += 1,
+        }
         if self.failures >= env.options.limits.login_attempts_max {
             return Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed logins"));
         }
@@ -385,7 +422,10 @@ fn initial(element: &Element) -> Result<Option<Vec<u8>>, Failure> {
 
 /// The content of an element: nothing, or base64, where `=` is data of length zero (RFC 6120 §6.4.2).
 pub(super) fn decode(element: &Element) -> Result<Option<Vec<u8>>, Failure> {
-    match element.text().trim() {
+    let mut text = element.text();
+    // The encoders of Perl and Python break long lines.
+    text.retain(|c| !c.is_ascii_whitespace());
+    match text.as_str() {
         "" => Ok(None),
         "=" => Ok(Some(Vec::new())),
         text => STANDARD.decode(text).map(Some).map_err(|_| Failure::IncorrectEncoding),

@@ -207,6 +207,7 @@ impl Stream {
             (State::AwaitingDomain, Input::Resumed(resumption)) => self.joined(resumption, step),
             (State::Resuming(id), Input::Resumed(resumption)) => self.resumed(id, resumption, step),
             (State::Resuming(_), Input::NotResumed(h)) => {
+                self.abandon_resumption();
                 // §5: the client may bind a resource now.
                 write_failed(h, Condition::ItemNotFound, step);
                 State::Unbound
@@ -228,11 +229,12 @@ impl Stream {
     }
 
     /// Handles `<resume/>` (§5).
-    fn resume(&self, element: &Element, step: &mut StreamStep<'_>) -> State {
+    fn resume(&mut self, element: &Element, step: &mut StreamStep<'_>) -> State {
         let Some((id, h)) = parse_resume(element) else {
             return refuse(State::Unbound, Condition::BadRequest, step);
         };
-        step.push(self.resumption_request(&id, h));
+        let request = self.resumption_request(&id, h, step);
+        step.push(request);
         State::Resuming(id)
     }
 

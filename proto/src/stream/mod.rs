@@ -242,6 +242,8 @@ pub struct Stream {
     lang: Option<Box<str>>,
     /// Failed logins.
     failures: u32,
+    /// Further failed logins, in which no password was tested.
+    free_failures: u8,
     /// Rare results of the negotiation. The box keeps the stream small.
     presented_tokens: Option<Box<login::PresentedTokens>>,
     /// The number of pings so far. The id of a ping contains its number.
@@ -371,6 +373,7 @@ impl Stream {
             peer: Peer::Unknown,
             lang: None,
             failures: 0,
+            free_failures: 0,
             presented_tokens: None,
             pings: 0,
             is_pinged: false,
@@ -383,6 +386,12 @@ impl Stream {
     /// The same stream with its elements in this framing. Nothing may have been read yet.
     #[must_use]
     pub fn framed(mut self, framing: Framing) -> Self {
+        if let (Framing::WebSocket | Framing::Elements, Channel::Tls(Some(tls))) =
+            (framing, &mut self.channel)
+        {
+            // A web page cannot read the channel bindings of its connection, so the stream offers none.
+            (tls.exporter, tls.server_end_point) = (None, None);
+        }
         self.framing = framing;
         self.messages = (framing == Framing::WebSocket).then(Box::default);
         self

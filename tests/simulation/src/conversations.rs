@@ -2,6 +2,7 @@
 
 mod added_kind;
 mod groups;
+mod guests;
 mod limits;
 mod outages;
 mod pubsub;

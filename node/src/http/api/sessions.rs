@@ -209,7 +209,7 @@ pub(crate) async fn authenticate(
     })?;
     tokio::time::sleep(wait).await;
     let checked = system.accounts().log_in(account, password, system.iterations()).await;
-    if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason }) = &checked {
+    if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason, .. }) = &checked {
         record(reason, false);
         system.login_undecided(source, Some(account));
         let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";

@@ -21,8 +21,8 @@ use crate::http::budget::{Memory, PERMIT_BYTES};
 
 /// The maximum time for which a request is held, in seconds.
 const WAIT_SECONDS_MAX: u64 = 60;
-/// The maximum number of held requests.
-const HOLD_MAX: u64 = 2;
+/// The maximum number of held requests (XEP-0124 §7.2). stanza.js asks for two, but never opens a third one to send.
+const HOLD_MAX: u64 = 1;
 /// The time without a request after which the session ends, in seconds.
 const INACTIVITY_SECONDS: u64 = 60;
 /// The maximum of bytes buffered for the client. Above it, the session stops reading from the stream.
@@ -335,6 +335,15 @@ mod tests {
                 assert!(!text.contains("terminate"), "{requests:?}: {text}");
             }
         }
+    }
+
+    #[test]
+    fn a_client_with_two_connections_can_always_send() {
+        let text = format!("<body xmlns='{}' to='capulet.lit' rid='1' hold='2'/>", ns::HTTP_BIND);
+        let first = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
+        let mut session = BoshSession::new("s".into(), &first).unwrap();
+        let (mut older, _newer) = (request(&mut session, 1), request(&mut session, 2));
+        assert!(older.try_recv().unwrap().contains("hold='1' requests='2'"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ impl Exchange {
             // An attacker has removed `-PLUS` from the offered mechanisms (RFC 5802 §6).
             (Binding::NotOffered, false) if self.context.binding_offered => {
                 let why = "the client did not see that channel binding is offered: possible downgrade attack";
-                return Err(Failure::NotAuthorized.because(why));
+                return Err(Refusal { is_guess: false, ..Failure::NotAuthorized.because(why) });
             }
             (Binding::NotOffered, false) => Vec::new(),
             (Binding::Used(name), true) => self.binding(name).ok_or_else(|| {
@@ -61,6 +61,13 @@ impl Exchange {
             AwaitingProof::new(first, hash, keys, found.devices, &self.context, binding);
         self.state = State::Proof { challenged, no_keys };
         Step::Challenge(message.into_bytes())
+    }
+
+    /// Forgets the keys of a challenge. The client's proof then gets `temporary-auth-failure` without a test.
+    pub fn withdraw_keys(&mut self) {
+        if matches!(self.state, State::Proof { .. }) {
+            self.state = State::Rejected(Failure::TemporaryAuthFailure.into());
+        }
     }
 
     pub(super) fn proof(

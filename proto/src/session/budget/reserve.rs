@@ -86,7 +86,7 @@ impl Session {
         let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
         let mut work = self.transient.budget.work;
         work.charge(points, &rate, now);
-        work.wait_time(0, &rate, now) <= OWED_MAX
+        work.wait_time(0, &rate, now) <= OWED_MAX || self.is_exempt(env)
     }
 
     /// Charges the work of keeping a stanza for later, and slows down a client whose account is over its budget.
@@ -126,6 +126,9 @@ impl Session {
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         check_size(stanza, PRESENCE_BYTES_MAX)?;
+        if self.is_exempt(env) {
+            return Ok(());
+        }
         let (cost, budget) = (self.work_cost(sid, stanza, address_kind), &mut self.transient.budget);
         budget.work.charge(cost, &work_rate(&env.options.limits), Duration::from_millis(env.now.0));
         budget.extra.get_or_insert_default().repaid_at = budget.work.full_at();

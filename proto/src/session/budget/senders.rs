@@ -120,6 +120,7 @@ impl Session {
             }
             // The backlog of another site arrives faster than its senders have written it.
             Kind::Message(_) if step.backlog_time().is_some() => 0,
+            Kind::Message(_) if self.is_exempt(step) => 0,
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
                 self.copy_cost(stanza)
             }

@@ -69,13 +69,14 @@ fn scram_runs_over_the_wire() {
 #[test]
 fn a_failure_says_why_and_too_many_end_the_stream() {
     let mut scene = greeted(Channel::Plain);
-    for (says, why) in [
+    let attempts = [
         (format!("<auth {SASL} mechanism='LOGIN'/>"), "invalid-mechanism"),
         (format!("<auth {SASL} mechanism='PLAIN'>!</auth>"), "incorrect-encoding"),
         (format!("<response {SASL}/>"), "malformed-request"),
         (format!("<abort {SASL}/>"), "aborted"),
-    ] {
-        scene.says(&says);
+    ];
+    for (says, why) in attempts.iter().cycle().take(14) {
+        scene.says(says);
         scene.fails_to_log_in();
         assert_eq!(scene.hears(), failure(why));
     }
@@ -90,7 +91,7 @@ fn a_failure_says_why_and_too_many_end_the_stream() {
 #[test]
 fn a_wrong_password_is_counted_and_may_be_tried_again() {
     let mut scene = greeted(Channel::tls(facts()));
-    for _ in 1..5 {
+    for attempt in 1..=5 {
         scene.says(&auth("PLAIN", b"\0juliet\0paris"));
         assert!(matches!(scene.next(), Effect::Lookup(_)));
         scene.answers(Input::Credentials(Ok(juliet())));
@@ -99,11 +100,64 @@ fn a_wrong_password_is_counted_and_may_be_tried_again() {
         let (account, mechanism, reason) = scene.fails_to_log_in();
         assert_eq!(account.as_deref(), Some("juliet@capulet.lit"));
         assert_eq!((&*mechanism, &*reason), ("PLAIN", "the password is wrong"));
-        assert_eq!(scene.hears(), failure("not-authorized"));
+        if attempt < 5 {
+            assert_eq!(scene.hears(), failure("not-authorized"));
+        }
     }
-    scene.says(&auth("PLAIN", b"\0juliet\0"));
-    scene.fails_to_log_in();
     scene.ends_with(StreamCondition::PolicyViolation);
+}
+
+/// slixmpp 1.8 tries each SCRAM mechanism in this way, and then PLAIN.
+#[test]
+fn failures_without_a_tested_password_are_no_guesses() {
+    let mut scene = greeted(Channel::tls(facts()));
+    for hash in ["512", "256", "1"] {
+        scene.says(&auth(&format!("SCRAM-SHA-{hash}-PLUS"), b"p=tls-unique,,n=juliet,r=abc"));
+        scene.says(&auth(&format!("SCRAM-SHA-{hash}"), b"y,,n=juliet,r=abc"));
+    }
+    let is_free =
+        |effect: &Effect| matches!(effect, Effect::LoginFailed { refusal, .. } if !refusal.is_guess);
+    assert_eq!(scene.effects.drain(..).filter(is_free).count(), 6);
+    scene.says(&format!("<auth {SASL} mechanism='PLAIN'>AGp1bGll\ndAByMG0zMA==\n</auth>"));
+    assert!(matches!(scene.next(), Effect::Lookup(_)));
+}
+
+#[test]
+fn a_domain_for_guests_offers_no_other_login() {
+    let mut scene = Scene::on(Channel::tls(facts()));
+    scene.options.domains.update("masks.lit", |domain| domain.anonymous_only = true);
+    scene.says(&HEADER.replace("capulet.lit", "masks.lit"));
+    assert!(!scene.hears().replace("<mechanism>ANONYMOUS<", "").contains("<mechanism>"));
+    scene.says(&auth("PLAIN", b"\0juliet\0r0m30"));
+    scene.fails_to_log_in();
+    assert_eq!(scene.hears(), failure("invalid-mechanism"));
+    scene.says(&format!("<auth {SASL} mechanism='ANONYMOUS'/>"));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
+}
+
+#[test]
+fn a_guest_has_an_earlier_address_only_while_it_resumes_with_a_signed_id() {
+    let secret = Options::default().sasl_secret.current();
+    let id =
+        |guest: &str| crate::session::stream_management::guest_id("AA", &guest.parse().unwrap(), &secret);
+    for (id, is_valid) in [
+        (id("old@masks.lit"), true),
+        (id("old@capulet.lit"), false),
+        (id("other@masks.lit").replace(".other", ".old"), false),
+    ] {
+        let header = HEADER.replace("capulet.lit", "masks.lit");
+        let resume = format!("<resume xmlns='{}' previd='{id}' h='0'/>", ns::SM);
+        for login in [
+            format!("<auth {SASL} mechanism='ANONYMOUS'/>{header}{resume}"),
+            format!("<authenticate xmlns='{}' mechanism='ANONYMOUS'>{resume}</authenticate>", ns::SASL2),
+        ] {
+            let mut scene = Scene::on(Channel::Plain);
+            scene.says(&format!("{header}{login}"));
+            assert_eq!(is_account(scene.stream.account().unwrap(), "old@masks.lit"), is_valid, "{login}");
+            scene.answers(Input::NotResumed(None));
+            assert!(!is_account(scene.stream.account().unwrap(), "old@masks.lit"), "{login}");
+        }
+    }
 }
 
 #[test]
@@ -140,7 +194,7 @@ fn external_and_anonymous_logins_work_where_they_are_allowed() {
     assert!(
         scene.hears().contains("<mechanisms xmlns='urn:ietf:params:xml:ns:xmpp-sasl'><mechanism>EXTERNAL<")
     );
-    scene.says(&format!("<auth {SASL} mechanism='EXTERNAL'>=</auth>"));
+    scene.says(&format!("<auth {SASL} mechanism='EXTERNAL'/>"));
     assert!(matches!(scene.next(), Effect::Lookup(_)));
     scene.answers(Input::Credentials(Ok(juliet())));
     assert!(matches!(scene.next(), Effect::LoggedIn(..)));
@@ -178,9 +232,12 @@ fn a_restarted_stream_keeps_its_account_and_domain() {
     let mut scene = login();
     scene.says(&HEADER.replace("capulet.lit", "masks.lit"));
     scene.ends_with(StreamCondition::ImproperAddressing);
-    let mut scene = login();
-    scene.says(&HEADER.replace("to=", "from='romeo@capulet.lit' to="));
-    scene.ends_with(StreamCondition::InvalidFrom);
+    for from in ["localhost", "romeo@capulet.lit", ""] {
+        let mut scene = login();
+        scene.says(&HEADER.replace("to=", &format!("from='{from}' to=")));
+        assert_eq!(scene.hears(), format!("{GREETING}{BIND}"));
+        assert!(is_account(scene.stream.account().unwrap(), "juliet@capulet.lit"));
+    }
     let mut scene = login();
     scene.says(&HEADER.replace("to=", "from='juliet@capulet.lit' to="));
     assert!(scene.hears().contains(" to='juliet@capulet.lit'"));

@@ -43,6 +43,24 @@ fn searches_wait_for_the_budget() {
 }
 
 #[test]
+fn an_exempt_account_has_no_budgets_and_more_directed_presence() {
+    let mut world = crate::testing::new_world();
+    let limits = &mut world.options.limits;
+    (limits.work_per_minute_max, limits.directed_presence_max) = (600, 1);
+    (limits.sent_bytes_per_minute_max, limits.sent_bytes_per_day_max) = (100, 100);
+    limits.exempt_accounts = vec!["romeo@montague.lit".parse().unwrap()];
+    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    assert_eq!(asks(&mut world, romeo, SEARCH, 50), (50, 0));
+    (0..30).for_each(|_| world.says(romeo, &format!("<message to='{JULIET}'><body>Hist!</body></message>")));
+    assert_eq!(world.hears(juliet).len(), 30);
+    (0..20).for_each(|number| world.says(romeo, &format!("<presence to='juliet@capulet.lit/{number}'/>")));
+    assert!(world.hears(romeo).is_empty());
+    world.says(romeo, "<presence to='juliet@capulet.lit/20'/>");
+    assert_eq!(refusal(&mut world, romeo), Condition::ResourceConstraint);
+    assert!(asks(&mut world, juliet, SEARCH, 50).0 < 50, "other accounts keep their limits");
+}
+
+#[test]
 fn a_client_is_disconnected_after_thousands_of_refusals() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 60;

@@ -119,6 +119,7 @@ fn an_id_is_of_no_use_to_others_nor_with_another_nonce() {
         &format!("{id}~abcdefgh"),
         &muster_proto::session::stream_management::resumption_id(sid, nonce ^ 1),
         &muster_proto::session::stream_management::resumption_id(sid + 1, nonce),
+        &format!("{id}.signature.guest"),
     ] {
         let client = world.resumes("juliet@capulet.lit", guess, 0);
         assert_eq!(world.resumed(client), Some(Err(None)), "{guess}");
