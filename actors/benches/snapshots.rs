@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use jid::{BareJid, FullJid};
 use muster_cluster::bench;
 use muster_proto::hooks::States;
-use muster_proto::machine::{Machine, SocketId, Timestamp};
+use muster_proto::machine::{ClusterTime, Machine, SocketId};
 use muster_proto::room::affiliations::{Affiliation, Role};
 use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room};
@@ -60,7 +60,7 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
         for _ in 0..messages {
             let queued = UnackedStanza {
                 stanza: stanza("message", bytes),
-                at: Timestamp(1),
+                at: ClusterTime(1),
                 copy_group: 0,
                 offline_id: 0,
             };

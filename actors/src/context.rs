@@ -8,7 +8,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Encoded, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::{GroupId, Totals};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Connect, Env, SocketId, ToSocket};
+use muster_proto::machine::{ClusterTime, Connect, Env, SocketId, ToSocket};
 use muster_proto::options::Options;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Condition;
@@ -210,10 +210,17 @@ impl NodeContext {
         }
     }
 
+    /// The time for limits and timers. A node without a cluster uses the monotonic clock of its machine.
+    pub fn now(&self) -> ClusterTime {
+        let time = self.cluster().map_or_else(muster_cluster::clock::now, Cluster::time);
+        ClusterTime(time.as_secs() * 1_000 + u64::from(time.subsec_millis()))
+    }
+
     /// Time, randomness and settings for one step of a machine.
     pub fn env(&self) -> Env<'_> {
         Env {
-            now: now(),
+            now: self.now(),
+            date: now(),
             random: simulation::random(),
             options: &self.options,
             features: &self.features,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::{Effect, Machine, Order, Timestamp};
+use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, Stanza};
 use muster_proto::store::Write;
@@ -41,14 +41,14 @@ pub struct DeliveryJournal {
 /// The time at which a journal records an input.
 #[derive(Clone, Copy)]
 pub struct JournalTime {
-    /// The wall clock.
-    pub now: Timestamp,
+    /// The cluster time.
+    pub now: ClusterTime,
     /// Silent sources are not removed now.
     pub keeps_sources: bool,
 }
 
-impl From<Timestamp> for JournalTime {
-    fn from(now: Timestamp) -> Self {
+impl From<ClusterTime> for JournalTime {
+    fn from(now: ClusterTime) -> Self {
         Self { now, keeps_sources: false }
     }
 }
@@ -150,7 +150,7 @@ impl DeliveryJournal {
     pub fn add_pending<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
-        now: Timestamp,
+        now: ClusterTime,
     ) -> Option<PendingEffects> {
         let items: Vec<Item> = effects.iter().filter_map(Item::of).collect();
         if !items.iter().any(Item::is_worth_keeping) {
@@ -308,7 +308,7 @@ mod tests {
 
     use super::*;
 
-    const NOW: Timestamp = Timestamp(1_700_000_000_000);
+    const NOW: ClusterTime = ClusterTime(1_700_000_000_000);
 
     fn key(source: u64, number: u32) -> IdempotencyKey {
         IdempotencyKey { source, number }
@@ -348,10 +348,10 @@ mod tests {
     fn only_silent_sources_are_forgotten() {
         let mut journal = DeliveryJournal::default();
         for source in 0..100 {
-            journal.record(key(source, 1), Timestamp(NOW.0 + source * 20_000));
+            journal.record(key(source, 1), ClusterTime(NOW.0 + source * 20_000));
         }
         assert!(journal.sources.len() < 80);
-        assert!((70..100).all(|source| journal.record(key(source, 1), Timestamp(NOW.0 + 2_000_000))));
+        assert!((70..100).all(|source| journal.record(key(source, 1), ClusterTime(NOW.0 + 2_000_000))));
         for source in 0..5_000 {
             journal.record(key(source, 1), NOW);
         }

@@ -218,7 +218,7 @@ mod tests {
                 &address,
                 lsn,
                 vec![Change::OfflineStored(lsn); count],
-                (JournalDelta::default(), crate::clock::now().into()),
+                (JournalDelta::default(), muster_proto::machine::ClusterTime(1).into()),
             )
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));

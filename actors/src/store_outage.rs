@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use muster_cluster::map::HashMap;
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::ClusterTime;
 use muster_proto::write_queue::QueueState;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -59,7 +59,7 @@ impl StoreOutage {
     }
 
     /// The time for a journal. The journal forgets no idempotency keys while old messages can be repeated.
-    pub fn journal_time(&self, now: Timestamp) -> JournalTime {
+    pub fn journal_time(&self, now: ClusterTime) -> JournalTime {
         JournalTime { now, keeps_sources: self.is_recent() }
     }
 

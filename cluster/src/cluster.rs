@@ -219,6 +219,11 @@ impl<M: Message> Cluster<M> {
         self.shared.started
     }
 
+    /// The cluster time: a monotonic clock that all nodes share, within the delay of a link. It starts again after all nodes have stopped.
+    pub fn time(&self) -> Duration {
+        self.shared.time.time(crate::clock::now())
+    }
+
     /// Notifies when this incarnation was removed from the cluster, or stopped.
     pub fn liveness(&self) -> watch::Receiver<Liveness> {
         self.shared.liveness.subscribe()

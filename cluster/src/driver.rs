@@ -138,6 +138,7 @@ impl<'a> MembershipDriver<'a> {
             limits: resources.config.limits.clone(),
             tls: shared.tls.clone(),
             remotes: shared.remotes.clone(),
+            time: shared.time.clone(),
             epoch: Arc::new(AtomicU64::new(0)),
             events: sender,
             receivers: resources.receivers.clone(),
@@ -147,6 +148,7 @@ impl<'a> MembershipDriver<'a> {
         });
         if !resources.is_stand_alone() {
             shared.set_lease(Duration::ZERO);
+            shared.time.unset();
         }
         let mut tasks = JoinSet::new();
         if !resources.is_stand_alone() {

@@ -5,6 +5,7 @@ pub mod admission;
 pub mod bench;
 pub mod clock;
 mod cluster;
+mod cluster_time;
 mod config;
 pub mod critical;
 mod driver;

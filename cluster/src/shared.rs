@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::cluster_time::ClusterClock;
 use crate::gossip::NodeReports;
 use crate::link::Remotes;
 use crate::tls::Tls;
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     /// The time until which this node may act as an owner, in microseconds of [`crate::clock`]. The highest number
     /// means no limit.
     pub(crate) lease: AtomicU64,
+    pub(crate) time: Arc<ClusterClock>,
     /// The number of links that this node lacks, for gossip.
     pub(crate) missing: AtomicU16,
 }
@@ -70,6 +72,7 @@ impl Shared {
             is_register_up: AtomicBool::new(false),
             // A single node has an unlimited lease.
             lease: AtomicU64::new(if config.network.is_none() { u64::MAX } else { 0 }),
+            time: Arc::new(ClusterClock::new(clock::now())),
             missing: AtomicU16::new(0),
         })
     }
@@ -85,6 +88,9 @@ impl Shared {
     }
 
     pub(crate) fn set_lease(&self, until: Duration) {
+        if until > clock::now() {
+            self.time.confirm();
+        }
         let until = u64::try_from(until.as_micros()).unwrap_or(u64::MAX);
         self.lease.store(until, Ordering::Release);
     }

@@ -109,7 +109,7 @@ pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
 
 /// Writes an event of the account for all receivers that want it.
 pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Value) {
-    let id = cx.session.next_event(cx.step.now);
+    let id = cx.session.next_event(cx.step.date);
     write(cx.step.features.receivers(), kind, (&cx.session.address, id), details, cx.step);
 }
 
@@ -181,7 +181,7 @@ impl Feature for Events {
         let receivers = self.0.clone();
         hooks.room_filter(RoomFilter::Outgoing, move |cx, stanza| {
             if stanza.facts.contains(Facts::BODY) {
-                let id = cx.room.next_message_id(cx.step.now);
+                let id = cx.room.next_message_id(cx.step.date);
                 write(
                     &receivers,
                     EventKind::RoomMessage,

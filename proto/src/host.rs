@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::hooks::{
     self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Transient, Verdict,
 };
-use crate::machine::{Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Machine, Step};
 use crate::pubsub;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 
@@ -77,7 +77,7 @@ impl Machine for Host {
         match change {}
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.requests.next_timeout().into_iter().chain(self.budgets.full_at).min()
     }
 

@@ -7,6 +7,7 @@ mod ask;
 mod gather;
 mod input;
 mod socket;
+mod time;
 
 use std::ops::Deref;
 
@@ -23,16 +24,15 @@ use crate::write_queue::QueueState;
 pub use ask::{Answer, Ask, Read, ReplyTo};
 pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
 pub use socket::{Connect, Resumption, SocketId, ToSocket};
-
-/// Milliseconds since 1970-01-01 UTC.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Timestamp(pub u64);
+pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 
 /// The environment of a step: time, random numbers and settings.
 #[derive(Clone, Copy)]
 pub struct Env<'a> {
-    /// The current time.
-    pub now: Timestamp,
+    /// The time for limits, timers and replicated deadlines.
+    pub now: ClusterTime,
+    /// The wall clock, for dates that are shown or stored. It can jump in both directions.
+    pub date: Timestamp,
     /// New random bits for each step.
     pub random: u64,
     /// The settings of the domain and the limits.
@@ -48,8 +48,13 @@ pub struct Env<'a> {
 impl Env<'_> {
     /// The time at which the input entered the backlog of another site, if it has waited there. Rate limits use this time.
     #[inline]
-    pub fn backlog_time(&self) -> Option<Timestamp> {
-        self.arrival.as_ref().filter(|arrival| arrival.is_backlog).map(|arrival| arrival.written_at)
+    pub fn backlog_time(&self) -> Option<ClusterTime> {
+        self.arrival.filter(|it| it.is_backlog).map(|it| self.clocks().time_of(it.written_at))
+    }
+
+    /// Both clocks, which convert between dates and cluster times.
+    pub fn clocks(&self) -> Clocks {
+        Clocks { now: self.now, date: self.date }
     }
 }
 
@@ -88,7 +93,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     fn apply(&mut self, change: Self::Change);
 
     /// The time of the next timer.
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         None
     }
 

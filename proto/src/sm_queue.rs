@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, Resumption, SocketId, Step, Timestamp, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, Resumption, SocketId, Step, ToSocket};
 use crate::options::Limits;
 use crate::stanza::Stanza;
 use crate::stream::error::{StreamCondition, StreamError};
@@ -75,7 +75,7 @@ pub struct UnackedStanza {
     /// The stanza. The connection that writes it shares its memory.
     pub stanza: Stanza,
     /// When it was sent.
-    pub at: Timestamp,
+    pub at: ClusterTime,
     /// A number that all copies of one message to several clients of the account share; 0: only one client got the
     /// message.
     pub copy_group: u64,
@@ -96,7 +96,7 @@ pub(crate) struct AckResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detached {
     /// The resource ends at this time.
-    pub until: Timestamp,
+    pub until: ClusterTime,
     /// The number of the last stanza when the connection was lost.
     pub sent: u32,
 }
@@ -355,7 +355,7 @@ mod tests {
         let mut managed = SmQueue { sent, ..SmQueue::default() };
         for _ in 0..queued {
             let stanza = Stanza::message(MessageType::Chat);
-            managed.push(UnackedStanza { stanza, at: Timestamp(1), copy_group: 0, offline_id: 0 });
+            managed.push(UnackedStanza { stanza, at: ClusterTime(1), copy_group: 0, offline_id: 0 });
         }
         managed
     }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_actors::extension::{Call, DeliveryContext};
 use muster_actors::requests::Request;
-use muster_actors::{EntityKind, KindId, now, sabotage};
+use muster_actors::{EntityKind, KindId, sabotage};
 use muster_cluster::Slot;
-use muster_proto::machine::{Input, LostAddresses, Timestamp};
+use muster_proto::machine::{ClusterTime, Input, LostAddresses};
 use muster_proto::room::Room;
 use muster_proto::session::Session;
 use muster_proto::site::repair::{Repair, RepairStep};
@@ -101,7 +101,7 @@ struct NodeWork {
     /// This node appends [`Resync`] to all partitions.
     resyncs: bool,
     /// Clients repeat the probes that they have sent since this time.
-    probes_since: Option<Timestamp>,
+    probes_since: Option<ClusterTime>,
     /// The site was recovered.
     leaves_rooms: bool,
     /// The site was removed.
@@ -139,10 +139,12 @@ crate::parts::part! {
 
 #[derive(Default)]
 struct RepairState {
+    /// When this node got its first site table.
+    started: Option<Instant>,
     /// The work that has not begun. A site has an entry while its task runs.
     requested: BTreeMap<SiteId, NodeWork>,
     /// For each link that is down: the time since which probes may have been dropped.
-    dropping_since: BTreeMap<SiteId, Timestamp>,
+    dropping_since: BTreeMap<SiteId, ClusterTime>,
     /// The other sites in the previous table, with their generations.
     generations: BTreeMap<SiteId, u64>,
 }
@@ -200,9 +202,10 @@ impl Repairs {
         let mut state = self.state.lock();
         if is_down {
             // A node that has started during a cut does not know when the cut began.
-            let since =
-                Some(now().0.saturating_sub(DETECTION_MILLIS)).filter(|at| *at > self.options.started.0);
-            state.dropping_since.entry(site).or_insert(Timestamp(since.unwrap_or(0)));
+            let knows_cut =
+                state.started.is_some_and(|at| at.elapsed() > Duration::from_millis(DETECTION_MILLIS));
+            let since = knows_cut.then(|| self.cluster.now().0.saturating_sub(DETECTION_MILLIS));
+            state.dropping_since.entry(site).or_insert(ClusterTime(since.unwrap_or(0)));
         } else {
             work.probes_since = state.dropping_since.remove(&site);
         }
@@ -212,6 +215,7 @@ impl Repairs {
 
     /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
     pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
+        self.state.lock().started.get_or_insert_with(Instant::now);
         let Some(table) = self.options.sites.table() else { return };
         let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
         let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
@@ -306,7 +310,7 @@ struct RepairTask {
     doubted: (Partitions, Partitions),
     doubts: Visits,
     refreshes: Visits,
-    probes_since: Timestamp,
+    probes_since: ClusterTime,
     /// The sessions add themselves.
     probes: Arc<Mutex<Visits>>,
 }
@@ -319,7 +323,7 @@ impl RepairTask {
             doubted: Default::default(),
             doubts: Visits::new(),
             refreshes: Visits::new(),
-            probes_since: Timestamp(u64::MAX),
+            probes_since: ClusterTime(u64::MAX),
             probes: Arc::default(),
         }
     }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use jid::BareJid;
 use muster_proto::external::{ExternalDomain, Protocol};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{Clocks, Timestamp};
 use muster_proto::options::Options;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -115,14 +115,14 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    pub(crate) fn of<P: Protocol>(domain: &ExternalDomain<P>) -> Option<(String, Self)> {
+    pub(crate) fn of<P: Protocol>(domain: &ExternalDomain<P>, clocks: Clocks) -> Option<(String, Self)> {
         let queues = || domain.connections.iter().map(|connection| &connection.queue);
         let connections = queues().filter(|queue| queue.is_attached()).count();
         let status = Self {
             connections,
             waiting: domain.connections.len() - connections,
             queued: domain.unconfirmed_count(),
-            oldest: queues().filter_map(|queue| Some(queue.queue.front()?.at)).min(),
+            oldest: queues().filter_map(|queue| Some(clocks.date_of(queue.queue.front()?.at))).min(),
             error: None,
         };
         (!domain.connections.is_empty()).then(|| (domain.address.to_string(), status))

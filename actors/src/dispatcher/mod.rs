@@ -169,7 +169,7 @@ impl NodeContext {
         if self.membership.is_dead(owner) {
             return;
         }
-        let time = self.store_outage.journal_time(crate::clock::now());
+        let time = self.store_outage.journal_time(self.now());
         let Some(registry) = self.kinds.get(kind) else { return };
         match (registry.kind.apply)(&registry.replicas, &self.panic_guard, (owner, lsn), body, time) {
             None => {}

@@ -13,7 +13,6 @@ use muster_proto::stream::StreamError;
 use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, State, input};
-use crate::clock::now;
 use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
 use crate::input::ClientInput;
@@ -72,7 +71,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             _ => {
                 if delivery.key.is_some_and(|key| {
-                    self.journal.record(key, self.context.store_outage.journal_time(now()))
+                    self.journal.record(key, self.context.store_outage.journal_time(self.context.now()))
                 }) {
                     crate::metrics::muster_deliveries_duplicate_total().increment(1);
                     return self.confirm_duplicate(delivery, ctx);
@@ -145,7 +144,7 @@ impl<M: EntityKind> EntityActor<M> {
             // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
             // handled.
             Some(_) => self.journal.contains(key),
-            None => self.journal.record(key, self.context.store_outage.journal_time(now())),
+            None => self.journal.record(key, self.context.store_outage.journal_time(self.context.now())),
         });
         if is_known && let Some(newest) = self.journal.all_pending().next_back() {
             let repeated = &mut self.repeated.get_or_insert_default().0;

@@ -29,7 +29,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
 use muster_cluster::{Lsn, hash64};
-use muster_proto::machine::{Effect, Env, Input, Out, Step, Timestamp};
+use muster_proto::machine::{ClusterTime, Effect, Env, Input, Out, Step};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 use tokio::time::Instant;
@@ -109,7 +109,7 @@ pub struct EntityActor<M: EntityKind> {
     /// Whether the timer that checks for a lease or a link runs.
     is_blocked: bool,
     /// The running timer of the machine.
-    timer: Option<(Timestamp, SpawnHandle)>,
+    timer: Option<(ClusterTime, SpawnHandle)>,
     /// The clients that the registry counts for this entity.
     sessions: SessionCount,
     memory: Option<Box<memory::MemoryShare>>,

@@ -5,7 +5,6 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 
 use super::{EntityActor, EntityKind, State};
-use crate::clock::now;
 use crate::completion::DeliveryContext;
 use crate::poison::Fingerprint;
 
@@ -26,7 +25,7 @@ impl<M: EntityKind> EntityActor<M> {
             (Some(_), None) => {}
         }
         self.timer = timer_due.map(|timer_due| {
-            let wait = Duration::from_millis(timer_due.0.saturating_sub(now().0)).max(WAIT_MIN);
+            let wait = Duration::from_millis(timer_due.0.saturating_sub(self.context.now().0)).max(WAIT_MIN);
             let timer = ctx.run_later(wait, |owner, ctx| {
                 owner.timer = None;
                 owner.on_timer(ctx);
@@ -42,7 +41,7 @@ impl<M: EntityKind> EntityActor<M> {
         if M::FANS_OUT && self.context.is_congested() {
             return;
         }
-        let Some(due) = machine.next_timer().filter(|due| *due <= now()) else { return };
+        let Some(due) = machine.next_timer().filter(|due| *due <= self.context.now()) else { return };
         // Each successor inherits the timer. A timer in quarantine is postponed.
         let fingerprint =
             self.context.quarantine.is_active().then(|| Fingerprint::of_event(&self.address, &due));

@@ -16,7 +16,6 @@ use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
 use super::{EntityActor, EntityKind, Input, input};
-use crate::clock::now;
 use crate::completion::{Completion, DeliveryContext};
 use crate::executor::PollFn;
 use crate::journal::DeliveryJournal;
@@ -124,7 +123,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut journal = self.journal.clone();
         if let Some(accepted) = &self.writes {
             let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
-            journal.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), now());
+            journal.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
         }
         journal
     }

@@ -7,7 +7,7 @@ use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
 use muster_proto::machine::{
-    self, Input, Machine, Order, Resumption, SessionRequest, SocketId, Timestamp, ToSocket,
+    self, ClusterTime, Input, Machine, Order, Resumption, SessionRequest, SocketId, Timestamp, ToSocket,
 };
 use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
@@ -42,7 +42,8 @@ const ROMEO: &str = "romeo@montague.lit/orchard";
 const JULIET: &str = "juliet@capulet.lit/balcony";
 const ROOM: &str = "coven@conference.capulet.lit/thirdwitch";
 const SOCKET: SocketId = SocketId { node: 1_700_000_000_000_001, number: 300 };
-const AT: Timestamp = Timestamp(1_700_000_000_000);
+const DATE: Timestamp = Timestamp(1_700_000_000_000);
+const AT: ClusterTime = ClusterTime(1_700_000_000_000);
 
 fn full(text: &str) -> FullJid {
     FullJid::new(text).unwrap()
@@ -260,15 +261,15 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         Change::AffiliationAndRole("oldhag".into(), Affiliation::Owner, Role::Moderator),
         Change::Affiliation(bare(ROMEO), Some(entry)),
         Change::Configured(config),
-        Change::Subject(Subject { message: Some(message()), at: Some(AT) }),
-        Change::MessageAdded(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
+        Change::Subject(Subject { message: Some(message()), at: Some(DATE) }),
+        Change::MessageAdded(HistoryEntry { id: 1_700_000_000_000_000, at: DATE, stanza: message() }),
         Change::Trimmed,
         from_json(json!({ "Feature": unknown() })),
         Change::OpensAt(Some(AT)),
         from_json(json!({ "Invited": invitation("tybalt@capulet.lit") })),
         from_json(json!({ "Invited": invitation("nurse@capulet.lit") })),
         from_json(json!({ "InvitationClosed": invitation("nurse@capulet.lit") })),
-        Change::Replaced(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
+        Change::Replaced(HistoryEntry { id: 1_700_000_000_000_000, at: DATE, stanza: message() }),
         Change::InputRecorded,
     ]
 }

@@ -27,7 +27,7 @@ const ERROR_MILLIS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// A function for entities to call, and what they have reported when all copies of the function are dropped.
 fn collect<M: EntityKind, T: Send + 'static>(
-    describe: fn(&M) -> Option<(String, T)>,
+    describe: impl Fn(&M) -> Option<(String, T)> + Send + Sync + 'static,
 ) -> (impl Fn(&M) + Send + Sync + 'static, impl Future<Output = BTreeMap<String, T>>) {
     let (sender, mut reports) = mpsc::unbounded_channel();
     // The receiver may have gone after the time limit.
@@ -98,7 +98,8 @@ impl System {
     where
         ExternalDomain<P>: EntityKind,
     {
-        let (report, found) = collect(PeerStatus::of::<P>);
+        let clocks = self.context().env().clocks();
+        let (report, found) = collect(move |domain: &ExternalDomain<P>| PeerStatus::of(domain, clocks));
         self.context().inspect(|address| range.contains(address.as_str()), report);
         peers.extend(found.await);
         let now = now();

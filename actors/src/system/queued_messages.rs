@@ -5,7 +5,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::connections::INSPECT_TIME_MAX;
-use crate::clock::now;
 use crate::system::System;
 
 /// Keeps only the sessions with the most messages.
@@ -19,12 +18,12 @@ impl System {
     /// once, which takes about a microsecond for each. A busy session is left out.
     pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
-        let now = now();
+        let clocks = self.context().env().clocks();
         // The channel closes when the last session has answered.
         self.context().inspect(
             |_| true,
             move |session: &Session| {
-                if let Some(waiting) = session.queued_messages(now) {
+                if let Some(waiting) = session.queued_messages(clocks) {
                     // The receiver may have gone after the time limit.
                     let _ = found.send(waiting);
                 }

@@ -155,7 +155,8 @@ async fn read(
 /// Handles a control frame.
 fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> Result<(), LinkError> {
     match control {
-        Control::Ping { sent, received } => {
+        Control::Ping { sent, received, time_millis } => {
+            context.time.receive(time_millis, context.now());
             remote.outbox.confirm(received);
             heartbeat::handle_ping(context, remote, sent);
         }

@@ -87,6 +87,7 @@ fn ping(context: &LinkContext, remote: &Remote) {
         remote.unanswered.fetch_add(1, Ordering::Relaxed);
         remote.send_control(&Control::Ping {
             sent: now(context),
+            time_millis: context.time.time_millis(context.now()),
             received: remote.received.load(Ordering::Relaxed),
         });
     }

@@ -25,6 +25,7 @@ pub(crate) use heartbeat::{LARGE_CLUSTER_PEERS, send_pings};
 pub(crate) use lane::{ExpectedLanes, Lanes};
 pub(crate) use outbox::Outbox;
 
+use crate::cluster_time::ClusterClock;
 use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
 use crate::simulation::Environment;
@@ -90,6 +91,8 @@ pub(crate) struct LinkContext {
     pub(crate) tls: Arc<ArcSwap<Option<Tls>>>,
     /// The nodes that may link.
     pub(crate) remotes: Arc<Remotes>,
+    /// The cluster time.
+    pub(crate) time: Arc<ClusterClock>,
     /// The epoch of the current view.
     pub(crate) epoch: Arc<AtomicU64>,
     /// The receiver of events.

@@ -53,7 +53,7 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
         ("refuse-incarnation", control(Control::Refuse(Refusal::Incarnation))),
         ("refuse-stranger", control(Control::Refuse(Refusal::NotMember))),
         ("refuse-turn", control(Control::Refuse(Refusal::WrongDirection))),
-        ("ping", control(Control::Ping { sent: 1_000_000, received: 251 })),
+        ("ping", control(Control::Ping { sent: 1_000_000, received: 251, time_millis: Some(9) })),
         ("pong", control(Control::Pong { sent: 1_000_000, received: 250 })),
         ("ack", control(Control::Ack { received: 70_000 })),
         ("view-frame", control(Control::View { bytes: b"{}".to_vec() })),

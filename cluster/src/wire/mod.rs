@@ -34,7 +34,8 @@ pub(crate) enum Control {
     /// The first and last frame of the accepting side, if it does not.
     Refuse(Refusal),
     /// A heartbeat that asks for a pong. `sent` is the sender's own clock, `received` counts messages.
-    Ping { sent: u64, received: u64 },
+    /// `time_millis` is the cluster time, if the sender knows it.
+    Ping { sent: u64, received: u64, time_millis: Option<u64> },
     /// The answer to a ping. `sent` is the value of the ping plus the time for which the answer was held back. Zero:
     /// the answer contains no promise.
     Pong { sent: u64, received: u64 },

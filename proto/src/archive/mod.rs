@@ -129,7 +129,7 @@ pub(crate) fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
 
 /// The lowest id that the limit for the age of entries leaves in an archive during the next hour.
 pub(crate) fn oldest_retained(env: &Env<'_>) -> u64 {
-    Limits::of(env.options).oldest(next_id(0, env.now) + DAY / 24)
+    Limits::of(env.options).oldest(next_id(0, env.date) + DAY / 24)
 }
 
 /// Removes the ids that a message claims to have in this archive.

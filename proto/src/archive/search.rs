@@ -218,7 +218,7 @@ impl ArchiveQuery {
     /// Reads an id of the query. A page can begin or end at an id that this server can have assigned, even without an entry.
     /// Clients get ids before the store has the messages, and must be able to continue after a crash.
     fn read_id(&mut self, purpose: IdUse, text: &str, env: &Env<'_>) -> Result<(), StanzaError> {
-        match text.parse().ok().filter(|id| is_possible_id(*id, env.now)) {
+        match text.parse().ok().filter(|id| is_possible_id(*id, env.date)) {
             Some(id) => self.use_id(purpose, id),
             None if text.len() > imported::ID_BYTES_MAX => return Err(unknown_id(text)),
             None => self.old_ids.push((purpose, text.to_owned())),

@@ -1,7 +1,7 @@
 //! The life cycle of a connection to an external domain, and its outgoing stanzas.
 
 use super::{Change, ExternalDomain, Protocol};
-use crate::machine::{Env, Machine, SocketId, Step, Timestamp, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, SocketId, Step, ToSocket};
 use crate::sm_queue::{self, Detached};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::StreamError;
@@ -37,7 +37,7 @@ impl<P: Protocol> ExternalDomain<P> {
     pub(crate) fn detach(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         let detached =
-            Detached { until: Timestamp(step.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
+            Detached { until: ClusterTime(step.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
         self.commit(Change::Detached(sid, detached), step);
     }
 

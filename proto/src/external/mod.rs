@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::Budgets;
-use crate::machine::{Input, Machine, Order, SessionRequest, SocketId, Step, Timestamp};
+use crate::machine::{ClusterTime, Input, Machine, Order, SessionRequest, SocketId, Step};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 
@@ -127,7 +127,7 @@ pub enum Change<P: Protocol> {
     /// A connection has no socket.
     Detached(u64, Detached),
     /// A stanza was sent at this time.
-    Sent(u64, Stanza, Timestamp),
+    Sent(u64, Stanza, ClusterTime),
     /// The peer has confirmed the stanzas up to this number.
     Acked(u64, u32),
     /// The stanzas of the peer were handled up to this number.
@@ -211,7 +211,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         }
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         match self.connections.is_empty() {
             true => self.budgets.full_at,
             false => {

@@ -9,7 +9,7 @@ use minidom::Element;
 
 use super::Cx;
 use crate::host::Host;
-use crate::machine::{Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Machine, Step};
 use crate::session::Session;
 use crate::stanza::{IqType, Kind, Stanza};
 
@@ -64,7 +64,7 @@ pub trait Responder: AccountOrService {
         let id = format!("{:016x}-{open}", step.random);
         let id = if self.account().is_some() { id } else { step.options.host_request_id(id) };
         let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
-        let until = Timestamp(step.now.0 + TIMEOUT);
+        let until = ClusterTime(step.now.0 + TIMEOUT);
         self.requests().0.push(Request { id: id.into(), to, until, then: Box::new(then) });
         self.send_request(iq, step);
     }
@@ -115,7 +115,7 @@ type OnAnswer<M> = Box<dyn FnOnce(&mut M, Option<&Stanza>, &mut Step<'_, M>) + S
 struct Request<M: Machine> {
     id: Box<str>,
     to: Jid,
-    until: Timestamp,
+    until: ClusterTime,
     then: OnAnswer<M>,
 }
 
@@ -123,7 +123,7 @@ struct Request<M: Machine> {
 pub struct Requests<M: Machine>(Vec<Request<M>>);
 
 impl<M: Machine> Requests<M> {
-    pub(crate) fn next_timeout(&self) -> Option<Timestamp> {
+    pub(crate) fn next_timeout(&self) -> Option<ClusterTime> {
         self.0.first().map(|request| request.until)
     }
 }

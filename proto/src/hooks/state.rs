@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::machine::Timestamp;
+use crate::machine::ClusterTime;
 use crate::store::catalogue::Damaged;
 use crate::store::{Query, Select, StoreError, Write};
 
@@ -37,12 +37,16 @@ pub trait State:
     /// The effect of a damaged value of this state on the load of its owner. `Skip` suits a state whose loss grants nothing.
     const DAMAGED: Damaged = Damaged::Fail;
 
+    /// Whether a load ignores a stored value. A room that becomes persistent stores all its states, so each state of a room
+    /// with a [`ClusterTime`] needs this.
+    const IS_TRANSIENT: bool = false;
+
     /// Applies a change. No other code changes the state.
     fn apply(&mut self, change: Self::Change);
 
     /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), or of the same event of a room. An
     /// account with such a time stays in memory.
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         None
     }
 
@@ -154,7 +158,7 @@ impl States {
     }
 
     /// The earliest timer of all states.
-    pub(crate) fn next_timer(&self) -> Option<Timestamp> {
+    pub(crate) fn next_timer(&self) -> Option<ClusterTime> {
         let known = self.0.iter().filter_map(|entry| match entry {
             Entry::Known(state) => state.next_timer(),
             Entry::Unknown(..) => None,
@@ -223,6 +227,7 @@ impl States {
             Some((name, json))
         };
         *self = Self::collect(&fields.into_iter().filter_map(text).collect::<Vec<_>>());
+        self.0.retain(|entry| kind(entry.name()).is_none_or(|kind| !kind.is_transient));
         self.0.extract_if(.., |entry| entry.is_damaged()).for_each(|entry| report(entry.name()));
         result
     }
@@ -328,7 +333,7 @@ trait AnyState: Debug + Send + Sync {
     fn is_default(&self) -> bool;
     fn boxed(&self) -> Box<dyn AnyState>;
     fn equals(&self, other: &dyn AnyState) -> bool;
-    fn next_timer(&self) -> Option<Timestamp>;
+    fn next_timer(&self) -> Option<ClusterTime>;
 }
 
 impl<S: State> AnyState for S {
@@ -363,7 +368,7 @@ impl<S: State> AnyState for S {
         other.as_any().downcast_ref() == Some(self)
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         State::next_timer(self)
     }
 }
@@ -392,6 +397,7 @@ pub(crate) struct StateKind {
     decode: fn(&str) -> Option<Decoded>,
     from_fields: FromFields,
     damaged: Damaged,
+    is_transient: bool,
 }
 
 impl StateKind {
@@ -403,6 +409,7 @@ impl StateKind {
             decode: |json| Some(Decoded(Some(Box::new(serde_json::from_str::<S::Change>(json).ok()?)))),
             from_fields: |fields| Some(Box::new(S::from_fields(fields)?)),
             damaged: S::DAMAGED,
+            is_transient: S::IS_TRANSIENT,
         }
     }
 }

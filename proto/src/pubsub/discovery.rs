@@ -55,7 +55,7 @@ pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Re
         .values(ns::PUBSUB_METADATA, |name| METADATA.contains(&name))
         .field(owners.values(rights::owners(cx.session, node).map(|owner| owner.as_str())))
         .field(Field::text("pubsub#num_subscribers").value(node.subscribers.len().to_string()))
-        .field(Field::text("pubsub#num_items").value(node.current(cx.step.now.0).len().to_string()));
+        .field(Field::text("pubsub#num_items").value(node.current(cx.step.date.0).len().to_string()));
     Ok(Info::new("pubsub", "leaf", config.title.clone())
         .with_features([ns::PUBSUB])
         .with_form(form)
@@ -69,6 +69,6 @@ pub fn items_of<C: NodeContainer>(
     name: &str,
 ) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
-    let current = node.current(cx.step.now.0).iter();
+    let current = node.current(cx.step.date.0).iter();
     Ok(items(Some(name), current.map(|item| (cx.session.address().as_str(), None, Some(item.id.as_str())))))
 }

@@ -76,7 +76,7 @@ pub fn edit<C: NodeContainer>(
     edit: Edit,
     then: impl FnOnce(&mut C, Result<(), StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
-    let (none, now) = (Nodes::default(), cx.step.now.0);
+    let (none, now) = (Nodes::default(), cx.step.date.0);
     let nodes = cx.session.nodes().unwrap_or(&none);
     let known = nodes.get(&edit.node);
     let new = Node { config: edit.config.clone(), ..Node::default() };

@@ -41,7 +41,7 @@ pub(super) fn read<C: NodeContainer>(
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.step, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
-    let current = node.current(cx.step.now.0);
+    let current = node.current(cx.step.date.0);
     let bytes_max = page_bytes_max(sender(iq)?, cx.step);
     let (items, set) = if wanted.is_empty() {
         let max =

@@ -21,7 +21,7 @@ use super::nodes::{Item, Node, Nodes};
 use super::rights::{is_subscribed, may_be_notified, may_read_as};
 use super::{PUBSUB, content_field, notify, parse_payload, remote};
 use crate::hooks::{Cx, Event, State, Verdict};
-use crate::machine::{Env, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, Step, Timestamp};
 use crate::session::Session;
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::store::StoreError;
@@ -57,7 +57,7 @@ pub(crate) struct DelayedReader {
     basis: Basis,
     /// The names of the nodes. Their items are selected when they are sent.
     names: BTreeSet<String>,
-    due: Timestamp,
+    due: ClusterTime,
 }
 
 impl State for DelayedItems {
@@ -72,7 +72,7 @@ impl State for DelayedItems {
         self.0.extend(new);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.0.iter().map(|reader| reader.due).min()
     }
 }
@@ -83,7 +83,7 @@ fn delayed(session: &Session) -> &[DelayedReader] {
 
 /// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which has probably gone.
 fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: Duration) {
-    let due = Timestamp(cx.step.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
+    let due = ClusterTime(cx.step.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
     let mut new = DelayedReader { to: to.clone(), basis, names: names.into_iter().collect(), due };
     let (all, contact) = (delayed(cx.session), to.to_bare());
     let same = all.iter().position(|it| it.to == *to && it.basis == basis);
@@ -225,7 +225,7 @@ fn sendable_item<'a, C: NodeContainer>(
 ) -> Option<(&'a Node, &'a Item)> {
     let node = session.node(name)?;
     let is_silent = node.silent.contains(to) || node.silent.contains::<Jid>(&to.to_bare());
-    let item = node.newest(env.now.0).filter(|_| !is_silent && may_be_notified(session, env, node, to))?;
+    let item = node.newest(env.date.0).filter(|_| !is_silent && may_be_notified(session, env, node, to))?;
     Some((node, item))
 }
 

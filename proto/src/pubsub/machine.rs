@@ -17,7 +17,7 @@ use super::{PUBSUB, PUBSUB_NODES, PUBSUB_USAGE, approval, ownership, removal, se
 use crate::accounts::{AccountQuery, references};
 use crate::authorization::Requester;
 use crate::hooks::{AccountOrService, AddressKind, Cx, FEATURES, FeatureChange, IqAnswer, States};
-use crate::machine::{BudgetExcess, Env, Input, Machine, Order, Step, Timestamp, answers, store_error};
+use crate::machine::{BudgetExcess, ClusterTime, Env, Input, Machine, Order, Step, answers, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
@@ -54,7 +54,7 @@ struct Transient {
     /// The number of inputs that wait for the store.
     waiting: usize,
     /// A creator, the time of the query, and the storage that the other nodes of that creator take.
-    usage: Option<(BareJid, Timestamp, Usage)>,
+    usage: Option<(BareJid, ClusterTime, Usage)>,
     /// The rate limits for events, by origin.
     events: BTreeMap<String, TokenBucket>,
     /// The error for a transfer of the node to an account that does not exist. The next answer of the store takes it.
@@ -62,7 +62,7 @@ struct Transient {
     /// The sums of the subscriptions, from the first request that needs them.
     origins: OnceLock<Origins>,
     /// The node stays in memory until this time.
-    resident_until: Option<Timestamp>,
+    resident_until: Option<ClusterTime>,
     has_logged: bool,
 }
 
@@ -181,7 +181,7 @@ impl PubsubNode {
                 // that it knows, and a short outage refuses nothing.
                 Err(StoreError::Unavailable(_)) if node.nodes().is_some() && !is_transfer => {
                     if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
-                        node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
+                        node.transient.usage = Some((payer, ClusterTime(0), Usage::default()));
                     }
                 }
                 Err(error) => return step.refuse(&stanza, store_error(&error)),
@@ -300,7 +300,7 @@ impl Machine for PubsubNode {
         }
         let is_large =
             self.only_node().is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
-        self.transient.resident_until = is_large.then_some(Timestamp(step.now.0 + RESIDENT_MS));
+        self.transient.resident_until = is_large.then_some(ClusterTime(step.now.0 + RESIDENT_MS));
         match input {
             Input::Stanza(stanza) => self.receive(stanza, step),
             Input::Order(Order::Forget(account)) => {
@@ -316,10 +316,10 @@ impl Machine for PubsubNode {
         self.state.apply(change);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         let full_at = self.transient.events.values().map(TokenBucket::full_at).max();
         let full_at = full_at.map(|at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
-        full_at.map(Timestamp).into_iter().chain(self.transient.resident_until).min()
+        full_at.map(ClusterTime).into_iter().chain(self.transient.resident_until).min()
     }
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
 use crate::machine::{
-    Connect, Effect, Env, Machine, Order, SessionRequest, SocketId, Step, Timestamp, ToSocket, Unreachable,
+    ClusterTime, Connect, Effect, Env, Machine, Order, SessionRequest, SocketId, Step, ToSocket, Unreachable,
 };
 use crate::options::RemoteKind;
 use crate::session::budget::Budget;
@@ -43,7 +43,7 @@ pub enum Direction {
 #[derive(Clone, Default)]
 pub struct ServerLimits {
     /// Failed connections: the time until which no new attempt is made, and the reason.
-    failures: Vec<(Timestamp, Unreachable)>,
+    failures: Vec<(ClusterTime, Unreachable)>,
     /// The bytes and the stanzas that the domain may still send.
     budget: Budget,
 }
@@ -232,7 +232,7 @@ impl RemoteDomain {
     /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
     fn fail(&mut self, sid: u64, failure: Unreachable, step: &mut Step<'_, ExternalDomain<Direction>>) {
         self.refuse_all(sid, &failure.error, step);
-        self.transient.failures.push((Timestamp(step.now.0 + BACKOFF_MILLIS), failure));
+        self.transient.failures.push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
     fn connect(&self, local: &str, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {

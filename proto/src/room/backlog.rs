@@ -30,14 +30,14 @@ impl Room {
 mod tests {
     use super::*;
     use crate::hooks::Features;
-    use crate::machine::{Machine, Timestamp};
+    use crate::machine::{ClusterTime, Machine};
 
     #[test]
     fn a_long_backlog_is_slowed_down_after_a_burst() {
         let mut room = Room::new("ball@conference.capulet.lit".parse().unwrap());
         let (options, features) = (&crate::testing::options(), &Features::new(vec![]));
-        let (now, queue) = (Timestamp(1_000_000), Default::default());
-        let env = Env { now, random: 1, options, features, queue, arrival: None };
+        let (now, queue) = (ClusterTime(1_000_000), Default::default());
+        let env = Env { now, date: Default::default(), random: 1, options, features, queue, arrival: None };
         let pauses: Vec<_> = (0..5_000).map(|_| room.backlog_pause(&env).as_millis()).collect();
         assert_eq!([pauses[1_999], pauses[2_199], pauses[4_999]], [0, 1_000, 2_000]);
     }

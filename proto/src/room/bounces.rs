@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use jid::{BareJid, FullJid, Jid};
 
 use super::Room;
-use crate::machine::{Env, Timestamp};
+use crate::machine::{ClusterTime, Env};
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
 
@@ -16,11 +16,11 @@ const ANSWER_MS_MAX: u64 = 60_000;
 
 /// The last private messages to users of other domains, oldest first: a digest of the receiver and the id, and the time.
 #[derive(Clone, Debug, Default)]
-struct PrivateMessages(VecDeque<(String, Timestamp)>);
+struct PrivateMessages(VecDeque<(String, ClusterTime)>);
 
 /// The time at which this owner took over the room. It does not know the private messages before that time.
 #[derive(Clone, Debug, Default)]
-struct Takeover(Timestamp);
+struct Takeover(ClusterTime);
 
 fn is_local(user: &BareJid, env: &Env<'_>) -> bool {
     env.options.domain(user.domain().as_str()).is_some()

@@ -11,7 +11,7 @@ use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::versions::CHANGES_MAX;
 use crate::archive::LongSearch;
-use crate::machine::{BudgetExcess, Env, Step, Timestamp};
+use crate::machine::{BudgetExcess, ClusterTime, Env, Step};
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -19,8 +19,6 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The number of times in a minute that a user can enter or change its presence. Further presences use a common budget
 /// of the room.
 const PRESENCES_FREE: Rate = Rate { tokens: 6, period: MINUTE };
-/// The maximum difference between the clocks of two machines.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 /// The name of the limit for presences.
 const PRESENCES_LIMIT: &str = "room_presences_per_minute_max";
 const LOGGED: Rate = Rate { tokens: 1, period: MINUTE };
@@ -49,7 +47,7 @@ pub(super) struct Budget {
     /// The time of the last charge.
     charged: Duration,
     /// An empty room stays in memory until this time, so that it remembers wrong passwords.
-    pub(super) guessed_until: Option<Timestamp>,
+    pub(super) guessed_until: Option<ClusterTime>,
 }
 
 /// The remaining budgets that a group of users has in common.
@@ -100,10 +98,6 @@ impl Budget {
     /// The budget of a user. `None`: too many users have used theirs lately.
     fn of_user(&mut self, user: &BareJid, env: &Env<'_>) -> Option<&mut UserBudget> {
         let now = Duration::from_millis(env.now.0);
-        // The clock was set back: the budgets start again.
-        if now + CLOCK_TOLERANCE < self.charged {
-            *self = Self::default();
-        }
         let is_new_second = std::mem::replace(&mut self.charged, now).as_secs() != now.as_secs();
         if self.users.len() >= USERS_MAX / 2 && is_new_second {
             self.users.retain(|_, share| !share.is_recovered(now));
@@ -169,7 +163,7 @@ impl Room {
         let group =
             if is_guest && !step.options.is_foreign(user) { "" } else { step.options.quota_key(user) };
         if is_wrong {
-            self.budget.guessed_until = Some(Timestamp(step.now.0 + MINUTE.as_secs() * 1_000));
+            self.budget.guessed_until = Some(ClusterTime(step.now.0 + MINUTE.as_secs() * 1_000));
         }
         if self.budget.of_user(user, step).is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
             && self

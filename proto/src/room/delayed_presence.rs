@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Room;
 use super::join::LARGE_ROOM_PRESENCE_BYTES_MAX;
 use crate::hooks::State;
-use crate::machine::{Step, Timestamp};
+use crate::machine::{ClusterTime, Step};
 use crate::ns;
 use crate::stanza::{Facts, Stanza};
 
@@ -21,7 +21,7 @@ const RETRY_MS: u64 = 10_000;
 #[serde(default)]
 pub struct DelayedPresence {
     waiting: BTreeMap<FullJid, String>,
-    next: Timestamp,
+    next: ClusterTime,
 }
 
 /// A change of [`DelayedPresence`].
@@ -30,12 +30,13 @@ pub enum DelayedChange {
     /// The waiting presence of a connection is replaced or removed.
     Set(FullJid, Option<String>),
     /// The time of the next attempt.
-    Retry(Timestamp),
+    Retry(ClusterTime),
 }
 
 impl State for DelayedPresence {
     type Change = DelayedChange;
     const NAME: &'static str = "delayed-presence";
+    const IS_TRANSIENT: bool = true;
 
     fn apply(&mut self, change: DelayedChange) {
         match change {
@@ -44,11 +45,11 @@ impl State for DelayedPresence {
             DelayedChange::Retry(next) => self.next = next,
         }
         if self.waiting.is_empty() {
-            self.next = Timestamp::default();
+            self.next = ClusterTime::default();
         }
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         (!self.waiting.is_empty()).then_some(self.next)
     }
 }
@@ -68,7 +69,7 @@ impl Room {
         self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), step);
         if is_first {
             self.change_state::<DelayedPresence>(
-                &DelayedChange::Retry(Timestamp(step.now.0 + RETRY_MS)),
+                &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
                 step,
             );
         }
@@ -87,7 +88,7 @@ impl Room {
         let Some(senders) = due.map(|delayed| delayed.waiting.keys().cloned().collect::<Vec<_>>()) else {
             return;
         };
-        self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(step.now.0 + RETRY_MS)), step);
+        self.change_state::<DelayedPresence>(&DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)), step);
         let mut allowed = self.changes_per_step();
         for from in senders {
             if self.occupants.by_session(&from).is_none() {

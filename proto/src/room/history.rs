@@ -235,7 +235,7 @@ impl Room {
         mut wanted: HistoryRequest,
         step: &mut Step<'_, Self>,
     ) {
-        let oldest = archive::Limits::of(step.options).oldest(archive::next_id(0, step.now));
+        let oldest = archive::Limits::of(step.options).oldest(archive::next_id(0, step.date));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
         let is_anonymous = !self.sees_jids(Role::None);
         for entry in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {

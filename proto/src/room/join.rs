@@ -125,7 +125,7 @@ impl Room {
             self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), step);
         }
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
-        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.now), step);
+        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.date), step);
         self.notify_features(&RoomEvent::Joined(&occupant), step);
     }
 
@@ -250,7 +250,7 @@ impl Room {
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
         let notice = Notice { own_codes: self.room_codes(), versions, ..plain };
-        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.now), step);
+        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.date), step);
     }
 
     /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed

@@ -104,12 +104,12 @@ impl Room {
             Verdict::Refuse(error) => return step.refuse(&original, error),
         }
         if is_subject {
-            let id = self.next_message_id(step.now);
+            let id = self.next_message_id(step.date);
             let is_kept = self.is_archivable(&said);
             self.mark(&mut said, author, is_kept.then_some(id), step);
             deliver(said.clone(), self.occupants.receivers(), step);
             self.add_to_history(&said, id, step);
-            self.commit(Change::Subject(Subject { message: Some(said), at: Some(step.now) }), step);
+            self.commit(Change::Subject(Subject { message: Some(said), at: Some(step.date) }), step);
             self.persist_subject(step);
         } else {
             self.publish(said, author, step);
@@ -129,7 +129,7 @@ impl Room {
     /// Sends a message of an occupant or of the room to all occupants, and adds it to the history. `author` is the
     /// element that identifies the occupant, as XML.
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, step: &mut Step<'_, Self>) {
-        let id = archive::next_id(self.history.last_id(), step.now);
+        let id = archive::next_id(self.history.last_id(), step.date);
         let is_kept = self.is_archivable(&said);
         self.mark(&mut said, author, is_kept.then_some(id), step);
         deliver(said.clone(), self.occupants.receivers(), step);

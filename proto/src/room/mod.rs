@@ -59,7 +59,7 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
-use crate::machine::{Env, LostAddresses, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, LostAddresses, Machine, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Stanza};
 use crate::store::{Query, Reply, StoreError};
@@ -88,7 +88,7 @@ pub struct Room {
     /// The state of features.
     pub features: States,
     /// When a locked room is unlocked automatically. `None` while the creator fills in the configuration form.
-    opens_at: Option<Timestamp>,
+    opens_at: Option<ClusterTime>,
     invitations: Invitations,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
@@ -168,7 +168,7 @@ pub enum Change {
     /// The state of a feature changed.
     Feature(FeatureChange),
     /// When the locked room is unlocked automatically; `None`: it waits for its configuration.
-    OpensAt(Option<Timestamp>),
+    OpensAt(Option<ClusterTime>),
     /// An occupant invited a user.
     Invited(Invitation),
     /// An invitation was declined, or could not be delivered.
@@ -297,7 +297,7 @@ impl Machine for Room {
         self.notice_groups(step);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
         own.into_iter().flatten().chain(self.features.next_timer()).min()
     }

@@ -12,7 +12,7 @@ use super::broadcast::{Audience, Notice, unavailable};
 use super::config::Whois;
 use super::occupants::{Occupant, OccupantSession};
 use crate::hooks::State;
-use crate::machine::{Step, Timestamp};
+use crate::machine::{ClusterTime, Step};
 
 /// The number of presences in one step. A step broadcasts at least one change.
 const STEP_PRESENCES: usize = 10_000;
@@ -36,7 +36,7 @@ pub(super) struct OccupantUpdate {
 pub struct PendingBroadcasts {
     people: BTreeMap<String, Option<DepartedOccupant>>,
     /// The time of the next step.
-    next: Timestamp,
+    next: ClusterTime,
 }
 
 /// An occupant who has left the room.
@@ -54,20 +54,21 @@ pub struct BroadcastStep {
     /// The number of changes that this step has broadcast.
     told: usize,
     added: BTreeMap<String, Option<DepartedOccupant>>,
-    next: Timestamp,
+    next: ClusterTime,
 }
 
 impl State for PendingBroadcasts {
     type Change = BroadcastStep;
     const NAME: &'static str = "untold";
+    const IS_TRANSIENT: bool = true;
 
     fn apply(&mut self, step: BroadcastStep) {
         (0..step.told).for_each(|_| drop(self.people.pop_first()));
         self.people.extend(step.added);
-        self.next = if self.people.is_empty() { Timestamp::default() } else { step.next };
+        self.next = if self.people.is_empty() { ClusterTime::default() } else { step.next };
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         (!self.people.is_empty()).then_some(self.next)
     }
 }
@@ -101,7 +102,7 @@ impl Room {
             let next = self
                 .features
                 .get::<PendingBroadcasts>()
-                .map_or(Timestamp(step.now.0 + STEP_MS), |broadcasts| broadcasts.next);
+                .map_or(ClusterTime(step.now.0 + STEP_MS), |broadcasts| broadcasts.next);
             self.change_state::<PendingBroadcasts>(&BroadcastStep { told: 0, added, next }, step);
         }
     }
@@ -115,7 +116,7 @@ impl Room {
         };
         let next = broadcasts.people.iter().take(self.changes_per_step());
         let told = next.map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step)).count();
-        let next = Timestamp(step.now.0 + STEP_MS);
+        let next = ClusterTime(step.now.0 + STEP_MS);
         self.change_state::<PendingBroadcasts>(&BroadcastStep { told, added: BTreeMap::new(), next }, step);
     }
 

@@ -373,7 +373,7 @@ impl Room {
         let mut writes = Vec::from_iter(tables.map(|table| Write::Remove(table.key(&self.address))));
         writes.extend([IMPORTED.remove(&self.address, crate::imported::DATA_SECTION), self.unlisting()]);
         writes.extend(self.quota_release_write());
-        writes.extend(env.options.name_check(&self.address, env.now));
+        writes.extend(env.options.name_check(&self.address, env.date));
         writes.extend(self.affiliations.keys().map(|user| MEMBERSHIPS.remove(user, &self.address)));
         writes
     }

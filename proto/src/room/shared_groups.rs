@@ -10,7 +10,7 @@ use super::config::{Config, Whois};
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::groups::MemberList;
-use crate::machine::{Env, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -28,7 +28,7 @@ pub(super) struct Granted {
     /// The lists and the version of the affiliations that the occupants know, if the lists have changed since.
     announced: Option<(Vec<MemberList>, Option<String>)>,
     /// When the occupants must be compared with the lists.
-    pub(super) due: Option<Timestamp>,
+    pub(super) due: Option<ClusterTime>,
 }
 
 impl Room {
@@ -85,7 +85,7 @@ impl Room {
 
     /// Gives all occupants the affiliations that they have now, and announces new and former members who are absent.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
-        self.granted.due = self.writing.is_busy().then_some(Timestamp(step.now.0 + RETRY_MILLIS));
+        self.granted.due = self.writing.is_busy().then_some(ClusterTime(step.now.0 + RETRY_MILLIS));
         let (old, mut since) =
             self.granted.announced.take().unwrap_or_else(|| (self.granted.lists.clone(), None));
         self.end_registrations(step);

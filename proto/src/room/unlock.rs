@@ -10,7 +10,7 @@
 
 use super::config::Config;
 use super::{Change, Room};
-use crate::machine::{Env, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, Machine, Step};
 
 /// A client that wants to configure its new room requests the form within this time, in milliseconds.
 const FORM_REQUEST_MS_MAX: u64 = 10_000;
@@ -18,7 +18,7 @@ const FORM_REQUEST_MS_MAX: u64 = 10_000;
 impl Room {
     /// Starts the time limit for the creator's request of the form.
     pub(super) fn await_configuration(&mut self, step: &mut Step<'_, Self>) {
-        let opens_at = Timestamp(step.now.0 + FORM_REQUEST_MS_MAX);
+        let opens_at = ClusterTime(step.now.0 + FORM_REQUEST_MS_MAX);
         self.commit(Change::OpensAt(Some(opens_at)), step);
     }
 

@@ -103,7 +103,7 @@ impl Session {
 mod tests {
     use super::*;
     use crate::hooks::Features;
-    use crate::machine::{Arrival, Effect, Input, Machine, Timestamp};
+    use crate::machine::{Arrival, ClusterTime, Effect, Input, Machine, Timestamp};
     use crate::session::SmEvent;
     use crate::site::link::Cursor;
     use crate::site::{Partition, SiteId};
@@ -120,8 +120,15 @@ mod tests {
         let arrival =
             Arrival { site: SiteId(1), partition: Partition(0), cursor, written_at: now, is_backlog: true };
         let (options, features) = (&options(), &Features::new(vec![]));
-        let env =
-            Env { now, random: 1, options, features, queue: Default::default(), arrival: Some(&arrival) };
+        let env = Env {
+            now: ClusterTime(1),
+            date: now,
+            random: 1,
+            options,
+            features,
+            queue: Default::default(),
+            arrival: Some(&arrival),
+        };
         let message = |kind: &str| {
             let addresses = "from='romeo@montague.lit/r' to='juliet@capulet.lit'";
             let body = "x".repeat(10_000);

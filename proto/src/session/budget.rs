@@ -29,7 +29,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const WORK_PERIOD: Duration = Duration::from_secs(5);
 /// If an account exceeds its budget by more than this, its stanzas are refused.
 const DEBT_MAX: Duration = Duration::from_secs(10);
-/// A longer debt means that the clock was set back. The budget is then reset.
+/// A longer debt resets the budget. One large stanza can cause it under a very low limit.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// After a refusal, stanzas are accepted again when the budget divided by this number has recovered.
 const RECOVERY_DIVISOR: u64 = 30;
@@ -141,7 +141,7 @@ impl Budget {
         wait
     }
 
-    /// The time since 1970 at which the budget has recovered.
+    /// The cluster time at which the budget has recovered.
     pub(crate) fn full_at(&self) -> Duration {
         self.messages.full_at().max(self.work.full_at())
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::hooks::{Cx, State};
-use crate::machine::{Env, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, SKEW_MILLIS_MAX, Step, Timestamp};
 use crate::options::Limits;
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -23,7 +23,10 @@ const STORE_DELAY_MILLIS: u64 = 10_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DailyUsage {
+    /// The bucket runs on dates, because it outlives the cluster time.
     budget: TokenBucket,
+    /// The date of the last charge.
+    charged_at: Timestamp,
 }
 
 impl State for DailyUsage {
@@ -40,20 +43,20 @@ impl State for DailyUsage {
 pub(super) struct UnstoredUsage {
     bytes: u64,
     /// The time at which the bytes are stored. Set when they reach [`STORE_THRESHOLD_BYTES`].
-    due: Option<Timestamp>,
+    due: Option<ClusterTime>,
 }
 
 impl UnstoredUsage {
     /// The time at which the budget is stored.
-    pub(super) fn due(&self) -> Option<Timestamp> {
+    pub(super) fn due(&self) -> Option<ClusterTime> {
         self.due
     }
 
     /// Counts a message that was accepted.
-    pub(super) fn add(&mut self, bytes: u64, now: Timestamp) {
+    pub(super) fn add(&mut self, bytes: u64, now: ClusterTime) {
         self.bytes += bytes;
         if self.bytes >= STORE_THRESHOLD_BYTES && self.due.is_none() {
-            self.due = Some(Timestamp(now.0 + STORE_DELAY_MILLIS));
+            self.due = Some(ClusterTime(now.0 + STORE_DELAY_MILLIS));
         }
     }
 }
@@ -63,13 +66,18 @@ fn rate(limits: &Limits) -> Rate {
 }
 
 impl Session {
+    /// The stored budget. A charge with a date in the future comes from a wrong clock, and does not count.
+    fn daily_budget(&self, env: &Env<'_>) -> TokenBucket {
+        let sent = self.features.get::<DailyUsage>();
+        sent.filter(|it| it.charged_at.0 <= env.date.0 + SKEW_MILLIS_MAX)
+            .map(|it| it.budget)
+            .unwrap_or_default()
+    }
+
     /// Whether the account can send a message of this size today.
     pub(super) fn fits_daily_quota(&self, bytes: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (Duration::from_millis(env.now.0), rate(&env.options.limits));
-        let budget = self.features.get::<DailyUsage>().map(|sent| sent.budget).unwrap_or_default();
-        let wait = budget.wait_time(self.transient.unstored.bytes + bytes, &rate, now);
-        // After a longer time the clock must have been set back.
-        wait.is_zero() || wait > DAY
+        let (now, rate) = (Duration::from_millis(env.date.0), rate(&env.options.limits));
+        self.daily_budget(env).wait_time(self.transient.unstored.bytes + bytes, &rate, now).is_zero()
     }
 
     /// Stores the budget when it is due.
@@ -78,8 +86,8 @@ impl Session {
             return;
         }
         let UnstoredUsage { bytes, .. } = std::mem::take(&mut self.transient.unstored);
-        let mut sent = self.features.get::<DailyUsage>().cloned().unwrap_or_default();
-        sent.budget.charge(bytes, &rate(&step.options.limits), Duration::from_millis(step.now.0));
+        let mut sent = DailyUsage { budget: self.daily_budget(step), charged_at: step.date };
+        sent.budget.charge(bytes, &rate(&step.options.limits), Duration::from_millis(step.date.0));
         Cx::of_account(self, step).persist::<DailyUsage>(&sent);
     }
 }

@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::ARCHIVE;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FEATURES, FeatureChange, States};
-use crate::machine::{Env, Input, Machine, Order, SocketId, Step, Timestamp, answers};
+use crate::machine::{ClusterTime, Env, Input, Machine, Order, SocketId, Step, answers};
 use crate::pubsub::Nodes;
 use crate::session::offline::OFFLINE;
 use crate::session::roster::{REQUESTS, ROSTER};
@@ -122,7 +122,7 @@ pub enum Change {
     /// The time limit for resumption of a session has passed.
     Expired(stream_management::ExpiredResource),
     /// Sessions that ended before this time are removed from the list.
-    ExpiredPruned(Timestamp),
+    ExpiredPruned(ClusterTime),
     /// A resource has sent a presence: it is available with this priority, or `None`: unavailable.
     Presence(u64, Option<(Stanza, i8)>),
     /// A resource has asked for the roster.
@@ -305,7 +305,7 @@ impl Machine for Session {
             && self.reserve_timer().is_none()
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.next_timer()
     }
 

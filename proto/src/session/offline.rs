@@ -95,9 +95,9 @@ impl Session {
             return self.overflow(&stanza, is_new, step);
         }
         if !has_stamp {
-            stanza.push(&delay(domain.as_str(), step.now, Some("Offline Storage")));
+            stanza.push(&delay(domain.as_str(), step.date, Some("Offline Storage")));
         }
-        let id = (step.now.0 * 1_000).max(self.offline.id_last + 1);
+        let id = (step.date.0 * 1_000).max(self.offline.id_last + 1);
         let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
         if self.offline.is_empty() {
             writes.push(WAITING.set(domain.as_str(), &self.address, &()));

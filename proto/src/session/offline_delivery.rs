@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use super::negotiation::ReadsArchive;
 use super::{Change, Session};
-use crate::machine::{Env, Machine, Step, Timestamp, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, Step, ToSocket};
 use crate::session::offline::{OFFLINE, WAITING};
 use crate::stanza::Stanza;
 use crate::store::Page;
@@ -35,9 +35,9 @@ pub(super) struct OfflineDelivery {
     /// The messages that the store has not written yet, with their ids.
     pub(super) unwritten: VecDeque<(u64, Stanza)>,
     /// The last query for stored messages has failed. It is repeated at this time.
-    pub(super) retry_at: Option<Timestamp>,
+    pub(super) retry_at: Option<ClusterTime>,
     /// The time of the first of the failed queries.
-    failed_since: Timestamp,
+    failed_since: ClusterTime,
     /// The delivery waits until a client has read most of its messages. These clients get the messages up to that id.
     paused: Option<(Vec<u64>, u64)>,
     /// The number of bytes that were sent since all messages were last confirmed.
@@ -52,7 +52,7 @@ pub(super) struct OfflineDelivery {
 
 impl OfflineDelivery {
     /// The time of the next query after a failed one.
-    pub(super) fn timer(&self) -> Option<Timestamp> {
+    pub(super) fn timer(&self) -> Option<ClusterTime> {
         self.retry_at.filter(|_| !self.is_active)
     }
 
@@ -158,7 +158,7 @@ impl Session {
         let readers = self.message_receivers();
         let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
-        if delivery.retry_at.replace(Timestamp(step.now.0 + RETRY_MILLIS)).is_none() {
+        if delivery.retry_at.replace(ClusterTime(step.now.0 + RETRY_MILLIS)).is_none() {
             delivery.failed_since = step.now;
         }
         if !delivery.is_overtaken() || readers.is_empty() {

@@ -16,7 +16,7 @@ use jid::{BareJid, Jid};
 use super::client::verb;
 use super::{Change, Resource, Session};
 use crate::hooks::FeatureChange;
-use crate::machine::{Env, Machine, Step, Timestamp, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, Step, ToSocket};
 use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, PresenceType, Stanza};
 pub(super) use deferred::DeferredWork;
@@ -207,7 +207,7 @@ impl Session {
             match next.map(|next| self.work_delay(sid, &next, step)).filter(|delay| !delay.is_zero()) {
                 Some(delay) => {
                     let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
-                    self.transient.windows.entry(sid).not_before = Timestamp(step.now.0 + millis);
+                    self.transient.windows.entry(sid).not_before = ClusterTime(step.now.0 + millis);
                 }
                 None => self.handle_deferred(sid, 0, step),
             }

@@ -32,7 +32,7 @@ impl Session {
         let children = stanza.children();
         stanza.set_children(children.iter().filter(|child| !child.is("preauth", ns::PARS)));
         step.query(INVITATIONS.get(&token.owner, &token.id), move |session, found, step| {
-            match found.ok().flatten().filter(|invitation| invitation.admits(&contact, step.now)) {
+            match found.ok().flatten().filter(|invitation| invitation.admits(&contact, step.date)) {
                 Some(invitation) if session.fits_roster(&contact, step) => {
                     if invitation.used_by.is_some() {
                         return session.subscribe_mutually(contact, step);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Session;
-use crate::machine::Timestamp;
+use crate::machine::{Clocks, ClusterTime};
 use crate::stanza::Kind;
 
 /// Messages that a connected client has had for less than this time do not count, in milliseconds.
@@ -24,10 +24,10 @@ pub struct QueuedMessages {
 
 impl Session {
     /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to acknowledge. `None`: there are none.
-    pub fn queued_messages(&self, now: Timestamp) -> Option<QueuedMessages> {
-        let (mut messages, mut since) = (0, now);
+    pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
+        let (mut messages, mut since) = (0, clocks.now);
         for managed in self.resources.iter().filter_map(|resource| resource.managed.as_ref()) {
-            let is_late = |at: Timestamp| at.0 + IN_FLIGHT_MILLIS <= now.0;
+            let is_late = |at: ClusterTime| at.0 + IN_FLIGHT_MILLIS <= clocks.now.0;
             let late = managed.queue.iter().take_while(|queued| !managed.is_attached() || is_late(queued.at));
             for queued in late.filter(|queued| matches!(queued.stanza.kind, Kind::Message(_))) {
                 messages += 1;
@@ -37,7 +37,7 @@ impl Session {
         (messages > 0).then(|| QueuedMessages {
             jid: self.address.to_string(),
             messages,
-            since: since.0 / 1_000,
+            since: clocks.date_of(since).0 / 1_000,
             connected: self
                 .resources
                 .iter()

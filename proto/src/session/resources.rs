@@ -221,7 +221,7 @@ impl Session {
         }
         // Session numbers rise over all owners of the account. So a late input for an old session never matches a new
         // one.
-        let sid = (step.now.0 * 1_000).max(self.sid_last + 1);
+        let sid = (step.date.0 * 1_000).max(self.sid_last + 1);
         let resource = Resource {
             sid,
             jid: jid.clone(),

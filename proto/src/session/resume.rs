@@ -3,7 +3,7 @@
 use super::stream_management::{self, ExpiredResource, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, Responder};
-use crate::machine::{Machine, SocketId, Step, Timestamp, ToSocket};
+use crate::machine::{ClusterTime, Machine, SocketId, Step, Timestamp, ToSocket};
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
@@ -176,7 +176,9 @@ impl Session {
         let Some(resource) = self.resource(sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
         let domain = self.address.domain().as_str();
-        let late = |queued: &UnackedStanza| with_delay(queued.stanza.clone(), domain, queued.at);
+        let clocks = step.clocks();
+        let late =
+            |queued: &UnackedStanza| with_delay(queued.stanza.clone(), domain, clocks.date_of(queued.at));
         managed.replay((sid, resource.jid.clone()), socket, late, step);
         tracing::debug!(
             sid,
@@ -218,7 +220,7 @@ impl Session {
         } else {
             step.random % JITTER_MILLIS_MAX.min(seconds * 100)
         };
-        let until = Timestamp(step.now.0 + seconds * 1_000 + more);
+        let until = ClusterTime(step.now.0 + seconds * 1_000 + more);
         self.commit(Change::Detached(sid, Detached { until, sent: managed.sent }), step);
         self.notify_features(Some(sid), &Event::Detached, step);
     }
@@ -230,7 +232,7 @@ impl Session {
             step.socket(socket, sm_queue::overflow());
         }
         if managed.is_resumable() {
-            let until = Timestamp(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
+            let until = ClusterTime(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
             let (nonce, handled) = (managed.nonce, managed.inbound_handled);
             self.commit(Change::Expired(ExpiredResource { sid, nonce, handled, until }), step);
         }
@@ -250,7 +252,7 @@ impl Session {
     }
 
     /// The time of the next timer.
-    pub fn next_timer(&self) -> Option<Timestamp> {
+    pub fn next_timer(&self) -> Option<ClusterTime> {
         let detached = self.detached().map(|(_, detached)| detached.until);
         let requests = self.transient.requests.next_timeout();
         let features = self.resources.iter().filter_map(|resource| resource.features.next_timer());

@@ -7,7 +7,7 @@ use jid::{BareJid, Jid};
 
 use super::{Change, Session};
 use crate::hooks::Event;
-use crate::machine::{Env, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, Machine, Step};
 use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The id of the probes of an account with shared contacts.
@@ -25,19 +25,19 @@ pub(super) struct GroupProgress {
     /// The [generation](crate::groups::LiveGroups::generation) that the roster has.
     generation: u64,
     /// When the session noticed a newer generation.
-    due: Option<Timestamp>,
+    due: Option<ClusterTime>,
     early: Option<Box<EarlyProbes>>,
 }
 
 /// Probes of senders that the account does not have as contacts yet, oldest first, with the end of their wait.
 #[derive(Clone, Debug, Default)]
 struct EarlyProbes {
-    probes: Vec<(Timestamp, Stanza)>,
+    probes: Vec<(ClusterTime, Stanza)>,
     bytes: usize,
 }
 
 impl GroupProgress {
-    pub(super) fn next_timer(&self) -> Option<Timestamp> {
+    pub(super) fn next_timer(&self) -> Option<ClusterTime> {
         self.due.or_else(|| Some(self.early.as_ref()?.probes.first()?.0))
     }
 }
@@ -121,13 +121,13 @@ impl Session {
         }
         let early = self.transient.groups.early.get_or_insert_default();
         early.bytes += stanza.bytes();
-        early.probes.push((Timestamp(step.now.0 + PROBE_WAIT_MILLIS), stanza));
+        early.probes.push((ClusterTime(step.now.0 + PROBE_WAIT_MILLIS), stanza));
     }
 
     /// Answers the waiting probes of contacts, and those whose wait has ended.
     fn release_early_probes(&mut self, step: &mut Step<'_, Self>) {
         let Some(mut early) = self.transient.groups.early.take() else { return };
-        let is_ready = |(until, probe): &mut (Timestamp, Stanza)| {
+        let is_ready = |(until, probe): &mut (ClusterTime, Stanza)| {
             *until <= step.now || probe.from.as_ref().is_some_and(|from| self.receives_broadcasts(from))
         };
         let ready: Vec<_> = early.probes.extract_if(.., is_ready).collect();

@@ -12,7 +12,7 @@ use crate::accounts::references::is_local;
 use crate::classify::classify;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, State};
-use crate::machine::{Effect, Env, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Effect, Env, Machine, Step};
 use crate::room;
 use crate::site::SiteId;
 use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
@@ -59,13 +59,13 @@ impl State for SentPresence {
 
 /// The time of the last probe of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct ProbedAt(Timestamp);
+struct ProbedAt(ClusterTime);
 
 impl State for ProbedAt {
-    type Change = Timestamp;
+    type Change = ClusterTime;
     const NAME: &'static str = "probed-at";
 
-    fn apply(&mut self, at: Timestamp) {
+    fn apply(&mut self, at: ClusterTime) {
         self.0 = at;
     }
 }
@@ -97,7 +97,7 @@ impl Resource {
         self.directed.iter().filter(|to| self.has_joined(&to.to_bare()))
     }
 
-    fn has_probed_since(&self, since: Timestamp) -> bool {
+    fn has_probed_since(&self, since: ClusterTime) -> bool {
         self.is_available() && self.features.get::<ProbedAt>().is_some_and(|at| at.0 >= since)
     }
 }
@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Whether an available client has sent probes since that time.
-    pub fn has_probed_since(&self, since: Timestamp) -> bool {
+    pub fn has_probed_since(&self, since: ClusterTime) -> bool {
         self.resources.iter().any(|client| client.has_probed_since(since))
     }
 

@@ -3,7 +3,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Timestamp;
+use crate::machine::ClusterTime;
 use crate::sasl::device_passwords::ID_START;
 use crate::stanza::Stanza;
 
@@ -42,7 +42,7 @@ pub struct ExpiredResource {
     /// The number of handled stanzas of the client.
     pub handled: u32,
     /// The entry is removed at this time.
-    pub until: Timestamp,
+    pub until: ClusterTime,
 }
 
 /// The id for resumption. Clients do not interpret it, and it is only valid for this account.

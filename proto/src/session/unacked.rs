@@ -164,7 +164,8 @@ impl Session {
             match stanza.kind {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
-                    let stanza = with_delay(stanza, self.address.domain().as_str(), at);
+                    let stanza =
+                        with_delay(stanza, self.address.domain().as_str(), step.clocks().date_of(at));
                     self.redeliver_message(stanza, step);
                 }
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {

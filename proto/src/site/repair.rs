@@ -10,7 +10,7 @@
 use jid::Jid;
 
 use super::{Location, SiteId};
-use crate::machine::{LostAddresses, Timestamp};
+use crate::machine::{ClusterTime, LostAddresses};
 use crate::options::Options;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -38,7 +38,7 @@ pub enum RepairStep {
     /// Send presence and checks to the site.
     Refresh,
     /// Repeat the probes that clients have sent since this time, so that they get the last items of their contacts.
-    Probe(Timestamp),
+    Probe(ClusterTime),
     /// Stanzas of these rooms were lost. Clients leave them, and are told to enter again.
     LeaveRooms(LostAddresses),
     /// The site was recovered without the occupants of its rooms. Clients leave these rooms, and are told to enter again.

@@ -111,7 +111,7 @@ impl Stream {
                 return self.next_inline_request(requests, step);
             }
         }
-        let (stored, given) = exchange.renew_tokens(request, nonce, step.now, step.options.token_days_max);
+        let (stored, given) = exchange.renew_tokens(request, nonce, step.date, step.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
             requests.new_token = given.map(|(token, expires)| {
                 el("token", ns::FAST).with("expiry", datetime::stamp(expires)).with("token", token)

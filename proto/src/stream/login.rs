@@ -217,7 +217,7 @@ impl Stream {
             secret: env.options.sasl_secret.current(),
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
-            now: env.now,
+            now: env.date,
             imported: env.options.runtime_settings.for_domain(&domain.name).imported.clone(),
         };
         let (exchange, next) = Exchange::start(mechanism, initial.as_deref(), at);
@@ -250,7 +250,7 @@ impl Stream {
     ) -> Result<State, StreamError> {
         let next = match input {
             Input::Credentials(found) => login.exchange.handle_credentials(found),
-            Input::Tokens(found) => login.exchange.handle_tokens(found, step.now),
+            Input::Tokens(found) => login.exchange.handle_tokens(found, step.date),
             Input::Derived(derived) => login.exchange.handle_derived(derived),
             Input::PasswordVerified(verdict) => login.exchange.handle_verified(verdict),
             Input::Verifier(found) => login.exchange.handle_verifier(found.map(|found| *found)),

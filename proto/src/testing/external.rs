@@ -7,7 +7,7 @@ use jid::BareJid;
 use super::{Client, Replicated, World, counted, env, load};
 use crate::component::Component;
 use crate::external::{ExternalDomain, Protocol};
-use crate::machine::{Effect, Input, Machine, SessionRequest, Timestamp};
+use crate::machine::{ClusterTime, Effect, Input, Machine, SessionRequest};
 use crate::remote_domain::{Direction, RemoteDomain};
 
 type Machines<M> = BTreeMap<BareJid, Replicated<M>>;
@@ -21,7 +21,7 @@ pub(super) struct ExternalDomains {
 
 impl ExternalDomains {
     /// The next timer of each machine.
-    pub(super) fn timers(&self) -> impl Iterator<Item = (Option<Timestamp>, &BareJid)> {
+    pub(super) fn timers(&self) -> impl Iterator<Item = (Option<ClusterTime>, &BareJid)> {
         let servers = self.servers.iter().map(|(address, it)| (it.machine().next_timer(), address));
         servers.chain(self.components.iter().map(|(address, it)| (it.machine().next_timer(), address)))
     }
@@ -80,7 +80,8 @@ impl World {
         address: BareJid,
         input: Option<Input>,
     ) {
-        let mut env = env(&mut self.random, self.now, &self.options, &self.features);
+        let clocks = self.clocks();
+        let mut env = env(&mut self.random, clocks, &self.options, &self.features);
         env.queue = self.queue;
         let replicated = machines.entry(address.clone()).or_insert_with(|| load(&self.store, &address));
         let out = replicated.step(&env, |machine, step| {

@@ -5,7 +5,7 @@ use std::iter::repeat;
 use jid::BareJid;
 
 use super::{Client, Event, Socket, World};
-use crate::machine::{self, Machine, Resumption, SocketId, Timestamp, ToSocket};
+use crate::machine::{self, Clocks, ClusterTime, Machine, Resumption, SocketId, ToSocket};
 use crate::pubsub::PubsubNode;
 use crate::session::{self, SmEvent};
 
@@ -118,9 +118,20 @@ impl World {
         socket.inbox.push(what);
     }
 
+    /// The cluster time and the date.
+    pub fn clocks(&self) -> Clocks {
+        Clocks { now: ClusterTime(self.now.0 + self.time_offset), date: self.now }
+    }
+
+    /// Sets the wall clock forward or back. No time passes.
+    pub fn step_clock(&mut self, seconds: i64) {
+        self.now.0 = self.now.0.saturating_add_signed(seconds * 1_000);
+        self.time_offset = self.time_offset.saturating_add_signed(-seconds * 1_000);
+    }
+
     /// Advances the clock, and runs the timers that are due.
     pub fn wait(&mut self, seconds: u64) {
-        let until = Timestamp(self.now.0 + seconds * 1_000);
+        let until = ClusterTime(self.clocks().now.0 + seconds * 1_000);
         loop {
             let sessions = self
                 .sessions
@@ -140,10 +151,10 @@ impl World {
             let Some((alarm, address, is_room)) = alarms.min().filter(|(alarm, ..)| *alarm <= until) else {
                 break;
             };
-            self.now = self.now.max(alarm);
+            self.now = self.now.max(self.clocks().date_of(alarm));
             self.run_event(if is_room { Event::RoomTimer(address) } else { Event::SessionTimer(address) });
         }
-        self.now = until;
+        self.now = self.clocks().date_of(until);
         // The timers of nodes only release memory, so their order does not matter.
         let nodes = self.pubsub_nodes.iter();
         let due = nodes.filter(|(_, node)| node.machine().next_timer().is_some_and(|alarm| alarm <= until));

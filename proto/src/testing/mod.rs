@@ -26,8 +26,8 @@ use crate::accounts::stored::CREDENTIALS;
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{
-    self, Connect, Effect, Env, LostAddresses, Machine, OnPersisted, OnReply, Order, Resumption, SocketId,
-    Step, Timestamp, ToSocket,
+    self, Clocks, Connect, Effect, Env, LostAddresses, Machine, OnPersisted, OnReply, Order, Resumption,
+    SocketId, Step, Timestamp, ToSocket,
 };
 use crate::options::Options;
 use crate::pubsub::PubsubNode;
@@ -50,8 +50,10 @@ pub struct World {
     pub store: MemoryStore,
     /// The state of the queue of writes.
     pub queue: QueueState,
-    /// The current time.
+    /// The current date. The cluster time moves with it, except in [`World::step_clock`].
     pub now: Timestamp,
+    /// The cluster time minus the date, in milliseconds. It is large, so that a test fails if code confuses the two.
+    time_offset: u64,
     /// Stanzas for other domains, in order.
     pub outside: Vec<Stanza>,
     /// Connections to other servers that were asked for, in order.
@@ -130,6 +132,7 @@ impl World {
             options,
             store: MemoryStore::default(),
             now: Timestamp(1_700_000_000_000),
+            time_offset: 1_000_000_000_000,
             queue: QueueState::Normal,
             outside: vec![],
             connects: vec![],
@@ -423,10 +426,11 @@ impl Client {
     }
 }
 
-fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a Features) -> Env<'a> {
+fn env<'a>(random: &mut u64, clocks: Clocks, options: &'a Options, features: &'a Features) -> Env<'a> {
     // Steps of the golden ratio: distinct, and the same in every run.
     *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    Env { now, random: *random, options, features, queue: Default::default(), arrival: None }
+    let Clocks { now, date } = clocks;
+    Env { now, date, random: *random, options, features, queue: Default::default(), arrival: None }
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Replicated<M> {

@@ -31,7 +31,8 @@ impl World {
         run: Continuation<M>,
     ) {
         let mut replicated = table(self).remove(address).unwrap_or_else(|| load(&self.store, address));
-        let out = replicated.step(&env(&mut self.random, self.now, &self.options, &self.features), run);
+        let clocks = self.clocks();
+        let out = replicated.step(&env(&mut self.random, clocks, &self.options, &self.features), run);
         table(self).insert(address.clone(), replicated);
         for effect in out.effects {
             match effect {

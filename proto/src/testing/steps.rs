@@ -61,8 +61,9 @@ impl World {
         address: BareJid,
         run: impl FnOnce(&mut Session, &mut Step<'_, Session>),
     ) {
-        let Self { sessions, store, features, options, now, random, .. } = self;
-        let env = Env { queue: self.queue, ..env(random, *now, options, features) };
+        let clocks = self.clocks();
+        let Self { sessions, store, features, options, random, .. } = self;
+        let env = Env { queue: self.queue, ..env(random, clocks, options, features) };
         let replicated = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
         let out = replicated.step(&env, run);
         for effect in out.effects {
@@ -91,8 +92,9 @@ impl World {
     }
 
     pub(super) fn room_step(&mut self, address: BareJid, run: impl FnOnce(&mut Room, &mut Step<'_, Room>)) {
-        let Self { rooms, store, features, options, now, random, .. } = self;
-        let env = Env { queue: self.queue, ..env(random, *now, options, features) };
+        let clocks = self.clocks();
+        let Self { rooms, store, features, options, random, .. } = self;
+        let env = Env { queue: self.queue, ..env(random, clocks, options, features) };
         let replicated = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
         let out = replicated.step(&env, run);
         for effect in out.effects {

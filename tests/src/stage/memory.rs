@@ -144,7 +144,8 @@ impl Machines {
         let Self { world, features, lines } = self;
         let mut effects = vec![];
         let env = Env {
-            now: world.now,
+            now: world.clocks().now,
+            date: world.now,
             random: 7,
             options: &world.options,
             features,

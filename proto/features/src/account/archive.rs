@@ -151,7 +151,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
         archive::stamp(message, &cx.session.address, None);
         return Verdict::Pass;
     }
-    let new = archive::next_id(cx.session.last_archive_id, cx.step.now);
+    let new = archive::next_id(cx.session.last_archive_id, cx.step.date);
     let id = copies::id_for(cx.session, message, new);
     archive::stamp(message, &cx.session.address, Some(id));
     if id == new {
@@ -173,7 +173,7 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         && should_archive(cx, message.to.as_ref())
         && !corrects_retracted(cx, message)
     {
-        let id = archive::next_id(cx.session.last_archive_id, cx.step.now);
+        let id = archive::next_id(cx.session.last_archive_id, cx.step.date);
         // Results take their ids from the entries, so an id that the client has added must not be stored.
         let mut message = Stanza::clone(message);
         archive::stamp(&mut message, &cx.session.address, None);

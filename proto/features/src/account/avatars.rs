@@ -46,7 +46,7 @@ struct Avatar {
 
 fn metadata(cx: &Cx<'_, '_>) -> Option<Element> {
     let node = node(cx.session, ns::AVATAR_METADATA)?;
-    node.newest(cx.step.now.0)?;
+    node.newest(cx.step.date.0)?;
     xml::parse(node.last.as_ref()?.as_bytes())
 }
 
@@ -68,7 +68,7 @@ fn visible_to(cx: &Cx<'_, '_>, reader: &Reader) -> Option<Avatar> {
 
 fn has_data(cx: &Cx<'_, '_>, avatar: &Avatar) -> bool {
     let node = node(cx.session, ns::AVATAR_DATA);
-    node.is_some_and(|node| node.current(cx.step.now.0).iter().any(|item| item.id == avatar.id))
+    node.is_some_and(|node| node.current(cx.step.date.0).iter().any(|item| item.id == avatar.id))
 }
 
 /// The hash in a presence. It is empty if the presence says that there is no avatar (XEP-0153 §4.1).

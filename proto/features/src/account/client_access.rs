@@ -58,10 +58,10 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
 fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) -> Vec<Element> {
     let mut others: Vec<&Resource> = session.resources.iter().collect();
     let mut clients = vec![];
-    for (name, tokens) in tokens.iter().filter(|(_, tokens)| tokens.expires() > env.now) {
+    for (name, tokens) in tokens.iter().filter(|(_, tokens)| tokens.expires() > env.date) {
         let connected = others.iter().position(|client| is_of(client, name, session, env));
         let connected = connected.map(|at| others.remove(at));
-        let seen = if connected.is_some() { env.now } else { tokens.renewed() };
+        let seen = if connected.is_some() { env.date } else { tokens.renewed() };
         let names = [("software", &tokens.software), ("device", &tokens.device)];
         let names = names.into_iter().filter_map(|(name, text)| Some((name, text.as_deref()?)));
         clients.push(describe(name, connected.is_some(), (tokens.since, seen), &["password", "fast"], names));
@@ -70,7 +70,7 @@ fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) 
         let id = format!("{SESSION_ID_PREFIX}{}", client.jid.resource());
         let since = Timestamp(client.sid / 1_000);
         let name = client.jid.resource().as_str().to_owned();
-        clients.push(describe(&id, true, (since, env.now), &["password"], [("device", name.as_str())]));
+        clients.push(describe(&id, true, (since, env.date), &["password"], [("device", name.as_str())]));
     }
     clients
 }

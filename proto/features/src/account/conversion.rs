@@ -96,7 +96,7 @@ impl Snapshot {
 
 /// The newest item of a node.
 pub(super) fn newest(cx: &Cx<'_, '_>, name: &'static str) -> Option<ItemName> {
-    Some((name, node(cx.session, name)?.newest(cx.step.now.0)?.id.clone()))
+    Some((name, node(cx.session, name)?.newest(cx.step.date.0)?.id.clone()))
 }
 
 /// The number of documents that were written since the account was loaded.

@@ -63,7 +63,7 @@ impl Feature for LastActivity {
 }
 
 fn seconds(cx: &Cx<'_, '_, impl Responder>, since: u64, status: &str) -> IqAnswer {
-    let seconds = (cx.step.now.0 / 1_000).saturating_sub(since);
+    let seconds = (cx.step.date.0 / 1_000).saturating_sub(since);
     IqAnswer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
 }
 
@@ -103,7 +103,7 @@ fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if cx.session.available().next().is_none() {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
         let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
-        let logout = LastLogout { at: cx.step.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
+        let logout = LastLogout { at: cx.step.date.0 / 1_000, status: status.unwrap_or_default(), log_in };
         cx.persist::<LastLogout>(&logout);
     }
 }

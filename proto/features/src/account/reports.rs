@@ -87,7 +87,7 @@ fn report_in(message: &Stanza) -> Option<Element> {
 pub(crate) fn notify_admins(session: &mut Session, block: &Element, step: &mut Step<'_, Session>) {
     for item in block.children() {
         let Some(report) = item.get_child("report", ns::REPORTING) else { continue };
-        let today = day(step.now);
+        let today = day(step.date);
         let sent = session
             .features
             .get::<ReportCount>()

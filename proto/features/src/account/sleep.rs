@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{ClusterTime, Timestamp};
 use muster_proto::ns;
 use muster_proto::session::{self, Resource, Session, gone_presence};
 use muster_proto::site::repair::{SLEEPER_CHECK_ID, check, is_check};
@@ -49,7 +49,7 @@ struct Sleeper {
     /// The number of the device's push registration.
     registration: u64,
     occupancies: Occupancies,
-    /// The device leaves its rooms at this time.
+    /// The device leaves its rooms at the first check from this date on.
     until: Timestamp,
     schedule: Schedule,
 }
@@ -58,9 +58,9 @@ struct Sleeper {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
     /// The time of the next self-pings. Zero: the sleeper was just loaded from the store.
-    check_at: Timestamp,
+    check_at: ClusterTime,
     /// While the device is online: the time at which it leaves the rooms that it has not joined again.
-    leave_at: Option<Timestamp>,
+    leave_at: Option<ClusterTime>,
     /// Since the last self-pings, the device was woken because it lost a room.
     is_woken: bool,
 }
@@ -96,19 +96,19 @@ impl State for Sleepers {
         }
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
-        let times = |it: &Sleeper| [it.until, it.schedule.check_at].into_iter().chain(it.schedule.leave_at);
+    fn next_timer(&self) -> Option<ClusterTime> {
+        let times = |it: &Sleeper| std::iter::once(it.schedule.check_at).chain(it.schedule.leave_at);
         self.0.iter().flat_map(times).min()
     }
 }
 
 impl Sleeper {
     /// The sleeper that a client becomes if its session ends now. It needs a registration and a room.
-    fn of(session: &Session, client: &Resource, now: Timestamp) -> Option<Self> {
+    fn of(session: &Session, client: &Resource, date: Timestamp) -> Option<Self> {
         let registration = push::registration_of(session, client).filter(|_| !session.anonymous)?;
         let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
         occupancies.rooms().next()?;
-        let (jid, until) = (client.jid.clone(), Timestamp(now.0 + SLEEP_MILLIS_MAX));
+        let (jid, until) = (client.jid.clone(), Timestamp(date.0 + SLEEP_MILLIS_MAX));
         Some(Self { sid: client.sid, jid, registration, occupancies, until, schedule: Schedule::default() })
     }
 
@@ -179,7 +179,7 @@ fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64>
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
 fn on_session_closing(cx: &mut Cx<'_, '_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let Some(mut sleeper) = Sleeper::of(cx.session, client, cx.step.now) else {
+    let Some(mut sleeper) = Sleeper::of(cx.session, client, cx.step.date) else {
         // The store may have the client with rooms that it has left.
         if client.features.get::<Occupancies>().is_some()
             && push::registration_of(cx.session, client).is_some()
@@ -199,7 +199,8 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
         leave_all(cx, oldest);
     }
     // The random part spreads the checks of devices that lost their connections together.
-    sleeper.schedule.check_at = Timestamp(cx.step.now.0 + CHECK_MILLIS - cx.step.random % (CHECK_MILLIS / 2));
+    sleeper.schedule.check_at =
+        ClusterTime(cx.step.now.0 + CHECK_MILLIS - cx.step.random % (CHECK_MILLIS / 2));
     cx.change::<Sleepers>(&Change::Add(sleeper));
     stored::write(cx);
 }
@@ -238,24 +239,26 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
         let Some(sleeper) = find(session, sid) else { continue };
         let mut schedule = sleeper.schedule;
         let is_online = session.available().any(|it| it.is_attached() && sleeper.is_device(session, it));
-        schedule.leave_at = is_online.then(|| schedule.leave_at.unwrap_or(Timestamp(now.0 + REJOIN_MILLIS)));
+        schedule.leave_at =
+            is_online.then(|| schedule.leave_at.unwrap_or(ClusterTime(now.0 + REJOIN_MILLIS)));
         if sleeper.registrations(session).is_empty() || schedule.leave_at.is_some_and(|at| at <= now) {
             leave_all(cx, sid);
             continue;
         }
-        if sleeper.until <= now {
+        if sleeper.until <= cx.step.date {
             wake(cx, sid);
             leave_all(cx, sid);
             continue;
         }
-        if schedule.check_at == Timestamp::default() {
+        if schedule.check_at == ClusterTime::default() {
             // One message of a room can load thousands of accounts.
-            schedule.check_at = Timestamp(now.0 + cx.step.random % FIRST_CHECK_MILLIS);
+            schedule.check_at = ClusterTime(now.0 + cx.step.random % FIRST_CHECK_MILLIS);
         } else if schedule.check_at <= now {
             let ping = Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING)));
             let ping = ping.with_from(sleeper.jid.clone());
             sleeper.occupancies.addresses().for_each(|address| cx.step.route(ping.clone().with_to(address)));
-            (schedule.check_at, schedule.is_woken) = (Timestamp(now.0 + CHECK_MILLIS), false);
+            let delay = CHECK_MILLIS.min(sleeper.until.0 - cx.step.date.0);
+            (schedule.check_at, schedule.is_woken) = (ClusterTime(now.0 + delay), false);
         }
         if schedule != sleeper.schedule {
             cx.change::<Sleepers>(&Change::Schedule(sid, schedule));

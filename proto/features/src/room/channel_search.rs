@@ -235,7 +235,7 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
     if let Some((session, step)) = cx.session.account_mut(cx.step) {
         session.charge_work(SEARCH_POINTS, step);
     }
-    let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.step.now };
+    let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.step.date };
     Ok(answer(cx, iq, Filter::Rooms(filter), page, result))
 }
 

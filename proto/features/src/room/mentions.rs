@@ -56,7 +56,7 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) {
     absent.retain(|user| room.shows_content(&Requester::of(user), step));
     let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else { return };
     let notice = |message: Element| {
-        let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(step.now));
+        let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(step.date));
         let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
         // The hint is necessary to store the message for an offline user.
         Stanza::message(MessageType::Normal)

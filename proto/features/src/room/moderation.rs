@@ -124,7 +124,7 @@ fn retract(
     let notice = |number: usize| format!("{random:016x}-{number}");
     let known: BTreeMap<_, _> =
         versions.iter().map(|version| (version.id, version.stanza_id.clone())).collect();
-    let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.step.now)));
+    let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.step.date)));
     // Clients know a corrected message by the id of the original, or by that of its last version.
     let (Some(first), Some(last)) = (removed.first(), removed.last()) else { return Err(no_such_message()) };
     let mut others = vec![*first, *last];

@@ -110,7 +110,7 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
         from,
         retraction: message.clone(),
         to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
-        retracted: retracted(message.id.as_deref(), cx.step.now),
+        retracted: retracted(message.id.as_deref(), cx.step.date),
         corrections: vec![],
         before: None,
         retries: 0,

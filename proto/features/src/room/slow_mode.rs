@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jid::BareJid;
 use muster_proto::form::Field;
 use muster_proto::hooks::{Feature, Hooks, RoomCx, RoomFilter, Spec, State, Verdict};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::ClusterTime;
 use muster_proto::room::Room;
 use muster_proto::room::affiliations::Affiliation;
 use muster_proto::stanza::{Condition, ErrorType, Facts, Stanza};
@@ -21,19 +21,20 @@ pub struct SlowMode;
 
 /// Occupants who wrote recently, with the times.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecentSenders(BTreeMap<BareJid, Timestamp>);
+pub struct RecentSenders(BTreeMap<BareJid, ClusterTime>);
 
 /// An occupant writes. Entries of occupants who have waited long enough are removed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MessageSent {
     user: BareJid,
-    at: Timestamp,
-    forgotten: Timestamp,
+    at: ClusterTime,
+    forgotten: ClusterTime,
 }
 
 impl State for RecentSenders {
     type Change = MessageSent;
     const NAME: &'static str = "slow-mode";
+    const IS_TRANSIENT: bool = true;
 
     fn apply(&mut self, sent: MessageSent) {
         self.0.retain(|_, at| *at > sent.forgotten);
@@ -77,7 +78,7 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     let user = author.user.clone();
     let written = cx.step.backlog_time();
     let at = written.unwrap_or(cx.step.now);
-    let forgotten = Timestamp(at.0.saturating_sub(u64::from(seconds) * 1_000));
+    let forgotten = ClusterTime(at.0.saturating_sub(u64::from(seconds) * 1_000));
     let last = cx.room.features.get::<RecentSenders>().and_then(|writers| writers.0.get(&user));
     // The clock of another site can differ from that of the room.
     if last.is_some_and(|last| *last > forgotten && written.is_none_or(|at| *last <= at)) {

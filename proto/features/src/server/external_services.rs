@@ -9,7 +9,7 @@ use minidom::Element;
 use muster_proto::datetime;
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, HookPoint, Hooks, IqAnswer, Responder, Spec, State};
-use muster_proto::machine::{Env, Timestamp};
+use muster_proto::machine::{ClusterTime, Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
 use muster_proto::session::Session;
@@ -26,17 +26,17 @@ pub struct ExternalServices;
 
 /// When a client gets new credentials, if it has any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Renewal(Option<Timestamp>);
+pub struct Renewal(Option<ClusterTime>);
 
 impl State for Renewal {
-    type Change = Timestamp;
+    type Change = ClusterTime;
     const NAME: &'static str = "call-credentials";
 
-    fn apply(&mut self, at: Timestamp) {
+    fn apply(&mut self, at: ClusterTime) {
         self.0 = Some(at);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.0
     }
 }
@@ -99,8 +99,8 @@ fn offer_services(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) 
 }
 
 /// The time of the renewal: after three quarters of the lifetime of the credentials.
-fn renewal(env: &Env<'_>) -> Timestamp {
-    Timestamp(env.now.0 + CREDENTIAL_SECONDS * 750)
+fn renewal(env: &Env<'_>) -> ClusterTime {
+    ClusterTime(env.now.0 + CREDENTIAL_SECONDS * 750)
 }
 
 fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &Env<'_>) -> Element {
@@ -111,7 +111,7 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
         .with("transport", &*server.transport);
     let Some(secret) = calls.secret.as_ref().filter(|_| server.is_relay()) else { return service };
     let secret = &secret.current();
-    let until = env.now.0 / 1_000 + CREDENTIAL_SECONDS;
+    let until = env.date.0 / 1_000 + CREDENTIAL_SECONDS;
     // The relay can distinguish its users, but does not learn their addresses.
     let user = Hash::Sha256.hmac(secret, session.address.as_str().as_bytes());
     let user = HEXLOWER.encode(&user[..8]);

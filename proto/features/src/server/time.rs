@@ -23,7 +23,7 @@ impl Feature for Time {
 
 fn now(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> IqAnswer {
     let offset = el("tzo", ns::TIME).text_of("+00:00");
-    let utc = el("utc", ns::TIME).text_of(datetime::stamp(cx.step.now));
+    let utc = el("utc", ns::TIME).text_of(datetime::stamp(cx.step.date));
     IqAnswer::Result(Some(el("time", ns::TIME).child(offset).child(utc)))
 }
 

@@ -128,7 +128,7 @@ fn grant_to_account(
 /// Counts a slot for the account, and then answers with it.
 fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: UploadSlot, granted: UploadSlotGranted) {
     let iq = iq.clone();
-    let id = cx.session.next_event(cx.step.now);
+    let id = cx.session.next_event(cx.step.date);
     let writes = files::record(&cx.session.address, id, &slot.location, granted.since);
     cx.save_with::<UploadUsage>(&granted, writes, move |_, saved, step| match saved {
         Ok(()) => step.route(iq.result(Some(&element(&slot)))),
@@ -180,7 +180,7 @@ fn grant(
         let text = "This server keeps files for messages only.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
-    let today = day(step.now);
+    let today = day(step.date);
     let since = today.saturating_sub(upload.days_max);
     let granted =
         UploadSlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
@@ -195,8 +195,8 @@ fn grant(
         return Ok(None);
     }
     let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
-    let unique = format!("{from}\n{}\n{}", step.now.0, step.random);
-    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, step.now), granted)))
+    let unique = format!("{from}\n{}\n{}", step.date.0, step.random);
+    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, step.date), granted)))
 }
 
 fn element(slot: &UploadSlot) -> Element {

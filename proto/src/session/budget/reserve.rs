@@ -7,7 +7,7 @@ use super::{
     work_rate,
 };
 use crate::hooks::AddressKind;
-use crate::machine::{Env, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, Step};
 use crate::options::Limits;
 use crate::session::pacing::{is_archive_query, is_join};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
@@ -64,7 +64,7 @@ impl Session {
         let delay = budget.work.wait_time(with_margin(cost, limits), &work_rate(limits), now);
         let spent = budget.extra.as_ref().map(|extra| extra.reserve).unwrap_or_default();
         match self.is_for_room(stanza, address_kind) {
-            // The clock was set back. The charge resets the budget.
+            // The charge resets the budget.
             _ if delay > WAIT_MAX => Duration::ZERO,
             true => delay.min(spent.wait_time(cost, &reserve_rate(limits), now)),
             false => delay,
@@ -134,10 +134,10 @@ impl Session {
 
     /// The time at which the reserve has recovered and the debt is paid. The session stays in memory until then, so a new
     /// login resets neither.
-    pub(in crate::session) fn reserve_timer(&self) -> Option<Timestamp> {
+    pub(in crate::session) fn reserve_timer(&self) -> Option<ClusterTime> {
         let extra = self.transient.budget.extra.as_ref()?;
         let full_at = extra.reserve.full_at().max(extra.repaid_at);
-        (!full_at.is_zero()).then(|| Timestamp(u64::try_from(full_at.as_millis()).unwrap_or_default()))
+        (!full_at.is_zero()).then(|| ClusterTime(u64::try_from(full_at.as_millis()).unwrap_or_default()))
     }
 
     /// Forgets a reserve that has recovered, and a debt that is paid.

@@ -3,7 +3,7 @@
 use jid::BareJid;
 
 use super::belongs_to;
-use crate::machine::{Env, Timestamp};
+use crate::machine::{ClusterTime, Env};
 use crate::site::Location;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -37,7 +37,7 @@ struct OpenRequest {
     from: BareJid,
     expected: Expected,
     load: usize,
-    until: Timestamp,
+    until: ClusterTime,
 }
 
 /// The window of one client.
@@ -50,9 +50,9 @@ pub(super) struct Window {
     /// The connection was asked for such a report.
     pub(super) awaits_report: bool,
     /// The rate limit allows the next deferred stanza at this time.
-    pub(super) not_before: Timestamp,
+    pub(super) not_before: ClusterTime,
     /// The time of the next attempt to continue.
-    timer: Option<Timestamp>,
+    timer: Option<ClusterTime>,
 }
 
 impl Window {
@@ -75,18 +75,18 @@ impl Window {
         };
         let is_certain = is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
         let until =
-            Timestamp(env.now.0 + if is_certain { CERTAIN_ANSWER_MILLIS } else { UNCERTAIN_ANSWER_MILLIS });
+            ClusterTime(env.now.0 + if is_certain { CERTAIN_ANSWER_MILLIS } else { UNCERTAIN_ANSWER_MILLIS });
         self.open.push(OpenRequest { from, expected, load, until });
         self.wake_at(until);
     }
 
     /// Requests an attempt to continue at this time or earlier.
-    pub(super) fn wake_at(&mut self, time: Timestamp) {
+    pub(super) fn wake_at(&mut self, time: ClusterTime) {
         self.timer = Some(self.timer.map_or(time, |timer| timer.min(time)));
     }
 
     /// Removes the requests that have timed out, and sets the timer for the others.
-    pub(super) fn begin_release(&mut self, now: Timestamp) {
+    pub(super) fn begin_release(&mut self, now: ClusterTime) {
         self.open.retain(|request| request.until > now);
         self.timer = self.open.iter().map(|request| request.until).min();
     }
@@ -127,7 +127,7 @@ impl Windows {
     }
 
     /// Notes a stanza for a client, which can complete a request.
-    pub(in crate::session) fn note(&mut self, sid: u64, stanza: &Stanza, now: Timestamp) {
+    pub(in crate::session) fn note(&mut self, sid: u64, stanza: &Stanza, now: ClusterTime) {
         let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else { return };
         window.unreported += stanza.bytes();
         let Some(from) = &stanza.from else { return };
@@ -155,7 +155,7 @@ impl Windows {
     }
 
     /// The time of the next attempt to continue.
-    pub(in crate::session) fn next_timer(&self) -> Option<Timestamp> {
+    pub(in crate::session) fn next_timer(&self) -> Option<ClusterTime> {
         self.0.iter().filter_map(|window| window.timer).min()
     }
 }

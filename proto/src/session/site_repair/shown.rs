@@ -6,7 +6,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::{FeatureChange, State};
-use crate::machine::{Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Machine, Step};
 use crate::session::{Change, Session};
 use crate::site::SiteId;
 use crate::site::repair::DOUBT_MILLIS;
@@ -24,9 +24,9 @@ const PAUSE_MILLIS: u64 = 200;
 #[serde(default)]
 pub(super) struct ShownClients {
     /// The home of each, and the time at which a doubted client becomes unavailable.
-    clients: BTreeMap<Jid, (SiteId, Option<Timestamp>)>,
+    clients: BTreeMap<Jid, (SiteId, Option<ClusterTime>)>,
     /// The time of the next step.
-    next: Option<Timestamp>,
+    next: Option<ClusterTime>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -34,8 +34,8 @@ pub(super) enum ShownChange {
     Available(Jid, SiteId),
     Unavailable(Vec<Jid>),
     /// These clients become unavailable at this time, or at an earlier one that they have already.
-    Doubted(Vec<Jid>, Timestamp),
-    Next(Option<Timestamp>),
+    Doubted(Vec<Jid>, ClusterTime),
+    Next(Option<ClusterTime>),
 }
 
 impl State for ShownClients {
@@ -47,7 +47,7 @@ impl State for ShownClients {
             ShownChange::Available(jid, site) => drop(self.clients.insert(jid, (site, None))),
             ShownChange::Unavailable(all) => all.iter().for_each(|jid| _ = self.clients.remove(jid)),
             ShownChange::Doubted(all, at) => {
-                let earlier = |old: Option<Timestamp>| Some(old.map_or(at, |old| old.min(at)));
+                let earlier = |old: Option<ClusterTime>| Some(old.map_or(at, |old| old.min(at)));
                 for jid in all {
                     self.clients.entry(jid).and_modify(|(_, due)| *due = earlier(*due));
                 }
@@ -58,7 +58,7 @@ impl State for ShownClients {
         self.next = self.next.filter(|_| !self.clients.is_empty());
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.next
     }
 }
@@ -115,7 +115,7 @@ impl Session {
         let selected = all.filter(|(jid, (home, _))| *home == site && is_selected(&jid.to_bare()));
         let doubted: Vec<_> = selected.map(|(jid, _)| jid.clone()).collect();
         if !doubted.is_empty() {
-            let at = Timestamp(step.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
+            let at = ClusterTime(step.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
             self.change_shown(&ShownChange::Doubted(doubted, at), step);
             self.hide_doubted(step);
         }
@@ -130,7 +130,7 @@ impl Session {
             shown.clients.iter().filter_map(|(jid, (_, at))| Some(((*at)?, jid))).collect();
         doubted.sort();
         let count = doubted.iter().take(HIDDEN_PER_STEP).take_while(|(at, _)| *at <= step.now).count();
-        let next = doubted.get(count).map(|(at, _)| Timestamp(at.0.max(step.now.0 + PAUSE_MILLIS)));
+        let next = doubted.get(count).map(|(at, _)| ClusterTime(at.0.max(step.now.0 + PAUSE_MILLIS)));
         let gone: Vec<_> = doubted[..count].iter().map(|(_, jid)| (*jid).clone()).collect();
         self.change_shown(&ShownChange::Unavailable(gone.clone()), step);
         self.change_shown(&ShownChange::Next(next), step);

@@ -5,7 +5,7 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Input, Machine, Step, Timestamp, answers};
+use crate::machine::{ClusterTime, Input, Machine, Step, Timestamp, answers};
 use crate::site::entry::{Class, Content};
 use crate::stanza::{Condition, ErrorType, StanzaError};
 use crate::store::{Page, Query, Reply, Select, Size, StoreError, Write, table};
@@ -43,7 +43,7 @@ pub struct HeldStanzas {
     /// Upper bounds of the number and the bytes of the entries.
     size: (u64, u64),
     #[serde(skip)]
-    measured_at: Timestamp,
+    measured_at: ClusterTime,
 }
 
 /// Changes of [`HeldStanzas`].
@@ -75,7 +75,7 @@ impl Machine for HeldStanzas {
     }
 
     fn new(address: BareJid) -> Self {
-        Self { address, last_id: 0, size: (0, 0), measured_at: Timestamp(0) }
+        Self { address, last_id: 0, size: (0, 0), measured_at: ClusterTime(0) }
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
@@ -95,15 +95,15 @@ impl Machine for HeldStanzas {
             self.commit(Change::Measured(self.size.0, self.size.1), step);
             return content.stanza().into_iter().for_each(|stanza| step.refuse(stanza, error.clone()));
         }
-        let id = crate::archive::next_id(self.last_id, step.now);
+        let id = crate::archive::next_id(self.last_id, step.date);
         let entry = MOVE_HELD.encode(&HeldEntry {
             id,
-            at: step.arrival.map_or(step.now, |it| it.written_at),
+            at: step.arrival.map_or(step.date, |it| it.written_at),
             content,
         });
         self.commit(Change::Appended(id, entry.len() as u64), step);
         let append = Write::Append(MOVE_HELD.key(&self.address), id, entry);
-        step.persist([append].into_iter().chain(step.options.name_check(&self.address, step.now)).collect());
+        step.persist([append].into_iter().chain(step.options.name_check(&self.address, step.date)).collect());
     }
 
     fn apply(&mut self, change: Change) {

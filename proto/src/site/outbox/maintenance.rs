@@ -4,7 +4,7 @@
 
 use super::log::{Checkpoint, Log};
 use super::{Change, Event, Outbox, SITE_LOG, WaitingRequests};
-use crate::machine::{Env, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, Machine, Step, Timestamp};
 use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
 use crate::store::{Page, Write};
 
@@ -37,7 +37,7 @@ impl Outbox {
 
     /// Brings the timer forward, if there is work.
     pub(super) fn schedule(&mut self, env: &Env<'_>) {
-        let after = |millis: u64| Timestamp(env.now.0.saturating_add(millis));
+        let after = |millis: u64| ClusterTime(env.now.0.saturating_add(millis));
         let has_entries = self.log.trimmed.number < self.log.last;
         let has_head = self.log.head != self.log.tail;
         let needs_refresh = self.progress.is_dirty || has_entries && !self.progress.is_head_current;
@@ -48,8 +48,8 @@ impl Outbox {
             self.progress.timer,
             needs_refresh.then(|| after(REFRESH_MILLIS)),
             has_entries.then(|| after(CHECK_MILLIS_MAX)),
-            has_head.then(|| self.expiry(self.log.head_at, env)),
-            self.requests.map(|requests| requests.due),
+            has_head.then(|| env.clocks().time_of(self.expiry(self.log.head_at, env))),
+            self.requests.map(|requests| env.clocks().time_of(requests.due)),
             self.progress.replay_at,
         ];
         self.progress.timer = times.into_iter().flatten().min();
@@ -65,7 +65,7 @@ impl Outbox {
         if self.progress.is_dirty {
             self.store(self.log.clone(), vec![], step);
         }
-        let is_expired = self.expiry(self.log.head_at, step) <= step.now;
+        let is_expired = self.expiry(self.log.head_at, step) <= step.date;
         let is_current = std::mem::replace(&mut self.progress.is_head_current, true);
         if start < self.log.last && (is_expired || !is_current) {
             let end = (written == self.log.last).then_some((written, self.log.tail));
@@ -74,7 +74,7 @@ impl Outbox {
                 outbox.expire(page, end, step)
             });
         }
-        if let Some(requests) = self.requests.filter(|requests| requests.due <= step.now) {
+        if let Some(requests) = self.requests.filter(|it| !it.due.is_pending(step.date, REQUEST_MILLIS_MAX)) {
             self.check_requests(requests, written, step);
         }
     }
@@ -94,7 +94,7 @@ impl Outbox {
                 return outbox.schedule(step);
             }
             outbox.progress.is_head_current = false;
-            outbox.progress.timer = Some(Timestamp(step.now.0 + REFRESH_MILLIS));
+            outbox.progress.timer = Some(ClusterTime(step.now.0 + REFRESH_MILLIS));
         });
     }
 
@@ -108,7 +108,7 @@ impl Outbox {
         let mut is_current = false;
         if let Some((last, tail)) = end.filter(|_| page.is_empty()) {
             // Only requests were waiting, and they have timed out.
-            (log.head, log.head_at, log.expired, is_current) = (tail, step.now, last, true);
+            (log.head, log.head_at, log.expired, is_current) = (tail, step.date, last, true);
         }
         for (number, entry) in page {
             let Some((header, content)) = Header::split(&entry) else {
@@ -116,7 +116,7 @@ impl Outbox {
                 continue;
             };
             (log.head, log.head_at) = (header.before, header.at);
-            if number <= log.confirmed || self.expiry(header.at, step) > step.now {
+            if number <= log.confirmed || self.expiry(header.at, step) > step.date {
                 is_current = true;
                 break;
             }
@@ -144,13 +144,13 @@ impl Outbox {
             let mut writes = vec![];
             if page.is_empty() {
                 requests.after = requests.after.max(until);
-                requests.due = Timestamp(step.now.0 + REFRESH_MILLIS);
+                requests.due = Timestamp(step.date.0 + REFRESH_MILLIS);
             }
             for (number, entry) in page {
                 let request = Header::split(&entry).filter(|(header, _)| header.class == Class::Request);
                 if let Some((header, _)) = request.filter(|_| number > outbox.log.start()) {
                     requests.due = Timestamp(header.at.0.saturating_add(REQUEST_MILLIS_MAX));
-                    if requests.due > step.now {
+                    if requests.due.is_pending(step.date, REQUEST_MILLIS_MAX) {
                         break;
                     }
                     writes.extend(outbox.give_up(number, &entry, step));

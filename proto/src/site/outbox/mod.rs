@@ -17,7 +17,7 @@ pub use self::log::{Backlog, Segment, Status};
 use self::log::{Log, PRODUCER_GAP};
 use super::entry::{Class, Content, Header, REQUEST_AGE_MAX, Refusal};
 use super::{Partition, SiteId};
-use crate::machine::{Env, Machine, Step, Timestamp, answers};
+use crate::machine::{ClusterTime, Env, Machine, Step, Timestamp, answers};
 use crate::options::Options;
 use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError, Write, table};
@@ -75,9 +75,9 @@ struct Progress {
     /// Whether the stored document lacks a confirmation.
     is_dirty: bool,
     open_queries: u8,
-    timer: Option<Timestamp>,
+    timer: Option<ClusterTime>,
     /// The time at which confirmed entries age by one step.
-    replay_at: Option<Timestamp>,
+    replay_at: Option<ClusterTime>,
     events: Vec<Event>,
 }
 
@@ -260,7 +260,7 @@ impl Machine for Outbox {
         }
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.progress.timer.filter(|_| self.progress.open_queries == 0)
     }
 
@@ -340,10 +340,10 @@ impl Outbox {
             writes.push(SITE_OUTBOX.put(&address, &self.log));
         }
         let Append { class, slot, sender, ref content, .. } = *append;
-        let entry = Header { at: step.now, class, slot, before: self.log.tail }.encode(content);
+        let entry = Header { at: step.date, class, slot, before: self.log.tail }.encode(content);
         writes.push(SITE_LOG.append(&address, number, &entry));
         self.commit(
-            Change::Appended { number, at: step.now, class, sender, bytes: content.len() as u64 },
+            Change::Appended { number, at: step.date, class, sender, bytes: content.len() as u64 },
             step,
         );
         step.persist_then(writes, move |outbox, _| {

@@ -66,8 +66,15 @@ impl Fixture {
     fn step(&mut self, run: impl FnOnce(&mut Outbox, &mut Step<'_, Outbox>)) {
         self.steps += 1;
         let (options, features) = (&self.options, &Features::new(vec![]));
-        let env =
-            Env { now: self.now, random: self.steps, options, features, queue: self.queue, arrival: None };
+        let env = Env {
+            now: ClusterTime(self.now.0),
+            date: self.now,
+            random: self.steps,
+            options,
+            features,
+            queue: self.queue,
+            arrival: None,
+        };
         let (mut step, mut effects) = (Step::new(env), VecDeque::new());
         run(&mut self.outbox, &mut step);
         loop {
@@ -109,7 +116,7 @@ impl Fixture {
     /// Advances the clock, and runs the timers on the way.
     fn wait(&mut self, millis: u64) {
         let end = Timestamp(self.now.0 + millis);
-        while let Some(due) = self.outbox.next_timer().map(|due| due.max(Timestamp(self.now.0 + 100)))
+        while let Some(due) = self.outbox.next_timer().map(|due| Timestamp(due.0.max(self.now.0 + 100)))
             && due <= end
         {
             self.now = due;

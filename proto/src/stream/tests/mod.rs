@@ -16,7 +16,7 @@ use jid::BareJid;
 
 use super::*;
 use crate::hooks::Features;
-use crate::machine::{Env, Timestamp};
+use crate::machine::{ClusterTime, Env, Timestamp};
 use crate::ns;
 use crate::options::{Domain, Options};
 use crate::registries::Registries;
@@ -105,7 +105,8 @@ impl Scene {
 
     fn answers(&mut self, input: Input<'_>) {
         let env = Env {
-            now: Timestamp(1),
+            now: ClusterTime(1),
+            date: Timestamp(1),
             random: 1,
             options: &self.options,
             features: &self.features,

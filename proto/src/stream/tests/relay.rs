@@ -84,7 +84,8 @@ impl Journey {
                 assert!(client.is_rate_limited_at_home(&home.options), "the home decides");
                 let (options, features) = (&home.options, &home.features);
                 let env = Env {
-                    now: Timestamp(1),
+                    now: ClusterTime(1),
+                    date: Timestamp(1),
                     random: 1,
                     options,
                     features,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jid::Jid;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, State, Verdict};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::ClusterTime;
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::push::{PushFailure, PushOutcome, PushReport};
@@ -72,13 +72,13 @@ pub(super) struct Notification {
     #[serde(default)]
     senders: BTreeSet<Jid>,
     /// The time of the newest of these stanzas.
-    since: Timestamp,
+    since: ClusterTime,
     /// The number of times that it was repeated.
     retries: u32,
     /// Set while it waits for an answer: the random part of the request's id.
     request: Option<u64>,
     /// The time of the next attempt.
-    due: Timestamp,
+    due: ClusterTime,
 }
 
 /// The notifications of an account, at most one for each registration.
@@ -95,7 +95,7 @@ impl State for Outbox {
         self.0.extend(new);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.0.iter().map(|notification| notification.due).min()
     }
 }
@@ -150,7 +150,7 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], bu
     let waiting = old.filter(|old| old.request.is_none());
     let included = if messages == 0 { old } else { waiting };
     let messages = messages.saturating_add(included.map_or(0, |old| old.messages));
-    let delayed = Timestamp(now.0 + DELAY_MILLIS);
+    let delayed = ClusterTime(now.0 + DELAY_MILLIS);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
     let notification =
         Notification { registration, messages, senders, since: now, retries: 0, request: None, due };
@@ -211,8 +211,8 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     report(cx, target, PushOutcome::Sent);
 }
 
-fn backoff(now: Timestamp, (first, longest): (u64, u64), retries: u32) -> Timestamp {
-    Timestamp(now.0 + first.saturating_mul(2_u64.saturating_pow(retries)).min(longest))
+fn backoff(now: ClusterTime, (first, longest): (u64, u64), retries: u32) -> ClusterTime {
+    ClusterTime(now.0 + first.saturating_mul(2_u64.saturating_pow(retries)).min(longest))
 }
 
 /// §7.1: handles the answer to a notification. Only a permanent error ends the registration.

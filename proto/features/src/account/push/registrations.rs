@@ -118,7 +118,8 @@ pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
     }
     let known = all(cx.session).iter().find(|known| known.service == service && known.node == node);
     let number = known.map_or(cx.step.random, |known| known.number);
-    let seen = known.filter(|known| !known.is_outdated(cx.step.now)).map_or(cx.step.now, |known| known.seen);
+    let seen =
+        known.filter(|known| !known.is_outdated(cx.step.date)).map_or(cx.step.date, |known| known.seen);
     let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
     let new = Registration { number, service, node, options, resource, seen };
     match known {
@@ -137,7 +138,7 @@ fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
         return Ok(());
     }
     let is_unused = |known: &&Registration| {
-        known.client(cx.session).is_none() && known.seen.0 + UNUSED_MILLIS <= cx.step.now.0
+        known.client(cx.session).is_none() && known.seen.0 + UNUSED_MILLIS <= cx.step.date.0
     };
     let Some(oldest) = all(cx.session).iter().filter(is_unused).min_by_key(|known| known.seen) else {
         let text = "Too many of your devices get notifications. Turn them off on one device, or change your password.";
@@ -177,7 +178,7 @@ pub(super) fn ended_by(session: &Session, message: &Stanza) -> Option<u64> {
 
 /// Records a login of a client's device, at most once a day.
 pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: u64) {
-    let now = cx.step.now;
+    let now = cx.step.date;
     let outdated: Vec<_> =
         of_client(cx.session, sid).filter(|known| known.is_outdated(now)).cloned().collect();
     for known in outdated {

@@ -5,7 +5,7 @@
 //! replicated, so its deadlines survive a failover.
 
 use muster_proto::hooks::{Cx, State};
-use muster_proto::machine::{Timestamp, ToSocket};
+use muster_proto::machine::{ClusterTime, ToSocket};
 use muster_proto::ns;
 use muster_proto::session::{REPORT_ID, Resource};
 use muster_proto::sm_queue::is_ahead;
@@ -28,7 +28,7 @@ pub(super) struct Entry {
     alert: Alert,
     /// The number that the client must acknowledge. `None`: its stream is not managed.
     number: Option<u32>,
-    due: Timestamp,
+    due: ClusterTime,
 }
 
 /// The entries of a client, oldest first. Acknowledged entries stay until the next entry or timer, so an acknowledgement costs
@@ -53,7 +53,7 @@ impl State for Unconfirmed {
         self.0.push(new);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.0.iter().map(|entry| entry.due).min()
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) 
             None
         }
     };
-    let due = Timestamp(cx.step.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
+    let due = ClusterTime(cx.step.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
     cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, number, due })));
 }
 

@@ -5,7 +5,7 @@
 
 use jid::BareJid;
 use muster_proto::hooks::{Cx, FEATURES, State};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::ClusterTime;
 use muster_proto::ns;
 use muster_proto::session::offline::SLEEPING;
 use muster_proto::stanza::{IqType, Stanza};
@@ -23,30 +23,30 @@ const BYTES_PER_POINT: usize = 4 * 1024;
 
 /// The time of the next write, while the store is out of date.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NextWrite(Option<Timestamp>);
+pub(super) struct NextWrite(Option<ClusterTime>);
 
 impl State for NextWrite {
-    type Change = Option<Timestamp>;
+    type Change = Option<ClusterTime>;
     const NAME: &'static str = "sleepers-next-write";
 
     fn apply(&mut self, at: Self::Change) {
         self.0 = at;
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.0
     }
 }
 
 /// The time of the next write, if one is necessary.
-pub(super) fn next_write(cx: &Cx<'_, '_>) -> Option<Timestamp> {
+pub(super) fn next_write(cx: &Cx<'_, '_>) -> Option<ClusterTime> {
     cx.session.features.get::<NextWrite>()?.0
 }
 
 /// Notes that the store is out of date.
 pub(super) fn write_later(cx: &mut Cx<'_, '_>) {
     if next_write(cx).is_none() {
-        cx.change::<NextWrite>(&Some(Timestamp(cx.step.now.0 + DELAY_MILLIS)));
+        cx.change::<NextWrite>(&Some(ClusterTime(cx.step.now.0 + DELAY_MILLIS)));
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
         cx.change::<NextWrite>(&None);
     }
     let session = &*cx.session;
-    let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.step.now));
+    let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.step.date));
     let all = sleepers(session).iter().cloned().chain(clients);
     let all = Sleepers(all.map(|sleeper| Sleeper { schedule: Schedule::default(), ..sleeper }).collect());
     let account = session.address.clone();

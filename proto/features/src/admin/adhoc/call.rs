@@ -6,7 +6,7 @@ use minidom::Element;
 use muster_proto::authorization::Requester;
 use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, Responder, State};
-use muster_proto::machine::{Env, Machine, Step, Timestamp, store_error};
+use muster_proto::machine::{ClusterTime, Env, Machine, Step, store_error};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
@@ -39,7 +39,7 @@ pub struct OpenCommands(Vec<OpenCommand>);
 pub struct OpenCommand {
     session: String,
     node: String,
-    until: Timestamp,
+    until: ClusterTime,
 }
 
 /// A change of the open sessions.
@@ -123,7 +123,7 @@ impl Call {
 
     /// Sends the client a form to fill in.
     pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
-        let until = Timestamp(cx.step.now.0 + LIFETIME_MS);
+        let until = ClusterTime(cx.step.now.0 + LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
         if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
             cx.change_client::<OpenCommands>(sid, &OpenChange::Asked(command));

@@ -26,7 +26,7 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let session = &cx.session;
     let seen = match session.resources.is_empty() {
         true => session.features.get::<LastLogout>().map(LastLogout::seconds),
-        false => Some(cx.step.now.0 / 1_000),
+        false => Some(cx.step.date.0 / 1_000),
     };
     let account = json!({
         "contacts": session.roster.len(),

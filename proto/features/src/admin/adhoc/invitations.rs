@@ -92,7 +92,7 @@ impl<M: Responder> Command<M> for CreateAccount {
             step.query(reserved, move |session, reserved, step| match (found, reserved) {
                 (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
                 (Ok(true), _) => call.fail(&format!("{name} exists already."), step),
-                (_, Ok(Some(reservation))) if reservation.expires > step.now => {
+                (_, Ok(Some(reservation))) if reservation.expires > step.date => {
                     call.fail(&format!("{name} is reserved by another invitation."), step);
                 }
                 _ if step.options.sites.is_enabled() => {
@@ -110,7 +110,7 @@ impl<M: Responder> Command<M> for CreateAccount {
 
 /// 96 unpredictable bits.
 fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
-    let input = format!("invitation {} {} {account}", env.random, env.now.0);
+    let input = format!("invitation {} {} {account}", env.random, env.date.0);
     let digest = Hash::Sha256.hmac(&env.options.server_secret.current(), input.as_bytes());
     std::array::from_fn(|at| digest[at])
 }
@@ -119,7 +119,7 @@ fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
 fn create(owner: &BareJid, step: &mut Step<'_, impl Responder>, call: Call, invitation: Invitation) {
     let token = Token::new(owner.clone(), random(step, owner));
     let resource = call.resource().map(str::to_owned);
-    let invitation = Invitation { expires: Timestamp(step.now.0 + LIFETIME), resource, ..invitation };
+    let invitation = Invitation { expires: Timestamp(step.date.0 + LIFETIME), resource, ..invitation };
     step.query(INVITATIONS.all(owner), move |session, reply, step| {
         let fields = match reply {
             Ok(fields) => fields,
@@ -129,7 +129,7 @@ fn create(owner: &BareJid, step: &mut Step<'_, impl Responder>, call: Call, invi
         if call.resource().and_then(|name| session.account()?.resource_named(name)).is_none() {
             return call.fail("Your session has ended. Please log in again.", step);
         }
-        let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, it)| it.expires <= step.now);
+        let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, it)| it.expires <= step.date);
         let is_admin = call.requester().is_some_and(|it| step.options.administers(&it, call.domain()));
         let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= max {

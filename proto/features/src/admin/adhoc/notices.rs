@@ -86,7 +86,7 @@ impl<M: Responder> Command<M> for EditNotice {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let text = self.label.map(|_| text(form, self.var)).transpose()?;
         let json = text.and_then(|text| match self.var {
-            "motd" => serde_json::to_string(&Notice { text, since: cx.step.now }).ok(),
+            "motd" => serde_json::to_string(&Notice { text, since: cx.step.date }).ok(),
             _ => serde_json::to_string(&text).ok(),
         });
         change(call, self.var, json, None, cx.step);

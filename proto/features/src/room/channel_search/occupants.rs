@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_proto::hooks::{Hooks, RoomCx, RoomEvent, RoomHookPoint, State};
 use muster_proto::lists::Occupants;
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{ClusterTime, Timestamp};
 use muster_proto::room::ROOM_OCCUPANTS;
 use muster_proto::store::QueueState;
 use muster_proto::token_bucket::{Rate, TokenBucket};
@@ -21,18 +21,19 @@ const VALID_MS: u64 = 3_600_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
     writes: TokenBucket,
-    next: Option<Timestamp>,
+    next: Option<ClusterTime>,
 }
 
 impl State for Schedule {
     type Change = Self;
     const NAME: &'static str = "occupant-count";
+    const IS_TRANSIENT: bool = true;
 
     fn apply(&mut self, schedule: Self) {
         *self = schedule;
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         self.next
     }
 }
@@ -60,11 +61,11 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
         // A room that became persistent has stored the schedule with its other state.
         return room.persist_state::<Schedule>(&Schedule::default(), step);
     }
-    let after = |millis| Timestamp(now.0 + millis);
+    let after = |millis| ClusterTime(now.0 + millis);
     let mut new = old;
     // Users must not wait for an unavailable store when they enter.
     if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(now.0)) {
-        let count = Occupants { occupants, until: after(VALID_MS) };
+        let count = Occupants { occupants, until: Timestamp(step.date.0 + VALID_MS) };
         step.persist(vec![ROOM_OCCUPANTS.set(service, &room.address, &count)]);
         new.next = Some(after(VALID_MS / 2));
     } else {

@@ -39,7 +39,7 @@ pub(super) fn register(hooks: &mut Hooks) {
         if let RoomEvent::MessageSent { message, .. } = *event
             && let Some(target) = target(cx.room, message)
         {
-            retract(cx, target, retracted(message.id.as_deref(), cx.step.now), RETRIES_MAX);
+            retract(cx, target, retracted(message.id.as_deref(), cx.step.date), RETRIES_MAX);
         }
     });
 }

@@ -72,7 +72,7 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
             Err(error) => return step.refuse(&iq, store_error(&error)),
         }
         let slot =
-            UploadSlotGranted { day: day(step.now), bytes, since: day(step.now).saturating_sub(days_max) };
+            UploadSlotGranted { day: day(step.date), bytes, since: day(step.date).saturating_sub(days_max) };
         match step.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
             _ if is_refund => {
                 usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum))

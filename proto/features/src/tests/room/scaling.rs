@@ -1,7 +1,7 @@
 //! The cost of a large room: one effect for each message, whatever the number of occupants.
 
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Effect, Env, Machine, Out, Step, Timestamp};
+use muster_proto::machine::{ClusterTime, Effect, Env, Machine, Out, Step, Timestamp};
 use muster_proto::room::{Input, Room};
 use muster_proto::stanza::Trace;
 
@@ -15,15 +15,16 @@ fn step(room: &mut Room, xml: &str) -> Out<Room> {
 }
 
 fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
-    at(Timestamp(1_700_000_000_000), |step| room.handle(Input::Stanza(stanza), step))
+    at(ClusterTime(1_700_000_000_000), |step| room.handle(Input::Stanza(stanza), step))
 }
 
-fn at(now: Timestamp, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
+fn at(now: ClusterTime, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
     let options = crate::testing::options();
     options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
     let features = Features::new(vec![]);
     let env = Env {
         now,
+        date: Timestamp(now.0),
         random: 7,
         options: &options,
         features: &features,

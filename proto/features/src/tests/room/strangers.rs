@@ -83,7 +83,8 @@ fn invented_users_do_not_fill_the_table_of_budgets() {
     let scene = Scene::open(&[]);
     let World { now, options, features, .. } = &scene.world;
     let env = muster_proto::machine::Env {
-        now: *now,
+        now: scene.world.clocks().now,
+        date: *now,
         random: 0,
         options,
         features,

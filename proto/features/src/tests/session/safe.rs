@@ -3,7 +3,7 @@
 use jid::BareJid;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    Effect, Env, Input, Machine, Out, SessionRequest, SocketId, Step, Timestamp, ToSocket,
+    ClusterTime, Effect, Env, Input, Machine, Out, SessionRequest, SocketId, Step, Timestamp, ToSocket,
 };
 use muster_proto::session::{Change, Session, SmEvent};
 use muster_proto::stanza::MessageType;
@@ -22,7 +22,8 @@ fn step(session: &mut Session, input: Input) -> Out<Session> {
 fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
     let (options, features) = (options(), Features::new(vec![]));
     let env = Env {
-        now: Timestamp(1),
+        now: ClusterTime(1),
+        date: Timestamp(1),
         random: 1,
         options: &options,
         features: &features,

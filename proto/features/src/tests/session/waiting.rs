@@ -7,7 +7,7 @@ use muster_proto::stanza::Facts;
 use super::*;
 
 fn waiting(world: &World) -> Option<QueuedMessages> {
-    world.session("juliet@capulet.lit")?.queued_messages(world.now)
+    world.session("juliet@capulet.lit")?.queued_messages(world.clocks())
 }
 
 #[test]

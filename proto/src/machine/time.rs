@@ -1,0 +1,45 @@
+//! The two clocks of a step. The wall clock gives dates, and can jump. The cluster time measures limits and timers.
+
+use serde::{Deserialize, Serialize};
+
+/// The greatest difference between two correct wall clocks, in milliseconds.
+pub const SKEW_MILLIS_MAX: u64 = 5_000;
+
+/// A date: milliseconds since 1970-01-01 UTC, by the wall clock of some node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Timestamp(pub u64);
+
+impl Timestamp {
+    /// Whether this stored deadline still holds at `date`. Its writer has set it at most `millis_max` ahead.
+    /// A later deadline comes from a wrong clock, and does not hold.
+    pub fn is_pending(self, date: Self, millis_max: u64) -> bool {
+        self > date && self.0 - date.0 <= millis_max.saturating_add(SKEW_MILLIS_MAX)
+    }
+}
+
+/// Milliseconds of the monotonic clock that all nodes of one cluster share. Zero is long ago.
+///
+/// A value stays valid through failovers and handovers. It means nothing at another site, or after all nodes have stopped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClusterTime(pub u64);
+
+/// One reading of both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Clocks {
+    /// The cluster time.
+    pub now: ClusterTime,
+    /// The wall clock.
+    pub date: Timestamp,
+}
+
+impl Clocks {
+    /// The date of a cluster time, by the present setting of the wall clock.
+    pub fn date_of(self, time: ClusterTime) -> Timestamp {
+        Timestamp(self.date.0.saturating_add(time.0).saturating_sub(self.now.0))
+    }
+
+    /// The cluster time of a date, by the present setting of the wall clock.
+    pub fn time_of(self, date: Timestamp) -> ClusterTime {
+        ClusterTime(self.now.0.saturating_add(date.0).saturating_sub(self.date.0))
+    }
+}
