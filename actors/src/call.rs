@@ -37,8 +37,10 @@ pub enum Call {
     Inspect(Inspector),
     /// Answer if the entity has no sessions and no unfinished work. The answer is the machine as JSON, or empty without state to move.
     ReportRest(tokio::sync::oneshot::Sender<serde_json::Result<Vec<u8>>>),
-    /// The address has moved between sites: end, together with the replica.
+    /// The address has moved between sites, or must be reloaded: end, together with the replica.
     Evict,
+    /// As `Evict`, if the entity has no sessions, occupants or unfinished work. Only then it answers.
+    EvictAtRest(tokio::sync::oneshot::Sender<()>),
     /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.
     Discard,
 }

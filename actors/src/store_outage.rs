@@ -32,6 +32,8 @@ pub struct StoreOutage {
     /// Counts up during an outage and down afterwards.
     ticks: AtomicU64,
     read_ahead_bytes: AtomicUsize,
+    /// The store has lost writes, and this node has not begun to reload its entities.
+    pub(crate) needs_reload: AtomicBool,
 }
 
 impl StoreOutage {

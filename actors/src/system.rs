@@ -9,6 +9,7 @@ mod leaving;
 mod lists;
 mod members;
 pub(crate) mod queued_messages;
+mod reload;
 mod requests;
 mod restart;
 pub(crate) mod sites;
@@ -247,6 +248,7 @@ impl System {
         tasks.critical("timers", self.clone().run_periodic_tasks());
         tasks.serve("join", async move || system.join().await);
         follow_settings(&self.context);
+        reload::start(&self.context);
         self
     }
 

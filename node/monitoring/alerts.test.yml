@@ -232,6 +232,24 @@ tests:
       - { eval_time: 72m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreValueDamaged", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 2 }] }
 
+  - name: MusterStoreWentBack
+    interval: 1m
+    input_series:
+      - { series: 'muster_storage_missing_writes_total{job="muster", instance="a", outcome="repeated"}', values: 0x9 1x20 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWentBack", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWentBack", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStoreLostWrites
+    interval: 1m
+    input_series:
+      - { series: 'muster_storage_missing_writes_total{job="muster", instance="a", outcome="lost"}', values: 0x9 1x20 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreLostWrites", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreLostWrites", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
   - name: MusterStoreSlow
     interval: 1m
     input_series:

@@ -176,6 +176,20 @@ groups:
           summary: The node {{ $labels.instance }} has read a damaged value in the table {{ $labels.table }}.
           description: Search the log of the node for "a stored value is damaged". Repair or delete the value that the line names.
 
+      - alert: MusterStoreWentBack
+        expr: increase(muster_storage_missing_writes_total{outcome="repeated"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} has repeated writes that the store lacked.
+          description: If a node ended at that time, its last writes are lost. Consider synchronous replication.
+
+      - alert: MusterStoreLostWrites
+        expr: increase(muster_storage_missing_writes_total{outcome="lost"}[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The store has lost acknowledged writes of the node {{ $labels.instance }}.
+          description: Repeat recent changes of passwords and rights, and tell the users.
+
       - alert: MusterStoreSlow
         expr: histogram_quantile(0.99, sum without (op) (rate(muster_storage_seconds_bucket[5m]))) > 1
         for: 10m

@@ -52,16 +52,27 @@ impl<M: EntityKind> EntityActor<M> {
         self.after_step(ctx);
     }
 
-    /// See [`Call::ReportRest`].
-    pub(super) fn report_rest(&mut self, answer: oneshot::Sender<serde_json::Result<Vec<u8>>>) {
+    /// The machine, if it has no sessions and no unfinished work.
+    fn at_rest(&self) -> Option<&M> {
         let has_work =
             self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
         let is_safe = self.journal.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
-        if let State::Ready(machine) = &self.state
-            && machine.sessions() == 0
-            && is_safe
-            && !has_work
-        {
+        let State::Ready(machine) = &self.state else { return None };
+        (machine.sessions() == 0 && is_safe && !has_work).then_some(&**machine)
+    }
+
+    /// See [`Call::EvictAtRest`].
+    pub(super) fn evict_at_rest(&mut self, answer: oneshot::Sender<()>, ctx: &mut Context<Self>) {
+        if self.at_rest().is_some_and(|machine| !machine.has_state_to_move()) {
+            self.evict(ctx);
+            // The asking task can have ended.
+            _ = answer.send(());
+        }
+    }
+
+    /// See [`Call::ReportRest`].
+    pub(super) fn report_rest(&mut self, answer: oneshot::Sender<serde_json::Result<Vec<u8>>>) {
+        if let Some(machine) = self.at_rest() {
             let json = if machine.has_state_to_move() { serde_json::to_vec(machine) } else { Ok(vec![]) };
             // The asking task can have ended.
             _ = answer.send(json);

@@ -254,7 +254,11 @@ impl<M: EntityKind> EntityActor<M> {
                 Call::Leave(_) => self.report_left(),
                 Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume => {}
                 Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
-                Call::Inspect(_) | Call::Discard | Call::ReportRest(_) | Call::Evict => {}
+                Call::Inspect(_)
+                | Call::Discard
+                | Call::ReportRest(_)
+                | Call::Evict
+                | Call::EvictAtRest(_) => {}
             }
         }
     }
@@ -307,6 +311,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Call::ReportRest(answer) => self.report_rest(answer),
             Call::Evict => self.evict(ctx),
+            Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
             Call::Discard => {
                 (self.state, self.postponed) = (State::Gone, None);
                 ctx.stop();

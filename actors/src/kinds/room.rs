@@ -49,6 +49,7 @@ impl EntityInput for room::Input {
             Input::GroupsChanged => Some(Self::GroupsChanged),
             Input::Repair(repair) => Some(Self::Repair(repair)),
             Input::Order(Order::CheckArchive) => Some(Self::CheckArchive),
+            Input::Order(Order::Relocate) => Some(Self::Reload),
             _ => None,
         }
     }

@@ -1,5 +1,6 @@
 //! The stop and the start of a whole cluster: rooms tell their external occupants, and accounts check their rooms.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -15,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::System;
 use crate::call::Call;
 use crate::completion::DeliveryContext;
+use crate::context::NodeContext;
 use crate::kinds::EntityKind;
 
 /// The time that other servers and components have to confirm the last presences of rooms.
@@ -82,12 +84,16 @@ impl System {
                 };
                 let Some(accounts) = page else { break };
                 for account in accounts {
-                    // An account ignores an answer that it has not asked for.
-                    let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
-                    self.context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
+                    load_account(&self.context, account);
                 }
                 sleep(STEP).await;
             }
         }
     }
+}
+
+/// Starts the entity of an account. An account ignores an answer that it has not asked for.
+pub(super) fn load_account(context: &Arc<NodeContext>, account: BareJid) {
+    let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
+    context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
 }

@@ -143,6 +143,10 @@ impl Storage for CompressedArchives {
         self.store.waiting()
     }
 
+    fn losses(&self) -> u64 {
+        self.store.losses()
+    }
+
     fn queue_state(&self) -> QueueState {
         self.store.queue_state()
     }

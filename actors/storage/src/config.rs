@@ -54,10 +54,10 @@ pub struct Config {
     pub replicas_min: u32,
     /// Redis and PostgreSQL: milliseconds that an attempt may take, including the connection. Default 5000.
     pub timeout_ms: u64,
-    /// Redis: seconds for which acknowledged writes are kept. They are repeated after a lost connection, because
-    /// another server may have taken over without them. Default 10.
+    /// Redis and PostgreSQL: seconds for which acknowledged writes are kept. They are repeated if
+    /// another server takes over without them. Default 10.
     pub recent_writes_seconds_max: u64,
-    /// Redis: the limit of these writes in bytes, for each worker (a Redis Cluster has 16). Default 16 MiB.
+    /// The limit of these writes in bytes, for each connection (a Redis Cluster has 16). Default 16 MiB.
     pub recent_writes_bytes_max: usize,
     /// A store for message archives only, with the same keys. Default: archives lie in this store.
     pub archive: Option<Box<Config>>,

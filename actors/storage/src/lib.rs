@@ -83,6 +83,11 @@ pub trait Storage: Send + Sync + 'static {
         QueueState::Normal
     }
 
+    /// A number that rises whenever the store lacks acknowledged writes of this process that cannot be repeated.
+    fn losses(&self) -> u64 {
+        0
+    }
+
     /// The fields of lists that this process has written since the last call. Only a store from [`open`] notes them.
     fn take_list_changes(&self) -> ListChanges {
         ListChanges::new()

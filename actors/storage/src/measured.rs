@@ -122,6 +122,10 @@ impl Storage for MeteredStorage {
         self.store.waiting()
     }
 
+    fn losses(&self) -> u64 {
+        self.store.losses()
+    }
+
     fn queue_state(&self) -> QueueState {
         self.store.queue_state()
     }

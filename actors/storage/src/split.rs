@@ -84,6 +84,10 @@ impl Storage for SplitStorage {
         self.main.waiting() + self.archive.waiting()
     }
 
+    fn losses(&self) -> u64 {
+        self.main.losses() + self.archive.losses()
+    }
+
     fn queue_state(&self) -> QueueState {
         self.main.queue_state().max(self.archive.queue_state())
     }

@@ -80,6 +80,10 @@ impl<S: Storage> Storage for WatchedLists<S> {
         self.store.waiting()
     }
 
+    fn losses(&self) -> u64 {
+        self.store.losses()
+    }
+
     fn queue_state(&self) -> QueueState {
         self.store.queue_state()
     }

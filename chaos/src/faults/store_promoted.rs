@@ -1,4 +1,4 @@
-//! The primary of PostgreSQL dies, and its standby is promoted.
+//! The primary of PostgreSQL dies, and a standby that lacks the last writes is promoted.
 
 use anyhow::Context;
 use muster_testbed::{Store, StoreServer};
@@ -6,18 +6,24 @@ use rand::Rng;
 
 use super::{Fault, Injection};
 
+/// The time for which the standby gets no writes, in seconds.
+const LAG: std::ops::Range<f64> = 0.0..3.0;
 /// The time until the standby is promoted, in seconds.
 const NOTICED: std::ops::Range<f64> = 0.5..6.0;
 
 pub(super) const STORE_PROMOTED: Fault = Fault {
     name: "store-promoted",
-    description: "PostgreSQL's primary is killed (SIGKILL), and its standby is promoted; later the primary gets a new standby",
+    description: "PostgreSQL's primary is killed (SIGKILL), and a standby that lacks its last writes is promoted; later the primary gets a new standby",
     nodes_min: 1,
     stores: &[Store::Postgres],
     injection,
 };
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    server(injection)?.detach_standby()?;
+    injection.step("the standby is stopped");
+    let seconds = injection.rng.random_range(LAG);
+    injection.wait(seconds)?;
     injection.step("the primary is killed");
     server(injection)?.kill()?;
     let seconds = injection.rng.random_range(NOTICED);

@@ -140,6 +140,12 @@ pub(crate) fn of_node(
             ));
         }
     }
+    if system.storage().losses() > 0 {
+        warnings.push(
+            "the store has lost acknowledged writes: see docs/storage.md#the-store-goes-back-in-time"
+                .to_owned(),
+        );
+    }
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(

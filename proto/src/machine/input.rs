@@ -124,7 +124,7 @@ pub enum Order {
     Forget(BareJid),
     /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
     LogOut(String),
-    /// The account moves to another site: end all sessions, so that the clients log in there.
+    /// The account moves to another site, or the account or room is reloaded: end all sessions, so that the clients return.
     Relocate,
     /// The archive of the account or room can exceed a limit: remove its oldest messages.
     CheckArchive,

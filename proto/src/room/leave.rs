@@ -60,11 +60,13 @@ impl Room {
     }
 
     /// The service stops (§11.2). Local clients learn that from the end of their streams; all others are told.
-    /// The service of an inactive domain removes all occupants.
-    pub(super) fn remove_external_users(&mut self, step: &mut Step<'_, Self>) {
+    /// The service of an inactive domain removes all occupants, and so does a reload.
+    pub(super) fn shut_down(&mut self, is_reload: bool, step: &mut Step<'_, Self>) {
         let (mut gone, options) = (vec![], step.options);
         let is_inactive = options.unavailability(self.address.domain().as_str()).is_some();
-        for occupant in self.occupants.iter().filter(|it| is_inactive || self.is_external(it, options)) {
+        for occupant in
+            self.occupants.iter().filter(|it| is_reload || is_inactive || self.is_external(it, options))
+        {
             self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, step);
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }

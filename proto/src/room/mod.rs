@@ -125,6 +125,8 @@ pub enum Input {
     AddressesLost(LostAddresses),
     /// The last node of the cluster stops, or the domain has become inactive.
     Shutdown,
+    /// The room will be loaded from the store again, so all occupants must leave.
+    Reload,
     /// The node has read a change of the shared groups that grant the room.
     GroupsChanged,
     /// A step of the repair after a cut from another site.
@@ -243,7 +245,8 @@ impl Machine for Room {
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, step),
             Input::Repair(repair) => self.repair(repair, step),
             Input::CheckArchive => self.check_archive(step),
-            Input::Shutdown => self.remove_external_users(step),
+            Input::Shutdown => self.shut_down(false, step),
+            Input::Reload => self.shut_down(true, step),
         }
         #[cfg(feature = "next-version")]
         crate::next::room(self, step);

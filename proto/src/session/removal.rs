@@ -65,10 +65,10 @@ impl Session {
             .collect()
     }
 
-    /// Ends all sessions before a move. Tokens, push registrations and sleeping devices stay.
+    /// Ends all sessions before a move or a reload. Tokens, push registrations and sleeping devices stay.
     pub(super) fn end_for_move(&mut self, step: &mut Step<'_, Self>) {
         let reason =
-            StreamError::with_text(StreamCondition::Reset, "this account moves; please connect again");
+            StreamError::with_text(StreamCondition::Reset, "this account is reloaded; please connect again");
         for sid in self.sids() {
             self.refuse_deferred(sid, step);
             // The client cannot resume, so it must learn now which stanzas it need not repeat.

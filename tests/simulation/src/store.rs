@@ -41,6 +41,8 @@ struct Shared {
     cut: Mutex<BTreeSet<HostId>>,
     /// All agreed views, for a rollback.
     views: Mutex<Vec<(u64, Vec<u8>)>>,
+    /// The number of calls of [`Store::lose_writes`].
+    losses: AtomicU64,
     /// The writers of each slot.
     writers: Commits,
     /// The number of batches that nodes have written.
@@ -67,6 +69,7 @@ impl Default for Store {
             failed_at: Mutex::default(),
             cut: Mutex::default(),
             views: Mutex::default(),
+            losses: AtomicU64::new(0),
             writers: Commits::default(),
             batches: AtomicUsize::new(0),
             queries: AtomicUsize::new(0),
@@ -133,6 +136,12 @@ impl Store {
         self.0.register.roll_back(epoch.unwrap_or_default(), view);
         self.0.views.lock().clone_from(&snapshot.views);
         self.0.writers.clear();
+    }
+
+    /// Replaces all records while the nodes run. The nodes notice the loss, and cannot repeat their writes.
+    pub fn lose_writes(&self, since: &Snapshot) {
+        self.0.memory.copy_from(&since.memory);
+        self.0.losses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Visits every record, in no particular order.
@@ -353,6 +362,10 @@ impl Storage for StoreConnection {
 
     fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
+    }
+
+    fn losses(&self) -> u64 {
+        self.store.0.losses.load(Ordering::Relaxed)
     }
 
     async fn close(&self) {}

@@ -64,6 +64,7 @@ impl StoreServer for PostgresPair {
     }
 
     fn promote(&mut self) -> anyhow::Result<()> {
+        self.standby.start()?;
         self.standby.promote()?;
         std::mem::swap(&mut self.primary, &mut self.standby);
         Ok(())

@@ -13,7 +13,7 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::{compression, slots};
 use super::schema;
-use super::session::{Value, run};
+use super::session::{STARTED, Value, run};
 
 /// One execution of a statement within a function, with its arguments. A statement reads `field` as `_field[i]`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,7 +109,12 @@ impl Source {
             let code = branch(&code, "$log", &is_archive, ["archives", "entries"]);
             let _ = write!(cases, "\nWHEN {number} THEN {code}");
         }
-        self.body.replace("$statement", &(cases + "\nEND CASE"))
+        let body = self.body.replace("$statement", &(cases + "\nEND CASE"));
+        format!(
+            "BEGIN IF {STARTED} <> _started THEN
+                RAISE connection_exception USING MESSAGE = 'another server has taken over';
+            END IF; {body}; END"
+        )
     }
 }
 
@@ -127,13 +132,16 @@ pub(super) struct Function {
 
 impl Function {
     /// Creates the function unless it exists. Its name has a hash of its text, so each version of Muster uses its own.
-    pub(super) async fn create(client: &Client, source: &Source) -> Result<Self, Error> {
+    /// Its calls succeed only on the server with this start time.
+    pub(super) async fn create(client: &Client, source: &Source, started: i64) -> Result<Self, Error> {
         let body = source.body();
         let parameters: Vec<_> =
             PARAMETERS.iter().filter(|(name, ..)| body.contains(&format!("{name}["))).collect();
         let declared: Vec<_> = parameters.iter().map(|(name, kind, ..)| format!("{name} {kind}[]")).collect();
         let (declared, returns) = (declared.join(", "), source.returns);
-        let text = format!("({declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$");
+        let text = format!(
+            "(_started BIGINT, {declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$"
+        );
         let name = format!("{}_{:016x}", source.name, hash64(text.as_bytes()));
         if run(client, "SELECT to_regproc($1) IS NULL", &[Value::Text(&name)]).await?[0].get(0) {
             client
@@ -141,7 +149,10 @@ impl Function {
                 .await?;
         }
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
-        Ok(Self { select: format!("SELECT * FROM {name}({})", placeholders.join(", ")), parameters })
+        Ok(Self {
+            select: format!("SELECT * FROM {name}({started}, {})", placeholders.join(", ")),
+            parameters,
+        })
     }
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.

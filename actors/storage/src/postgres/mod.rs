@@ -39,6 +39,7 @@ use worker::StoreWorker;
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let server = Server::new(config)?;
     let (connections, has_index) = (config.connections.max(1), config.indexes_archives);
+    let recent = remote::recent_writes::RecentWrites::new(config, connections);
     let connect = move || async move {
         schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
@@ -46,7 +47,8 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
             "store-maintenance",
             maintenance::repeat(server.clone()),
         ));
-        let workers: Vec<_> = (0..connections).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
+        let workers: Vec<_> =
+            (0..connections).map(|_| StoreWorker::new(server.clone(), recent.clone())).collect();
         Ok::<_, StartError>((workers, true))
     };
     let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use muster_store::{Page, Query, Reply, Size, StoreError};
 use tokio_postgres::{Error, Row};
 
+use super::super::remote::recent_writes::MarkKey;
 use super::function::{Call, Source, statements};
 use super::partitions::DAY;
 use super::session::{PostgresSession, signed};
@@ -85,6 +86,7 @@ statements! {
     OldestTagged = tagged!("ASC");
     SizeOfNewest = size!("DESC");
     SizeOfOldest = size!("ASC");
+    Mark = "NULL::BYTEA, number, NULL::BYTEA FROM marks WHERE slot = _slot[i] AND writer = _id[i]";
 }
 
 /// Runs the queries in one statement. Returns the rows of each.
@@ -101,6 +103,24 @@ pub(super) async fn read(session: &PostgresSession, queries: &[&Query]) -> Resul
         found[row.get::<_, i32>(0).unsigned_abs() as usize].push(row);
     }
     Ok(found)
+}
+
+/// The numbers of these marks. A missing mark has 0.
+pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result<Vec<u64>, Error> {
+    let (mut calls, mut numbers) = (Vec::new(), vec![0; keys.len()]);
+    for (request, &(slot, writer)) in keys.iter().enumerate() {
+        calls.push(Call {
+            statement: Sql::Mark as usize,
+            request,
+            slot,
+            id: writer.cast_signed(),
+            ..Call::default()
+        });
+    }
+    for row in session.read.execute(&session.client, &calls).await? {
+        numbers[row.get::<_, i32>(0).unsigned_abs() as usize] = row.get::<_, i64>(2).unsigned_abs();
+    }
+    Ok(numbers)
 }
 
 fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {

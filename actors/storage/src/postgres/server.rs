@@ -1,6 +1,7 @@
 //! Connects to PostgreSQL: the settings, TLS, and the search for the primary.
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use openssl::ssl::{SslConnector, SslMethod};
@@ -18,6 +19,8 @@ pub(super) struct Server {
     password_file: Option<PathBuf>,
     tls: MakeTlsConnector,
     timeout: Duration,
+    /// The start time of the server that a worker has connected to last. See [`super::session::STARTED`].
+    pub(super) started: AtomicI64,
 }
 
 impl Server {
@@ -44,7 +47,13 @@ impl Server {
             .connect_timeout(timeout / hosts)
             .tcp_user_timeout(timeout)
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
-        Ok(Self { settings, password_file: config.password_file.clone(), tls: connector(config)?, timeout })
+        Ok(Self {
+            settings,
+            password_file: config.password_file.clone(),
+            tls: connector(config)?,
+            timeout,
+            started: AtomicI64::new(0),
+        })
     }
 
     /// How long a request may take.

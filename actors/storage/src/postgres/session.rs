@@ -8,9 +8,14 @@ use tokio_postgres::{Client, Error, Row};
 use super::function::Function;
 use super::{queries, writes};
 
+/// The start time of the server in microseconds. It identifies the server behind a pooler, where a failover ends no connection.
+pub(super) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::BIGINT";
+
 /// A connection to a database that has the tables and the functions.
 pub(super) struct PostgresSession {
     pub(super) client: Client,
+    /// See [`STARTED`]. Both functions fail on any other server.
+    pub(super) started: i64,
     pub(super) read: Function,
     pub(super) write: Function,
 }
@@ -18,9 +23,10 @@ pub(super) struct PostgresSession {
 impl PostgresSession {
     /// Creates missing functions. A standby that has taken over can lack them.
     pub(super) async fn new(client: Client) -> Result<Self, Error> {
-        let read = Function::create(&client, &queries::SOURCE).await?;
-        let write = Function::create(&client, &writes::SOURCE).await?;
-        Ok(Self { client, read, write })
+        let started = started(&client).await?;
+        let read = Function::create(&client, &queries::SOURCE, started).await?;
+        let write = Function::create(&client, &writes::SOURCE, started).await?;
+        Ok(Self { client, started, read, write })
     }
 }
 
@@ -83,6 +89,11 @@ pub(super) fn signed(number: impl TryInto<i64>) -> i64 {
 pub(super) async fn run(client: &Client, text: &str, values: &[Value<'_>]) -> Result<Vec<Row>, Error> {
     let values: Vec<_> = values.iter().map(|value| (*value, value.kind())).collect();
     client.query_typed_raw(text, values).await?.try_collect().await
+}
+
+/// Reads [`STARTED`]. Fails if the tables cannot be read.
+pub(super) async fn started(client: &Client) -> Result<i64, Error> {
+    run(client, &format!("SELECT {STARTED}, count(*) FROM register"), &[]).await?[0].try_get(0)
 }
 
 /// The time of the server, in seconds since 1970.

@@ -1,17 +1,24 @@
 //! A worker with one connection. It serves groups of requests in order, and reconnects when the connection is lost.
+//!
+//! Several workers write to one slot, so they share their recent writes. When one has found another server, all follow it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use muster_store::{Query, Reply, StoreError};
 use tokio::time::{self, Instant};
 use tokio_postgres::{Client, Error, Row};
 
+use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{BACKOFF, Worker};
 use super::super::remote::{Request, RequestBody};
 use super::errors::{self, RetryAction};
 use super::server::Server;
-use super::session::PostgresSession;
+use super::session::{PostgresSession, started};
 use super::{plan, queries, register, search, writes};
+
+const LATE: &str = "PostgreSQL has not answered in time";
+const REPLACED: &str = "another server has taken over";
 
 /// The result of a request.
 pub(super) enum Outcome {
@@ -25,6 +32,8 @@ pub(super) enum Outcome {
 /// The state of one connection.
 pub(super) struct StoreWorker {
     server: Arc<Server>,
+    recent: Arc<RecentWrites>,
+    /// A connection whose server has all recent writes.
     session: Option<PostgresSession>,
 }
 
@@ -34,22 +43,11 @@ impl Worker for StoreWorker {
 
     async fn execute(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
         let (mut pause, longest) = BACKOFF;
-        let mut reason = "PostgreSQL has not answered in time".to_owned();
         loop {
-            match time::timeout_at(deadline, self.attempt(group)).await {
-                Ok(Ok(outcomes)) => return Ok(outcomes),
-                Ok(Err(error)) => {
-                    reason = errors::text(&error);
-                    // `attempt` has already handled errors that a single request caused.
-                    if errors::retry_action(&error) != RetryAction::Retry {
-                        self.session = None;
-                    }
-                }
-                Err(_) => {
-                    self.session = None;
-                    return Err(reason);
-                }
-            }
+            let reason = match self.attempt(group, deadline).await {
+                Ok(outcomes) => return Ok(outcomes),
+                Err(reason) => reason,
+            };
             if Instant::now() + pause >= deadline {
                 return Err(reason);
             }
@@ -58,8 +56,18 @@ impl Worker for StoreWorker {
         }
     }
 
+    fn recent_writes(&self) -> Arc<RecentWrites> {
+        self.recent.clone()
+    }
+
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Outcome>) {
+        let now = std::time::Instant::now();
+        // Only these requests prove that the server is still the same.
+        let is_confirmed = outcomes.iter().any(|it| {
+            matches!(it, Outcome::Written(Ok(()))) || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
+        });
         for (request, outcome) in group.into_iter().zip(outcomes) {
+            let slot = request.slot;
             match (request.into_body(), outcome) {
                 (RequestBody::Query(query, answer), Outcome::Rows(rows)) => {
                     answer.send(queries::reply(&query, &rows));
@@ -67,7 +75,12 @@ impl Worker for StoreWorker {
                 (RequestBody::Query(_, answer), Outcome::Found(entries)) => {
                     answer.send(entries.map(Reply::Page));
                 }
-                (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
+                (RequestBody::Write(batch, batch_id, answer), Outcome::Written(written)) => {
+                    if let (Some(batch_id), Ok(())) = (batch_id, &written) {
+                        self.recent.push(slot, batch, batch_id, now);
+                    }
+                    answer.send(written);
+                }
                 (RequestBody::Load(answer), Outcome::View(view)) => answer.send(Ok(view)),
                 (
                     RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. },
@@ -77,72 +90,112 @@ impl Worker for StoreWorker {
                 _ => {}
             }
         }
+        if is_confirmed {
+            self.recent.trim(now);
+        }
     }
 
     async fn probe(&mut self) -> Result<(), String> {
-        let check = async { register::load(&connected(&self.server, &mut self.session).await?.client).await };
-        let outcome = match time::timeout(self.server.timeout(), check).await {
-            Ok(outcome) => outcome.map(drop).map_err(|error| errors::text(&error)),
-            Err(_) => Err("PostgreSQL has not answered in time".to_owned()),
-        };
-        if outcome.is_err() {
-            self.session = None;
+        let deadline = Instant::now() + self.server.timeout();
+        let mut session = self.take_session(deadline).await?;
+        if within(deadline, started(&session.client)).await? != session.started {
+            session = self.take_session(deadline).await?;
         }
-        outcome
+        if self.is_current(&session) {
+            self.recent.trim(std::time::Instant::now());
+            self.session = Some(session);
+        }
+        Ok(())
     }
 }
 
 impl StoreWorker {
     /// A worker that connects when it is first used.
-    pub(super) fn new(server: Arc<Server>) -> Self {
-        Self { server, session: None }
+    pub(super) fn new(server: Arc<Server>, recent: Arc<RecentWrites>) -> Self {
+        Self { server, recent, session: None }
     }
 
-    async fn attempt(&mut self, group: &[Request]) -> Result<Vec<Outcome>, Error> {
-        let session = connected(&self.server, &mut self.session).await?;
-        let mut outcomes: Vec<Option<Outcome>> = group.iter().map(|_| None).collect();
-        let (rounds, register) = plan::rounds(group);
-        for at in register {
-            outcomes[at] = Some(register_call(&session.client, &group[at].body).await?);
+    fn is_current(&self, session: &PostgresSession) -> bool {
+        session.started == self.server.started.load(Ordering::Relaxed)
+    }
+
+    /// Takes the connection, or opens one. The replay of recent writes may exceed the deadline.
+    async fn take_session(&mut self, deadline: Instant) -> Result<PostgresSession, String> {
+        if let Some(session) = self.session.take().filter(|it| !it.client.is_closed() && self.is_current(it))
+        {
+            return Ok(session);
         }
-        for mut round in rounds {
-            // A search has several statements of its own.
-            for at in &round.queries {
-                if let RequestBody::Query(Query::Search(archive, page, terms), _) = &group[*at].body {
-                    let found = match search::find(session, archive, page, terms).await {
-                        Err(error) if is_invalid(&error) => Err(StoreError::Failed(errors::text(&error))),
-                        found => Ok(found?),
-                    };
-                    outcomes[*at] = Some(Outcome::Found(found));
-                }
-            }
-            round.queries.retain(|at| outcomes[*at].is_none());
-            let asked = round.queries.iter().filter_map(|at| match &group[*at].body {
-                RequestBody::Query(query, _) => Some(query),
-                _ => None,
-            });
-            let asked: Vec<_> = asked.collect();
-            let rows = queries::read(session, &asked).await?;
-            round.queries.iter().zip(rows).for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
-            let written = write(session, group, &round.writes).await?;
-            round
-                .writes
-                .iter()
-                .zip(written)
-                .for_each(|(at, done)| outcomes[*at] = Some(Outcome::Written(done)));
+        let client = within(deadline, self.server.connect()).await?;
+        let mut session = within(deadline, PostgresSession::new(client)).await?;
+        self.server.started.store(session.started, Ordering::Relaxed);
+        self.recent.replay(&mut session, std::time::Instant::now()).await?;
+        Ok(session)
+    }
+
+    async fn attempt(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
+        let session = self.take_session(deadline).await?;
+        if Instant::now() >= deadline {
+            self.session = Some(session);
+            return Err(LATE.to_owned());
         }
-        Ok(outcomes.into_iter().map(|outcome| outcome.expect("each request is in one round")).collect())
+        let served = time::timeout_at(deadline, serve(&session, group)).await.map_err(|_| LATE)?;
+        // The replay to the new server has not included these writes.
+        if !self.is_current(&session) {
+            return Err(REPLACED.to_owned());
+        }
+        // `serve` has already handled errors that a single request caused.
+        if served.as_ref().err().is_none_or(|error| errors::retry_action(error) == RetryAction::Retry) {
+            self.session = Some(session);
+        }
+        served.map_err(|error| errors::text(&error))
     }
 }
 
-async fn connected<'a>(
-    server: &Server,
-    session: &'a mut Option<PostgresSession>,
-) -> Result<&'a PostgresSession, Error> {
-    if session.as_ref().is_none_or(|session| session.client.is_closed()) {
-        *session = Some(PostgresSession::new(server.connect().await?).await?);
+impl Replay for PostgresSession {
+    async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
+        queries::marks(self, keys).await.map_err(|error| errors::text(&error))
     }
-    Ok(session.as_ref().expect("it was connected"))
+
+    async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
+        let outcomes = serve(self, group).await.map_err(|error| errors::text(&error))?;
+        let written = |outcome| if let Outcome::Written(written) = outcome { Some(written) } else { None };
+        Ok(outcomes.into_iter().filter_map(written).collect())
+    }
+}
+
+async fn within<T>(deadline: Instant, work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    time::timeout_at(deadline, work).await.map_err(|_| LATE)?.map_err(|error| errors::text(&error))
+}
+
+async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outcome>, Error> {
+    let mut outcomes: Vec<Option<Outcome>> = group.iter().map(|_| None).collect();
+    let (rounds, register) = plan::rounds(group);
+    for at in register {
+        outcomes[at] = Some(register_call(&session.client, &group[at].body).await?);
+    }
+    for mut round in rounds {
+        // A search has several statements of its own.
+        for at in &round.queries {
+            if let RequestBody::Query(Query::Search(archive, page, terms), _) = &group[*at].body {
+                let found = match search::find(session, archive, page, terms).await {
+                    Err(error) if is_invalid(&error) => Err(StoreError::Failed(errors::text(&error))),
+                    found => Ok(found?),
+                };
+                outcomes[*at] = Some(Outcome::Found(found));
+            }
+        }
+        round.queries.retain(|at| outcomes[*at].is_none());
+        let asked = round.queries.iter().filter_map(|at| match &group[*at].body {
+            RequestBody::Query(query, _) => Some(query),
+            _ => None,
+        });
+        let asked: Vec<_> = asked.collect();
+        let rows = queries::read(session, &asked).await?;
+        round.queries.iter().zip(rows).for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
+        let written = write(session, group, &round.writes).await?;
+        round.writes.iter().zip(written).for_each(|(at, done)| outcomes[*at] = Some(Outcome::Written(done)));
+    }
+    Ok(outcomes.into_iter().map(|outcome| outcome.expect("each request is in one round")).collect())
 }
 
 /// Whether the error concerns only its request, so that a retry cannot help.

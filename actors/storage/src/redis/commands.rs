@@ -28,6 +28,11 @@ fn names_key(prefix: &str, key: &Key) -> Option<String> {
     is_paged.then(|| format!("{prefix}:{{{}}}:mark:names:{}:{}", slots::slot(key), key.collection, key.owner))
 }
 
+/// The key of the number of a writer's last batch in a slot.
+pub(super) fn mark_key(prefix: &str, slot: u16, writer: u64) -> String {
+    format!("{prefix}:{{{slot}}}:mark:{writer:016x}")
+}
+
 /// The commands of a request, in order.
 pub(super) fn of_request(request: &Request, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
     match &request.body {
@@ -134,7 +139,7 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
     arguments.push(batch_id.map_or_else(String::new, |batch_id| batch_id.number.to_string()).into_bytes());
     arguments.push(marked.len().to_string().into_bytes());
     for (slot, batch_id) in marked.iter().zip(batch_id.iter().cycle()) {
-        keys.push(format!("{prefix}:{{{slot}}}:mark:{:016x}", batch_id.writer));
+        keys.push(mark_key(prefix, *slot, batch_id.writer));
     }
     for write in &batch.writes {
         let mut add = |key: &str, command: &str, parts: &[&[u8]]| {

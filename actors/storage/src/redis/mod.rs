@@ -8,7 +8,6 @@ mod cluster_slot;
 mod commands;
 mod errors;
 mod master_check;
-mod recent_writes;
 mod register;
 mod scan;
 mod script;

@@ -10,21 +10,14 @@ use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, Value, cmd};
 use tokio::time::{self, Instant};
 
+use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{BACKOFF, Worker};
 use super::super::remote::{Request, RequestBody};
 use super::commands;
 use super::errors::{self, RetryAction};
-use super::recent_writes::{RecentBatch, RecentWrites};
 use super::script::ScriptReference;
 use super::server::{Link, Server};
 
-muster_metrics::declare! {
-    Counter muster_storage_rewritten_total(outcome = ["written", "stale", "failed"]):
-        "Acknowledged writes repeated after the connection to Redis was lost, by outcome (written, stale, failed).";
-}
-
-/// The maximum number of batches that are replayed in one pipeline.
-const REPLAY_BATCHES_MAX: usize = 512;
 /// The interval at which a worker asks the masters of a cluster for the slots whose recent writes have expired.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,7 +29,9 @@ pub(super) struct StoreWorker {
     link: Option<Link>,
     /// The generation of the master when the connection was opened.
     master_generation: u64,
-    recent: RecentWrites,
+    recent: Arc<RecentWrites>,
+    /// The server may lack recent writes.
+    needs_replay: bool,
     /// In a cluster: the time at which the masters of all expired writes have last answered.
     confirmed_at: std::time::Instant,
 }
@@ -84,7 +79,7 @@ impl Worker for StoreWorker {
                             continue;
                         }
                         RetryAction::Reconnect => self.disconnect(),
-                        RetryAction::Wait => self.recent.mark_for_replay(),
+                        RetryAction::Wait => self.needs_replay = true,
                         RetryAction::SendScripts => {}
                     }
                     reason = worst.map_or(reason, |value| errors::store_error(value).to_string());
@@ -96,6 +91,10 @@ impl Worker for StoreWorker {
             time::sleep(pause).await;
             pause = longest.min(pause * 2);
         }
+    }
+
+    fn recent_writes(&self) -> Arc<RecentWrites> {
+        self.recent.clone()
     }
 
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Vec<Value>>) {
@@ -147,11 +146,40 @@ impl Worker for StoreWorker {
     }
 }
 
+impl Replay for StoreWorker {
+    async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
+        let mut reads = Vec::new();
+        for (slot, writer) in keys {
+            let mut read = cmd("GET");
+            read.arg(commands::mark_key(&self.server.config().prefix, *slot, *writer));
+            reads.push((*slot, vec![read]));
+        }
+        let values = self.exchange(reads, 0).await.map_err(|error| error.to_string())?;
+        let number = |value| {
+            let text = commands::optional(value).map_err(|error| error.to_string())?;
+            Ok(String::from_utf8_lossy(&text.unwrap_or_default()).parse::<u64>().unwrap_or(0))
+        };
+        values.into_iter().flatten().map(number).collect()
+    }
+
+    async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
+        let values = self.attempt(group, ScriptReference::Text).await.map_err(|error| error.to_string())?;
+        if let Some(refusal) =
+            values.iter().flatten().find(|it| errors::retry_action(it) != RetryAction::None)
+        {
+            return Err(errors::store_error(refusal).to_string());
+        }
+        let outcome = |values| commands::succeeded(values)?.then_some(()).ok_or(StoreError::Stale);
+        Ok(values.into_iter().map(outcome).collect())
+    }
+}
+
 impl StoreWorker {
     /// A worker that connects when it is first used.
     pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
         Self {
-            recent: RecentWrites::new(server.config()),
+            recent: RecentWrites::new(server.config(), 1),
+            needs_replay: false,
             server,
             slot,
             link: None,
@@ -184,36 +212,10 @@ impl StoreWorker {
             let link = time::timeout(timeout, self.server.connect()).await;
             self.link = Some(link.map_err(late).flatten()?);
         }
-        let prefix = self.server.config().prefix.clone();
-        while let Some(due) = self.recent.next_to_replay(std::time::Instant::now(), REPLAY_BATCHES_MAX) {
-            let again = |kept: &&RecentBatch| {
-                (
-                    kept.slot,
-                    vec![commands::write(&kept.batch, Some(kept.batch_id), &prefix, ScriptReference::Text)],
-                )
-            };
-            let commands: Vec<_> = due.iter().map(again).collect();
-            let count = commands.len();
-            let replicas = self.server.config().replicas_min;
-            let written = time::timeout(timeout, self.exchange(commands, replicas)).await;
-            for values in written.map_err(late).flatten()? {
-                let outcome = commands::succeeded(values);
-                let outcome = match outcome {
-                    Ok(true) => "written",
-                    Ok(false) => "stale",
-                    Err(StoreError::Unavailable(reason)) => {
-                        return Err(RedisError::from((ErrorKind::Io, "the last writes are refused", reason)));
-                    }
-                    Err(StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_)) => "failed",
-                };
-                muster_storage_rewritten_total(outcome).increment(1);
-            }
-            if let Some(writes) = self.recent.advance_replay(count) {
-                tracing::info!(
-                    writes,
-                    "reconnected to Redis; the last acknowledged writes were repeated, in case a replica has taken over"
-                );
-            }
+        if self.needs_replay {
+            let replayed = self.recent_writes().replay(self, std::time::Instant::now()).await;
+            replayed.map_err(|reason| RedisError::from((ErrorKind::Io, "the replay failed", reason)))?;
+            self.needs_replay = false;
         }
         time::timeout(timeout, self.confirm_expired()).await.map_err(late).flatten()
     }
@@ -293,7 +295,7 @@ impl StoreWorker {
     /// Drops a broken connection, and schedules a replay. The client library's own recovery of a cluster is not used. It stays with
     /// a silent master, and can loop forever after all servers were down.
     fn disconnect(&mut self) {
-        self.recent.mark_for_replay();
+        self.needs_replay = true;
         self.link = None;
     }
 }

@@ -4,6 +4,7 @@
 //! during a round trip form the next group. All requests of a slot use the same worker, except collected messages.
 
 mod multi_slot;
+pub(crate) mod recent_writes;
 mod register;
 pub(crate) mod worker;
 
@@ -59,6 +60,7 @@ struct WorkerState {
     is_reachable: AtomicBool,
     /// The number of requests that were sent to the worker and that it has not executed yet.
     unanswered: AtomicUsize,
+    recent: Arc<recent_writes::RecentWrites>,
 }
 
 /// A request to a worker.
@@ -174,6 +176,10 @@ impl Storage for RemoteStore {
 
     fn waiting(&self) -> usize {
         self.budget.waiting()
+    }
+
+    fn losses(&self) -> u64 {
+        self.workers.all.iter().map(|worker| worker.state.recent.losses()).sum()
     }
 
     async fn close(&self) {

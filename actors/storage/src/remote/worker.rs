@@ -10,6 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{self, Instant};
 
+use super::recent_writes::RecentWrites;
 use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool, WorkerState};
 use crate::budget::Budget;
 use crate::{Config, StartError};
@@ -34,6 +35,9 @@ pub(crate) trait Worker: Send + 'static {
         group: &[Request],
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Self::Outcome>, String>> + Send;
+
+    /// The writes that this worker checks on each new connection.
+    fn recent_writes(&self) -> Arc<RecentWrites>;
 
     /// Sends each outcome to the sender of its request.
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Self::Outcome>);
@@ -67,6 +71,7 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
                 let state = Arc::new(WorkerState {
                     is_reachable: AtomicBool::new(true),
                     unanswered: AtomicUsize::new(0),
+                    recent: worker.recent_writes(),
                 });
                 all.push(WorkerHandle { requests, state: Arc::clone(&state) });
                 running.push(tokio::spawn(critical::task("store", run(worker, queue, state, timeout))));

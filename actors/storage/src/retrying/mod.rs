@@ -118,6 +118,10 @@ impl Storage for RetryingStorage {
         self.0.queue().len() + self.0.store.waiting()
     }
 
+    fn losses(&self) -> u64 {
+        self.0.store.losses()
+    }
+
     fn queue_state(&self) -> QueueState {
         STATES[usize::from(self.0.state.load(Ordering::Relaxed))]
     }

@@ -134,3 +134,33 @@ fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
         assert!(successor.within(seconds(30), &["secret"]).await.is_none());
     });
 }
+
+#[test]
+fn accounts_and_rooms_are_reloaded_after_the_store_has_lost_writes() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, hall, store) =
+            (world.user(VERONA, "romeo").await, room("hall"), world.site(VERONA).store);
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        romeo.enter(&hall, "R").await;
+        juliet.enter(&hall, "J").await;
+        sleep(seconds(5)).await;
+        let standby = store.snapshot();
+        romeo.ask("set", "", "<block xmlns='urn:xmpp:blocking'><item jid='spam@x.lit'/></block>").await;
+        romeo
+            .ask("set", &hall, &format!("{ADMIN}<item affiliation='outcast' jid='spam@x.lit'/></query>"))
+            .await;
+        let shown = async |user: &User| {
+            let blocked = user.ask("get", "", "<blocklist xmlns='urn:xmpp:blocking'/>").await;
+            let banned =
+                user.ask("get", &hall, &format!("{ADMIN}<item affiliation='outcast'/></query>")).await;
+            assert!(blocked.has("type='result'") && banned.has("type='result'"));
+            [blocked.has("spam@"), banned.has("spam@")]
+        };
+        assert_eq!(shown(&romeo).await, [true; 2]);
+        store.lose_writes(&standby);
+        sleep(seconds(7)).await;
+        assert!(romeo.end().is_some());
+        juliet.expect_all(&["code='332'", "code='110'"]).await;
+        assert_eq!(shown(&world.connect(VERONA, 0, "romeo", "again").await.unwrap()).await, [false; 2]);
+    });
+}

@@ -1,6 +1,7 @@
 //! The store against real PostgreSQL servers: the contract, restarts, and failover to a standby.
 
 mod concurrency;
+mod failover;
 mod tables;
 
 use std::sync::Arc;

@@ -1,0 +1,257 @@
+//! Acknowledged writes of the last seconds. A server that replicates after its answer can lose them in a failover.
+//!
+//! The server has a *mark* for each writer and slot: the number of the last written batch. On each new connection, a worker
+//! compares the marks with the acknowledged batches, and repeats the missing ones. It serves no request before, because a new
+//! batch would raise the mark. A missing batch that cannot be repeated counts in [`crate::Storage::losses`].
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use muster_store::StoreError;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::{Request, RequestBody};
+use crate::{Batch, BatchId, Config, Pending, budget};
+
+muster_metrics::declare! {
+    Counter muster_storage_missing_writes_total(outcome = ["repeated", "lost"]):
+        "Acknowledged writes that the store lacked later, by outcome (repeated, lost). More can be lost than counted.";
+}
+
+/// Older writes are not repeated, because other nodes may have changed the data since.
+const AGE_MAX: Duration = Duration::from_secs(30 * 60);
+/// A server keeps a mark for an hour. The absence of a mark above this age shows no loss.
+const MARK_AGE_MAX: Duration = Duration::from_secs(55 * 60);
+/// The number of removed batches whose ids are kept. A server loses its newest writes first, so these ids reveal a longer loss.
+const REMOVED_MAX: usize = 128;
+/// The maximum number of marks or batches in one call to the server.
+const GROUP_MAX: usize = 512;
+/// A group of repeated batches ends after this number of bytes. It must be written within the timeout of one attempt.
+const GROUP_BYTES: usize = 1024 * 1024;
+
+/// The slot and the writer of a mark.
+pub(crate) type MarkKey = (u16, u64);
+
+/// A new connection to a server. An error is a text for the log, and ends the connection.
+pub(crate) trait Replay: Send {
+    /// The numbers of these marks, in the same order. A missing mark has 0.
+    fn marks(&mut self, keys: &[MarkKey]) -> impl Future<Output = Result<Vec<u64>, String>> + Send;
+
+    /// Executes these writes, in order within each slot. Returns the outcome of each.
+    fn repeat(
+        &mut self,
+        group: &[Request],
+    ) -> impl Future<Output = Result<Vec<Result<(), StoreError>>, String>> + Send;
+}
+
+/// The recently acknowledged writes, in order. Workers that write to the same slots must share them.
+pub(crate) struct RecentWrites {
+    time_max: Duration,
+    bytes_max: usize,
+    timeout: Duration,
+    kept: Mutex<Kept>,
+}
+
+#[derive(Default)]
+struct Kept {
+    batches: VecDeque<(Acknowledgement, Arc<Batch>)>,
+    bytes: usize,
+    removed: VecDeque<Acknowledgement>,
+    losses: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Acknowledgement {
+    mark: MarkKey,
+    number: u64,
+    at: Instant,
+}
+
+impl RecentWrites {
+    /// Keeps the writes of this number of connections, within the configured limits.
+    pub(crate) fn new(config: &Config, connections: usize) -> Arc<Self> {
+        Arc::new(Self {
+            time_max: config.recent_writes_time(),
+            bytes_max: config.recent_writes_bytes_max.saturating_mul(connections),
+            timeout: config.timeout(),
+            kept: Mutex::default(),
+        })
+    }
+
+    /// Adds an acknowledged batch. `slot` is its first slot.
+    pub(crate) fn push(&self, slot: u16, batch: Arc<Batch>, id: BatchId, at: Instant) {
+        let mut kept = self.kept.lock();
+        kept.bytes += budget::bytes_of(&batch.writes);
+        kept.batches.push_back((Acknowledgement { mark: (slot, id.writer), number: id.number, at }, batch));
+    }
+
+    /// The slots of the batches that are too old at `now`.
+    pub(crate) fn expired_slots(&self, now: Instant) -> BTreeSet<u16> {
+        let kept = self.kept.lock();
+        let expired = kept.batches.iter().take_while(|(it, _)| now.duration_since(it.at) > self.time_max);
+        expired.map(|(it, _)| it.mark.0).collect()
+    }
+
+    /// The server has answered at `now`. Removes the batches beyond the limits.
+    pub(crate) fn trim(&self, now: Instant) {
+        let Kept { batches, bytes, removed, .. } = &mut *self.kept.lock();
+        while let Some((acknowledgement, batch)) = batches
+            .pop_front_if(|(it, _)| *bytes > self.bytes_max || now.duration_since(it.at) > self.time_max)
+        {
+            *bytes -= budget::bytes_of(&batch.writes);
+            if removed.len() == REMOVED_MAX {
+                removed.pop_front();
+            }
+            removed.push_back(acknowledgement);
+        }
+    }
+
+    /// See [`crate::Storage::losses`].
+    pub(crate) fn losses(&self) -> u64 {
+        self.kept.lock().losses
+    }
+
+    /// Repeats the batches that the server lacks. Several workers may do so at once, because each keeps the order.
+    ///
+    /// # Errors
+    /// The server has failed. The next call continues the work.
+    pub(crate) async fn replay(&self, server: &mut impl Replay, now: Instant) -> Result<(), String> {
+        let late = |_| "the recent writes were not checked in time".to_owned();
+        let (mut batches, removed) = {
+            let kept = self.kept.lock();
+            (kept.batches.clone(), kept.removed.clone())
+        };
+        let keys: BTreeSet<_> = batches.iter().map(|(it, _)| it).chain(&removed).map(|it| it.mark).collect();
+        let (keys, mut marks) = (Vec::from_iter(keys), BTreeMap::new());
+        for some in keys.chunks(GROUP_MAX) {
+            let numbers = timeout(self.timeout, server.marks(some)).await.map_err(late)??;
+            marks.extend(some.iter().copied().zip(numbers));
+        }
+        let is_missing = |it: &Acknowledgement| match marks.get(&it.mark).copied() {
+            None | Some(0) => now.duration_since(it.at) < MARK_AGE_MAX,
+            Some(number) => number < it.number,
+        };
+        batches.retain(|(it, _)| is_missing(it));
+        let mut lost: BTreeSet<_> = removed.into_iter().filter(is_missing).collect();
+        while let Some((old, _)) = batches.pop_front_if(|(it, _)| now.duration_since(it.at) > AGE_MAX) {
+            lost.insert(old);
+        }
+        self.record_loss(&lost);
+        if !batches.is_empty() {
+            tracing::warn!(
+                writes = batches.len(),
+                "the store went back in time; its last writes are repeated"
+            );
+        }
+        while !batches.is_empty() {
+            let (sent, group) = next_group(&mut batches);
+            let outcomes = timeout(self.timeout, server.repeat(&group)).await.map_err(late)??;
+            lost.clear();
+            for (acknowledgement, outcome) in sent.into_iter().zip(outcomes) {
+                match outcome {
+                    Ok(()) => muster_storage_missing_writes_total("repeated").increment(1),
+                    Err(StoreError::Unavailable(reason)) => return Err(reason),
+                    Err(_) => _ = lost.insert(acknowledgement),
+                }
+            }
+            self.record_loss(&lost);
+        }
+        Ok(())
+    }
+
+    /// Reports these batches and forgets them, so that each is reported once.
+    fn record_loss(&self, lost: &BTreeSet<Acknowledgement>) {
+        if lost.is_empty() {
+            return;
+        }
+        let Kept { batches, bytes, removed, losses } = &mut *self.kept.lock();
+        let before = batches.len() + removed.len();
+        batches.retain(|(it, _)| !lost.contains(it));
+        removed.retain(|it| !lost.contains(it));
+        *bytes = batches.iter().map(|(_, batch)| budget::bytes_of(&batch.writes)).sum();
+        let writes = before - batches.len() - removed.len();
+        if writes > 0 {
+            *losses += 1;
+            muster_storage_missing_writes_total("lost").increment(writes as u64);
+            tracing::error!(writes, "the store has lost acknowledged writes that cannot be repeated");
+        }
+    }
+}
+
+/// Takes the first batches, as requests whose answers have no receiver.
+fn next_group(batches: &mut VecDeque<(Acknowledgement, Arc<Batch>)>) -> (Vec<Acknowledgement>, Vec<Request>) {
+    let (mut sent, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+    while let Some((it, batch)) = batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES) {
+        bytes += budget::bytes_of(&batch.writes);
+        let ((slot, writer), (answer, _)) = (it.mark, Pending::channel());
+        let id = BatchId { writer, number: it.number };
+        group.push(Request::new(RequestBody::Write(batch, Some(id), answer), slot, None));
+        sent.push(it);
+    }
+    (sent, group)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_store::Write;
+
+    use super::*;
+    use crate::contract::{self, document};
+
+    /// A server with one mark.
+    struct Server {
+        mark: u64,
+        outcome: Result<(), StoreError>,
+        repeated: Vec<u64>,
+    }
+
+    impl Replay for Server {
+        async fn marks(&mut self, _: &[MarkKey]) -> Result<Vec<u64>, String> {
+            Ok(vec![self.mark])
+        }
+
+        async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
+            for request in group {
+                let RequestBody::Write(_, Some(id), _) = &request.body else { panic!("no write") };
+                self.repeated.push(id.number);
+                self.mark = if self.outcome.is_ok() { id.number } else { self.mark };
+            }
+            Ok(vec![self.outcome.clone(); group.len()])
+        }
+    }
+
+    #[test]
+    fn missing_writes_are_repeated_in_order_or_reported_once() {
+        let by_time = Config { recent_writes_seconds_max: 2, ..Config::default() };
+        let by_bytes = Config { recent_writes_bytes_max: 3_000, ..Config::default() };
+        // The stored mark, the minutes of the outage, the answer to writes, the repeated batches, and the losses.
+        let cases = [
+            (5, 1, Ok(()), vec![], 0),
+            (2, 1, Ok(()), vec![3, 4, 5], 0),
+            (1, 1, Ok(()), vec![3, 4, 5], 1),
+            (4, 1, Err(StoreError::Stale), vec![5], 1),
+            (4, 1, Err(StoreError::Unavailable(String::new())), vec![5, 5], 0),
+            (4, 99, Ok(()), vec![], 1),
+            (0, 99, Ok(()), vec![], 0),
+        ];
+        for config in [by_time, by_bytes] {
+            for (mark, minutes, outcome, repeated, losses) in cases.clone() {
+                let (recent, began) = (RecentWrites::new(&config, 1), Instant::now());
+                let at = |second| began + Duration::from_secs(second);
+                for number in 1..=5 {
+                    let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);
+                    recent.push(7, Arc::new(batch), BatchId { writer: 1, number }, at(number));
+                    recent.trim(at(number));
+                }
+                let fails = matches!(outcome, Err(StoreError::Unavailable(_)));
+                let mut server = Server { mark, outcome, repeated: vec![] };
+                for _ in 0..2 {
+                    assert_eq!(contract::run(recent.replay(&mut server, at(60 * minutes))).is_err(), fails);
+                }
+                assert_eq!((server.repeated, recent.losses()), (repeated, losses), "{mark} {minutes}");
+            }
+        }
+    }
+}
