@@ -39,6 +39,7 @@ pub fn register_requests(local: &Arc<LocalSite>) {
     requests.register::<crate::homes::moves::ControlMove>(homes);
     requests.register::<crate::homes::moves::steps::DrainLogs>(homes);
     requests.register::<crate::homes::moves::copy::ReadCopySizes>(homes);
+    requests.register::<crate::homes::moves::files::ReadFileDays>(homes);
     requests.register::<crate::links::reads::ReadStore>(links);
     requests.register::<crate::copy::CopyChanges>(copy);
     requests.register::<crate::copy::GroupsChanged>(copy);

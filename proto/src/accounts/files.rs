@@ -12,6 +12,9 @@ table! {
     /// The paths of uploaded files. The removal of the account moves them to the queue.
     pub UPLOADS: Log<String> = "uploads", Codec::TEXT,
     owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The newest entry has the id of the last upload of any account that has moved to another site.
+    pub LEFT_UPLOADS: Log<()> = "left-uploads", Codec::EMPTY,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The queue of files to delete. Each field is a due time and a path.
     pub DISCARDED_FILES: Map<str, ()> = "discarded-files", Codec::EMPTY,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;

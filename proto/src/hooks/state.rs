@@ -50,6 +50,12 @@ pub trait State:
         None
     }
 
+    /// The accounts to which the state gives a right, each with its reason in [`crate::accounts::references`].
+    /// The new home of a moved address builds that index from them.
+    fn references(&self) -> Vec<(BareJid, String)> {
+        Vec::new()
+    }
+
     /// Builds the state from fields that the feature itself writes to
     /// [`FEATURES`]. With such fields, a change of a large state writes
     /// little. The stored name is [`State::NAME`], a line feed and the name given here. `None`: a field is damaged.
@@ -164,6 +170,14 @@ impl States {
             Entry::Unknown(..) => None,
         });
         known.min()
+    }
+
+    /// See [`State::references`].
+    pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
+        self.0.iter().flat_map(|entry| match entry {
+            Entry::Known(state) => state.references(),
+            Entry::Unknown(..) => Vec::new(),
+        })
     }
 
     /// Whether applying this change would modify the state.
@@ -328,6 +342,7 @@ trait AnyState: Debug + Send + Sync {
     fn name(&self) -> &'static str;
     fn as_any(&self) -> &dyn Any;
     fn to_json(&self) -> String;
+    fn references(&self) -> Vec<(BareJid, String)>;
     /// Applies the decoded change if there is one, and otherwise its JSON.
     fn apply_change(&mut self, json: &str, decoded: Decoded);
     fn is_default(&self) -> bool;
@@ -343,6 +358,10 @@ impl<S: State> AnyState for S {
 
     fn as_any(&self) -> &dyn Any {
         self
+    }
+
+    fn references(&self) -> Vec<(BareJid, String)> {
+        State::references(self)
     }
 
     fn to_json(&self) -> String {

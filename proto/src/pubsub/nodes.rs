@@ -9,6 +9,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::config::{Config, SendLast};
+use super::removal::{named_users, reason};
 use crate::hooks::{FEATURES, State};
 use crate::store::Write;
 use crate::{codecs, ns};
@@ -178,6 +179,10 @@ pub struct Change {
 impl State for Nodes {
     type Change = Change;
     const NAME: &'static str = "pubsub";
+
+    fn references(&self) -> Vec<(BareJid, String)> {
+        self.iter().flat_map(|(name, node)| named_users(node).map(move |user| (user, reason(name)))).collect()
+    }
 
     fn apply(&mut self, change: Change) {
         let name = change.node.clone();

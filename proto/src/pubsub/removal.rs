@@ -65,13 +65,22 @@ pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, st
     });
 }
 
+/// The members, subscribers and publishers of a node, with repetitions.
+pub(super) fn named_users(node: &Node) -> impl Iterator<Item = BareJid> {
+    let publishers = node.items.iter().filter_map(|item| item.by.clone());
+    node.members.keys().cloned().chain(node.subscribers.keys().map(Jid::to_bare)).chain(publishers)
+}
+
+/// The reason of the references of a node.
+pub(super) fn reason(name: &str) -> String {
+    format!("node {name}")
+}
+
 /// The other local accounts that a node of this account names.
 pub(super) fn named_accounts(session: &Session, name: &str, options: &Options) -> BTreeSet<BareJid> {
     let nodes = session.nodes().filter(|_| !session.anonymous);
     let Some(node) = nodes.and_then(|nodes| nodes.get(name)) else { return BTreeSet::new() };
-    let publishers = node.items.iter().filter_map(|item| item.by.clone());
-    let all = node.members.keys().cloned().chain(node.subscribers.keys().map(Jid::to_bare)).chain(publishers);
-    all.filter(|user| *user != session.address && references::is_local(user, options)).collect()
+    named_users(node).filter(|user| *user != session.address && references::is_local(user, options)).collect()
 }
 
 /// The writes that remove all nodes of this account from the index.
@@ -87,5 +96,5 @@ pub(crate) fn unindex(cx: &Cx<'_, '_>) -> Vec<Write> {
 
 /// The write that records whether a node of this account names another account.
 pub(super) fn reference(session: &Session, name: &str, user: &BareJid, exists: bool) -> Write {
-    references::write(user, &session.address, &format!("node {name}"), exists)
+    references::write(user, &session.address, &reason(name), exists)
 }

@@ -28,6 +28,10 @@ impl State for QuotaOwner {
     type Change = Option<BareJid>;
     const NAME: &'static str = "counts-for";
 
+    fn references(&self) -> Vec<(BareJid, String)> {
+        self.0.iter().map(|account| (account.clone(), Self::NAME.to_owned())).collect()
+    }
+
     fn apply(&mut self, account: Option<BareJid>) {
         self.0 = account;
     }

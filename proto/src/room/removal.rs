@@ -36,6 +36,12 @@ impl Room {
         }
     }
 
+    /// The references of a temporary room, which has no stored tables.
+    pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
+        let users = self.affiliations.keys().filter(|_| !self.config.persistent);
+        users.map(|user| (user.clone(), references::AFFILIATION.to_owned())).chain(self.features.references())
+    }
+
     /// Updates the index by which a removal finds this room, before a change is applied.
     pub(super) fn index_references(&self, change: &Change, step: &mut Step<'_, Self>) {
         let write =

@@ -283,6 +283,12 @@ pub(crate) async fn remove(
             "the link to {name} is not up, so the site may have accounts and rooms that are unknown here. With --force they are lost"
         ));
     }
+    if !is_forced && let days @ 1.. = system.site().homes.days_of_left_files(id).await.map_err(describe)? {
+        return Err(format!(
+            "{name} still serves the uploaded files of accounts that have moved away. The last file expires in {days} days. \
+             Remove the site then. With --force these files become unreachable"
+        ));
+    }
     let backlog_entries = system.site().logs.site_backlog(id).await.entries;
     ledger::revoke(&*system.storage(), name).await?;
     let mut change = |table| {

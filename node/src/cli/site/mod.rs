@@ -81,7 +81,7 @@ pub(super) enum Command {
     Remove {
         /// The name of the site
         name: String,
-        /// Give up the accounts and rooms whose home it is
+        /// Give up the accounts and rooms whose home it is, and the files that moved accounts have left there
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -154,7 +154,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                     "Lost: {accounts} accounts and {rooms} rooms. {backlog_entries} waiting entries are not delivered."
                 );
             }
-            say!("Its certificate is revoked.");
+            say!("Its certificate is revoked. Files that were uploaded there are no longer served.");
             print_exposure(rotate);
         }
     }

@@ -69,6 +69,10 @@ impl State for RoomHats {
     type Change = HatChange;
     const NAME: &'static str = "hats";
 
+    fn references(&self) -> Vec<(BareJid, String)> {
+        self.worn.keys().map(|user| (user.clone(), REFERENCE.to_owned())).collect()
+    }
+
     fn apply(&mut self, change: HatChange) {
         match change {
             HatChange::Made(new) => match self.hats.iter_mut().find(|hat| hat.uri == new.uri) {

@@ -3,6 +3,7 @@
 use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
 use muster_proto::stanza::Stanza;
+use muster_sites::HasSite;
 
 use super::*;
 
@@ -162,5 +163,78 @@ fn accounts_and_rooms_are_reloaded_after_the_store_has_lost_writes() {
         assert!(romeo.end().is_some());
         juliet.expect_all(&["code='332'", "code='110'"]).await;
         assert_eq!(shown(&world.connect(VERONA, 0, "romeo", "again").await.unwrap()).await, [false; 2]);
+    });
+}
+
+#[test]
+fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "juliet").await);
+        let (nurse, brief, name) = (world.user(VERONA, "nurse").await, room("brief"), account("romeo"));
+        super::homes::open_room(&juliet, &brief, "J").await;
+        nurse.enter(&brief, "N").await;
+        juliet.ask("set", &brief, &format!("{ADMIN}<item affiliation='admin' jid='{name}'/></query>")).await;
+        juliet.ask("set", "", &format!("{PUBSUB}<create node='diary'/></pubsub>")).await;
+        let members =
+            |list: &str| format!("{OWNER}<affiliations node='diary'>{list}</affiliations></pubsub>");
+        juliet.ask("set", "", &members(&format!("<affiliation jid='{name}' affiliation='member'/>"))).await;
+        let kate = world.user(PADUA, "kate").await;
+        kate.send(&format!("<presence type='subscribed' to='{name}'/>"));
+        sleep(seconds(2)).await;
+        for address in [brief.as_str(), juliet.bare(), kate.bare()] {
+            world.move_address(address, VERONA).await.unwrap();
+        }
+        let remove_site = async |system: muster_actors::System| {
+            let mut change = |table: Option<muster_proto::site::SiteTable>| {
+                let mut table = table.unwrap();
+                table.change(PADUA, |site| site.is_removed = true);
+                Ok(table)
+            };
+            system.site().links.change_site_table(&mut change).await.unwrap();
+        };
+        world.on_site(VERONA, remove_site).await.unwrap();
+        sleep(seconds(10)).await;
+        let juliet = world.connect(VERONA, 0, "juliet", "again").await.unwrap();
+        let kate = world.connect(VERONA, 0, "kate", "again").await.unwrap();
+        let rights = async || {
+            let admins =
+                juliet.ask("get", &brief, &format!("{ADMIN}<item affiliation='admin'/></query>")).await;
+            let roster = kate.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await;
+            [admins, roster, juliet.ask("get", "", &members("")).await].map(|answer| answer.has(&name))
+        };
+        assert_eq!(rights().await, [true; 3]);
+        let old = BareJid::new(romeo.bare()).unwrap();
+        let remove =
+            async move |system: muster_actors::System| Operation::Remove.run(&system.accounts(), &old).await;
+        assert_eq!(world.on_site(VERONA, remove).await, Some(Ok(())));
+        assert_eq!(rights().await, [false; 3]);
+    });
+}
+
+#[test]
+fn the_primary_site_learns_of_files_that_a_moved_account_has_left() {
+    let configure: fn(SiteId, &mut muster_proto::options::Options) = |_, options| {
+        options.upload = Some(muster_proto::upload::Upload {
+            url: "https://files.verona.lit".into(),
+            secret: [0_u8; 32].into(),
+            file_bytes_max: 9,
+            account_bytes_max: 9,
+            component_bytes_max: 9,
+            days_max: 7,
+            bucket: None,
+        });
+    };
+    simulate(Layout { configure, ..Layout::default() }, async |world| {
+        let juliet = world.user(PADUA, "juliet").await;
+        let request = "<request xmlns='urn:xmpp:http:upload:0' filename='a' size='1'/>";
+        assert!(juliet.ask("get", "upload.verona.lit", request).await.has("<slot"));
+        let days = async || {
+            let ask =
+                async |system: muster_actors::System| system.site().homes.days_of_left_files(PADUA).await;
+            world.on_site(VERONA, ask).await.unwrap().unwrap()
+        };
+        assert_eq!(days().await, 0);
+        world.move_address(juliet.bare(), VERONA).await.unwrap();
+        assert_eq!(days().await, 8);
     });
 }

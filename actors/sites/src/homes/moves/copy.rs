@@ -10,7 +10,7 @@ use jid::BareJid;
 use muster_actors::other_sites::SiteError;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::{now, sabotage};
-use muster_proto::accounts::mirror;
+use muster_proto::accounts::{mirror, references};
 use muster_proto::machine::Timestamp;
 use muster_proto::room::{MOVED_ROOM, Room};
 use muster_proto::sasl::tokens::TOKENS;
@@ -32,6 +32,8 @@ use crate::{Homes, LocalSite};
 const NOTICE_BYTES: usize = 256 << 10;
 /// The old home waits for a confirmation after this number of bytes, and then stores its position.
 const ROUND_BYTES: usize = 4 << 20;
+/// The number of entries of indexes in one batch.
+const INDEX_WRITES_MAX: usize = 256;
 /// The bytes of one entry of a stored room.
 const ROOM_CHUNK_BYTES: usize = 128 << 10;
 
@@ -170,6 +172,12 @@ impl Homes {
         }
         self.store_rows(from, address, rows).await?;
         if is_last {
+            let room = self.read_moved_room(address).await?;
+            let index =
+                references::of_holder(&*self.storage, address, room.as_deref(), &self.options).await?;
+            for some in index.chunks(INDEX_WRITES_MAX) {
+                self.write_unfenced(some.to_vec()).await?;
+            }
             let external =
                 mirror::read(&self.accounts.service(), address).await?.and_then(|found| found.external);
             if let Some(notice) = mirror::change_notice(address, external.as_ref()) {
@@ -289,6 +297,10 @@ impl Homes {
         if self.record_in_use(address).is_none_or(|record| record.state != HomeState::Releasing) {
             return Ok(None);
         }
+        self.read_moved_room(address).await
+    }
+
+    async fn read_moved_room(&self, address: &BareJid) -> Result<Option<Box<Room>>, HomeError> {
         let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
         let chunks = all.read(&*self.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();

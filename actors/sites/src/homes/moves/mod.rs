@@ -3,6 +3,7 @@
 //! The owner of the address's slot does the work at each site. [`muster_proto::site::homes::moves`] lists the steps.
 
 pub(crate) mod copy;
+pub(crate) mod files;
 pub(crate) mod held;
 pub(crate) mod steps;
 

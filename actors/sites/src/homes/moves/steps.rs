@@ -192,6 +192,7 @@ impl Homes {
                         tracing::error!(jid = %self.accounts.redacted(address), "a move is cancelled, because the copy differs from the data");
                         return self.stop_move(address).await.map(drop);
                     }
+                    self.note_left_files(address).await?;
                     let committed = HomeRecord { home: moving.to, ..record.with_state(HomeState::Releasing) };
                     (Some(committed), next(MoveStep::Cleaning))
                 }
