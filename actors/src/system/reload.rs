@@ -92,7 +92,7 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
 
 /// Ends the sessions or removes the occupants, and then ends the entity. Its next input loads it from the store.
 async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
-    let (registry, slot) = (context.kinds.of::<M>(), context.slot_of(address).1.0);
+    let (registry, slot) = (context.kinds.of::<M>(), crate::replicas::slot_of(address));
     let call = |call| registry.call_if_running(slot, address, call);
     let ended = async {
         while registry.is_running(slot, address) {
