@@ -131,12 +131,13 @@ pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) ->
 
 /// A waiting message.
 pub fn waiting(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
-    codecs::element(&OFFLINE, account, id, xml).map(|message| line(&message, ns::PIE)).unwrap_or_default()
+    let message = codecs::element(&OFFLINE, account, id, xml).map(crate::author::removed_from);
+    message.map(|message| line(&message, ns::PIE)).unwrap_or_default()
 }
 
 /// A message of the archive.
 pub fn archived(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
-    let message = codecs::element(&archive::ARCHIVE, account, id, xml);
+    let message = codecs::element(&archive::ARCHIVE, account, id, xml).map(crate::author::removed_from);
     line(&archive::result(None, id, message), "urn:xmpp:pie:0#mam")
 }
 

@@ -5,6 +5,7 @@
 pub mod accounts;
 pub mod archive;
 pub mod audit;
+pub mod author;
 pub mod authorization;
 pub mod classify;
 pub mod codecs;

@@ -3,6 +3,8 @@
 //! [`classify`] looks at the content of a stanza. Ids, threads, hints, chat states and requests for receipts do not change
 //! the class of that content. Text, encrypted messages, receipts and typing are classified by their [`Facts`], without parsing.
 
+pub(crate) mod foreign_authors;
+
 use jid::Jid;
 use minidom::Element;
 

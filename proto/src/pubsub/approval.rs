@@ -11,9 +11,9 @@ use super::{last, notify, subscribe, watch};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{Cx, Verdict};
 use crate::machine::Step;
-use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::xml::{Build, el};
+use crate::{author, ns};
 
 /// Sends the approval form to the owners of the node.
 pub(super) fn request_approval<C: NodeContainer>(
@@ -30,8 +30,9 @@ pub(super) fn request_approval<C: NodeContainer>(
         .field(text("pubsub#node", FieldKind::TextSingle, name).label("Node"))
         .field(text("pubsub#subscriber_jid", FieldKind::JidSingle, subscriber.as_str()).label("Subscriber"))
         .field(Field::boolean("pubsub#allow", false).label("Allow this subscription"));
-    let request =
+    let mut request =
         Stanza::message(MessageType::Normal).with_from(session.address().clone()).with(&form.to_element());
+    author::add(&mut request, subscriber);
     for owner in owners(session, node).take(notify::NOTIFIED_OWNERS_MAX) {
         step.route(request.clone().with_to(owner.clone()));
     }
@@ -111,7 +112,7 @@ pub(super) fn on_subscriptions_changed<C: NodeContainer>(
 ) {
     let Some(node) = session.node(name) else { return };
     if node.config.notifies_subscriptions {
-        let events = subscribers.iter().map(|(jid, state)| event(name, jid, *state));
+        let events = subscribers.iter().map(|(jid, state)| (jid, event(name, jid, *state)));
         notify::Notifications::for_owners(session, step, node, events).send(session, step);
     }
     for (jid, _) in subscribers.iter().filter(|(_, state)| *state == Some(Subscription::Subscribed)) {

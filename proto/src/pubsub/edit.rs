@@ -87,6 +87,10 @@ pub fn edit<C: NodeContainer>(
     };
     let events = events(&edit, &evicted, &node.config, cx.session.address());
     let mut notifications = Notifications::of(cx, &edit.node, node, events);
+    let shown = node.config.publisher(edit.by.as_ref(), cx.session.address());
+    if let Some(by) = edit.by.as_ref().filter(|by| shown == Some(*by) && !edit.published.is_empty()) {
+        notifications.add_author(by);
+    }
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];

@@ -26,7 +26,7 @@ use crate::session::Session;
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::store::StoreError;
 use crate::xml::{Build, el};
-use crate::{datetime, ns};
+use crate::{author, datetime, ns};
 
 /// The child of the probe of a client that has come online.
 pub const AT_LOGIN: &str = "last-items";
@@ -297,8 +297,12 @@ fn event<C: NodeContainer>(session: &C, name: &str, node: &Node, item: &Item, pa
         node.config.payloads.then(|| parse_payload(session.key_owner(), name, &item.id, payload)).flatten();
     let publisher = node.config.publisher(item.by.as_ref(), session.address());
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(Timestamp(item.at)));
-    notify::message(session, &node.config, &notify::item(name, Some(&item.id), publisher, payload))
-        .with(&delay)
+    let event = notify::item(name, Some(&item.id), publisher, payload);
+    let mut message = notify::message(session, &node.config, &event).with(&delay);
+    if let Some(by) = publisher.filter(|_| publisher == item.by.as_ref()) {
+        author::add(&mut message, by);
+    }
+    message
 }
 
 fn deliver<C: NodeContainer>(

@@ -15,11 +15,11 @@ use super::remote;
 use super::rights::{may_be_notified, owners};
 use crate::hooks::{Cx, Verdict};
 use crate::machine::{Effect, Env, Step};
-use crate::ns;
 use crate::session::Session;
 use crate::session::strangers::Relation;
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
 use crate::xml::{Build, el};
+use crate::{author, ns};
 
 /// An address has at most one subscription to a node, so all subscriptions have the same id.
 pub(super) const SUBSCRIPTION_ID: &str = "1";
@@ -149,18 +149,23 @@ impl Notifications {
         notifications
     }
 
-    /// Events about changed subscriptions, for the owners of a node (`pubsub#notify_sub`).
-    pub(super) fn for_owners<C: NodeContainer>(
+    /// Events about changed subscriptions, for the owners of a node (`pubsub#notify_sub`). Each comes with its subscriber.
+    pub(super) fn for_owners<'a, C: NodeContainer>(
         session: &C,
         env: &Env<'_>,
         node: &Node,
-        events: impl Iterator<Item = Element>,
+        events: impl Iterator<Item = (&'a Jid, Element)>,
     ) -> Self {
         let others = owners(session, node)
             .take(NOTIFIED_OWNERS_MAX)
             .filter(|it| !session.is_user(it) && may_be_notified(session, env, node, it));
+        let events = events.map(|(subscriber, event)| {
+            let mut event = message(session, &node.config, &event);
+            author::add(&mut event, subscriber);
+            event
+        });
         Self {
-            events: events.map(|event| message(session, &node.config, &event)).collect(),
+            events: events.collect(),
             subscribers: others.map(|owner| owner.clone().into()).collect(),
             is_paid: true,
             is_from_stranger: true,
@@ -193,6 +198,11 @@ impl Notifications {
                 Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
             }
         }
+    }
+
+    /// Names the user for whom the events are sent.
+    pub(super) fn add_author(&mut self, user: &Jid) {
+        self.events.iter_mut().for_each(|event| author::add(event, user));
     }
 
     fn bytes(&self) -> usize {

@@ -11,12 +11,12 @@ use super::affiliations::{Affiliation, Entry, Role};
 use super::anonymity::replace;
 use super::errors::{lists_full, malformed, not_inside};
 use super::occupants::Occupant;
-use super::{Change, Room, SealedSender};
+use super::{Change, Room};
 use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Step};
-use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza, StanzaError};
 use crate::xml::{Build, el};
+use crate::{author, ns};
 
 /// The maximum number of invitations in one message.
 const INVITES_MAX: usize = 20;
@@ -176,7 +176,11 @@ impl Room {
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to.clone()).with(&x);
         message.id = id;
         if shown != *from {
-            SealedSender::add(&mut message, from, &to, false, step);
+            author::add(&mut message, &shown);
+        }
+        match self.shows_addresses(&Requester::of(&to.to_bare()), step) {
+            true => author::add(&mut message, from),
+            false => author::add_once(&mut message, from, &to, step.options),
         }
         self.note_private(&to.to_bare(), &message, step);
         step.route(message);
@@ -210,6 +214,7 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
+        stanza.from.iter().for_each(|from| author::add(&mut message, from));
         self.note_private(&inviter, &message, step);
         step.route(message);
         self.close_invitation(Invitation { invitee, inviter }, step);

@@ -8,13 +8,13 @@ use super::anonymity::hide_sender;
 use super::broadcast::deliver;
 use super::errors::{malformed, no_occupant, no_room, not_inside};
 use super::join::nickname;
-use super::{Change, Room, SealedSender, Subject};
-use crate::archive;
+use super::{Change, Room, Subject};
 use crate::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
 use crate::xml::el;
+use crate::{archive, author};
 
 /// Only a message without a body changes the subject (§8.1).
 pub(super) fn changes_subject(message: &Stanza) -> bool {
@@ -189,7 +189,10 @@ impl Room {
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
         if let Some(from) = stanza.from.as_ref().filter(|_| target.user != sender.user) {
-            SealedSender::add(&mut private, from, &target.user, !self.sees_jids(target.role), step);
+            match self.sees_jids(target.role) {
+                true => author::add(&mut private, from),
+                false => author::add_once(&mut private, from, &target.user, step.options),
+            }
         }
         self.mark(&mut private, self.author(&sender.user, step), None, step);
         let user = target.user.clone();

@@ -34,7 +34,6 @@ pub(crate) mod quota;
 mod register;
 mod relay;
 mod removal;
-mod sealed_sender;
 mod settings;
 mod shared_groups;
 mod site_repair;
@@ -52,7 +51,6 @@ pub use creation::payload;
 pub(crate) use leave::room_lost_presence;
 pub use persist::{AFFILIATIONS, Listing, MEMBERSHIPS, MOVED_ROOM, ROOM, ROOM_OCCUPANTS, ROOMS};
 pub use quota::PERSISTENT_ROOMS;
-pub use sealed_sender::SealedSender;
 
 use crate::authorization::Requester;
 use crate::hooks::state::StateKind;

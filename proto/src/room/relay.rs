@@ -10,8 +10,8 @@ use super::anonymity::{hide_answerer, hide_sender};
 use super::errors::{no_occupant, not_inside};
 use super::occupants::Occupant;
 use crate::machine::Step;
-use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
+use crate::{author, ns};
 
 impl Room {
     /// An IQ to one of the occupants.
@@ -59,6 +59,9 @@ impl Room {
         }
         if !self.sees_jids(target.role) {
             hide_sender(&mut iq, &sender.user, &sender.jid);
+        } else if let Some(from) = iq.from.clone() {
+            // A request has one child when the account handles it (RFC 6120 §8.2.3).
+            author::add_once(&mut iq, &from, &to, step.options);
         }
         (iq.from, iq.to, iq.id) = (Some(sender.jid.clone().into()), Some(to), Some(id.into()));
         step.route(iq);

@@ -9,8 +9,8 @@ use super::errors::{malformed, no_occupant, not_inside};
 use super::occupants::Occupant;
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::machine::Step;
-use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza};
+use crate::{author, ns};
 
 impl Room {
     /// Handles a form that was sent to the room: a request of a visitor or the decision of a moderator.
@@ -56,8 +56,10 @@ impl Room {
             )
             .field(Field::text("muc#roomnick").label("Room nickname").value(visitor.nick()))
             .field(Field::boolean("muc#request_allow", false).label("Grant voice to this user?"));
-        let message =
+        let mut message =
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&form.to_element());
+        author::add(&mut message, &visitor.jid);
+        author::add(&mut message, &visitor.shown().jid);
         let moderators = self.occupants.iter().filter(|occupant| occupant.role == Role::Moderator);
         deliver(message, moderators.flat_map(Occupant::receivers).collect(), step);
     }

@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use super::delivery::carbon_original;
 use super::{Change, Session};
 use crate::machine::{Env, Machine, Step, ToSocket};
-use crate::room::SealedSender;
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::with_delay;
 use crate::sm_queue::{self, SmQueue, UnackedStanza};
@@ -46,15 +45,14 @@ impl Session {
             return;
         }
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
-        let shown = SealedSender::removed_from(&stanza);
         let copy_group = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
             copy_group.into_iter().for_each(|copy_group| copy_group.read = true);
             let (socket, bytes) = (resource.socket, stanza.bytes());
-            step.socket(socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
+            step.socket(socket, ToSocket::Stanza(stanza));
             return self.count_backlog(sid, socket, bytes, step);
         };
-        managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, step);
+        managed.send(&stanza, resource.socket, step);
         let copy_group = copy_group.map_or(0, |copy_group| {
             copy_group.queued = true;
             copy_group.number

@@ -123,8 +123,8 @@ pub const SHIM: &str = "http://jabber.org/protocol/shim";
 pub const INTERESTS: &str = "urn:muster:interests";
 /// Tells a local room that an entering user has no account.
 pub const GUEST: &str = "urn:muster:guest";
-/// The real sender of a message that a local room relays to a local account.
-pub const SEALED_SENDER: &str = "urn:muster:sealed-sender";
+/// The user for whom a local service sends a stanza.
+pub const AUTHOR: &str = "urn:muster:author";
 /// Requests of a local account to a local room about its occupants.
 pub const OCCUPANTS: &str = "urn:muster:occupants";
 /// The resources of a local account that must not get a presence.

@@ -11,17 +11,15 @@ use minidom::Element;
 use muster_proto::classify::classify;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict};
 use muster_proto::machine::{Effect, Env, Machine, Step};
-use muster_proto::ns;
-use muster_proto::room::SealedSender;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{self, ProbeScope, Session};
 use muster_proto::stanza::{
     Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
 };
 use muster_proto::xml::{Build, el};
+use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::indirect::named_authors;
 use super::{reports, sleep};
 use crate::is_own;
 
@@ -148,12 +146,18 @@ fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     }
 }
 
-/// Whether a blocked address has sent the stanza, directly or through a room.
+/// Whether a blocked address has sent the stanza, directly or through a service.
 fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
-    session.features.get::<Blocked>().is_some_and(|blocked| {
-        stanza.from.as_ref().is_some_and(|from| is_blocked(session, from))
-            || indirect::has_blocked_author(session, blocked, stanza, env.options)
-    })
+    let Some(from) = stanza.from.as_ref().filter(|_| session.features.get::<Blocked>().is_some()) else {
+        return false;
+    };
+    match stanza.kind {
+        // Stanzas to all occupants pass, unless the user has blocked the address in the room.
+        Kind::Presence(_) | Kind::Message(MessageType::Groupchat) => is_blocked(session, from),
+        Kind::Message(_) | Kind::Iq(_) => {
+            author::all(stanza, env.options).iter().chain([from]).any(|jid| is_blocked_sender(session, jid))
+        }
+    }
 }
 
 /// Stanzas that arrived before the block are not delivered. Responses are delivered, because the server sends them for the
@@ -169,17 +173,22 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 
 /// §3.3: presence gets no answer. Other stanzas are answered as if the user were offline.
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if !is_from_blocked(cx.session, stanza, cx.step) {
+    let passes = !is_from_blocked(cx.session, stanza, cx.step);
+    author::expire(stanza);
+    if passes {
         match stanza.kind {
             Kind::Presence(_) => indirect::record_occupant(cx, stanza),
-            Kind::Message(_) => SealedSender::expire(stanza),
             Kind::Iq(IqType::Result) => indirect::record_found(cx, stanza),
-            Kind::Iq(_) => {}
+            Kind::Message(_) | Kind::Iq(_) => {}
         }
         return Verdict::Pass;
     }
     match stanza.kind {
         Kind::Presence(_) => Verdict::Drop,
+        // The service is not blocked, and could end a subscription after an error.
+        Kind::Message(_) if stanza.from.as_ref().is_some_and(|from| !is_blocked(cx.session, from)) => {
+            Verdict::Drop
+        }
         // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
         Kind::Message(kind)
             if kind == MessageType::Groupchat

@@ -12,13 +12,13 @@ use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder, Spec, State, Verdict};
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Step};
-use muster_proto::ns;
 use muster_proto::registries::Registries;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
 use muster_proto::token_bucket::Rate;
 use muster_proto::upload::day;
 use muster_proto::xml::{Build, el};
+use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of reports of one account in a day.
@@ -103,7 +103,7 @@ pub(crate) fn notify_admins(session: &mut Session, block: &Element, step: &mut S
         let reported = item.attr("jid").unwrap_or_default();
         let intro = format!("{} has blocked {reported} and reports this address", session.address);
         let message = message(session, &id, &intro, reported, report);
-        to_admins(session, &message, step);
+        to_admins(session, message, &session.address, step);
         let is_elsewhere = Jid::new(reported).is_ok_and(|jid| {
             jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, step)
         });
@@ -135,7 +135,7 @@ fn on_report(domain: &mut Host, message: &Stanza, report: Element, step: &mut St
             let id = format!("report-{:x}", step.random);
             let intro = format!("The server {} reports {reported}", from.domain());
             let told = self::message(domain, &id, &intro, reported.as_str(), &report);
-            to_admins(domain, &told, step);
+            to_admins(domain, told, from, step);
         }
         _ => {
             step.refuse(message, Condition::ItemNotFound.text("The reported address is not at this server."))
@@ -171,7 +171,8 @@ fn abuse_contact(info: &Element, registries: &Registries) -> Option<Jid> {
     jids.find(|jid| registries.host(jid.domain().as_str()).is_none())
 }
 
-fn to_admins<M: Responder>(sender: &M, message: &Stanza, step: &mut Step<'_, M>) {
+fn to_admins<M: Responder>(sender: &M, mut message: Stanza, reporter: &Jid, step: &mut Step<'_, M>) {
+    author::add(&mut message, reporter);
     let Some(domain) = step.options.domain(sender.address().domain().as_str()) else { return };
     for admin in step.options.administrators(&domain) {
         step.route(message.clone().with_to(admin));

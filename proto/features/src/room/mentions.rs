@@ -10,7 +10,7 @@ use muster_proto::machine::Step;
 use muster_proto::room::Room;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el, parse};
-use muster_proto::{datetime, ns};
+use muster_proto::{author, datetime, ns};
 
 /// The field in the configuration form of a room.
 const ENABLED: &str = "muc#roomconfig_forwardmentions";
@@ -59,15 +59,18 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) {
         let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(step.date));
         let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
         // The hint is necessary to store the message for an offline user.
-        Stanza::message(MessageType::Normal)
+        let mut notice = Stanza::message(MessageType::Normal)
             .with_from(room.address.clone())
             .with(&el("mentions", ns::MENTIONS).child(forwarded))
-            .with(&el("store", ns::HINTS))
+            .with(&el("store", ns::HINTS));
+        original.from.iter().for_each(|occupant| author::add(&mut notice, occupant));
+        notice
     };
-    // A member who may know the author gets the real address, as from the archive. So the member's block list applies.
-    let author =
-        room.author_of(original).map(|it| el("item", ns::MUC_USER).with("jid", it.shown().jid.as_str()));
-    let signed = notice(message.clone().children_of(author.map(|item| el("x", ns::MUC_USER).child(item))));
+    // A member who may know the author gets the real address, as from the archive.
+    let real = room.author_of(original).map(|occupant| &occupant.shown().jid);
+    let item = real.map(|real| el("item", ns::MUC_USER).with("jid", real.as_str()));
+    let mut signed = notice(message.clone().children_of(item.map(|item| el("x", ns::MUC_USER).child(item))));
+    real.into_iter().for_each(|real| author::add(&mut signed, real));
     let anonymous = notice(message);
     let told = (BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX);
     for user in absent.into_iter().take(told) {

@@ -69,6 +69,8 @@ bitflags::bitflags! {
         const OCCUPANT = 1 << 28;
         /// `<retract/>` of XEP-0424.
         const RETRACT = 1 << 29;
+        /// The internal element that names the user for whom a service sends the stanza.
+        const AUTHOR = 1 << 30;
         /// A child of another kind. The children of the facts from `ENCRYPTED` to `AMENDMENT` have this fact, too.
         const OTHER = 1 << 31;
     }
@@ -98,6 +100,7 @@ impl Facts {
         .union(Self::RECEIPT_REQUEST)
         .union(Self::STANZA_ID)
         .union(Self::CAPS)
+        .union(Self::AUTHOR)
         .union(Self::OCCUPANT);
 
     /// The facts about one child.
@@ -127,6 +130,7 @@ impl Facts {
             ("result", ns::MAM) => Self::RESULT,
             ("occupant-id", ns::OCCUPANT_ID) | ("hats", ns::HATS) => Self::OCCUPANT,
             ("retract", ns::RETRACT) => Self::RETRACT,
+            ("author", ns::AUTHOR) => Self::AUTHOR,
             _ => Self::of_namespace(child_ns),
         }
     }
@@ -137,7 +141,6 @@ impl Facts {
             ns::HINTS
             | ns::NICK
             | ns::SHIM
-            | ns::SEALED_SENDER
             | "urn:xmpp:sid"
             | "urn:xmpp:fallback"
             | "urn:xmpp:reply"

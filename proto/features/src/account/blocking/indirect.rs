@@ -1,5 +1,4 @@
-//! Stanzas that a blocked user sends through a room: invitations and their refusals, private messages, requests, voice
-//! requests and mentions. Messages to all occupants pass, unless the user has blocked the address in the room.
+//! The occupants of rooms whose presence has shown a blocked real address.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +6,14 @@ use jid::Jid;
 use minidom::Element;
 use muster_proto::accounts::references::is_local;
 use muster_proto::authorization::Requester;
-use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, IqAnswer, RoomCx, State};
 use muster_proto::ns;
-use muster_proto::options::Options;
-use muster_proto::room::SealedSender;
 use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, Facts, IqType, Kind, MessageType, PresenceType, Stanza};
+use muster_proto::stanza::{Condition, Facts, IqType, Kind, PresenceType, Stanza};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-use super::{Blocked, is_blocked, is_blocked_sender, sleep};
+use super::{Blocked, is_blocked, sleep};
 
 /// The number of blocked occupants that an account remembers. A new one replaces the oldest.
 const OCCUPANTS_MAX: usize = 256;
@@ -133,67 +129,6 @@ fn record_all(cx: &mut Cx<'_, '_>, mut occupants: Vec<(Jid, Jid)>) {
     let Some((last, real)) = occupants.pop() else { return };
     occupants.into_iter().for_each(|(occupant, real)| cx.change::<BlockedOccupants>(&(occupant, Some(real))));
     cx.persist::<BlockedOccupants>(&(last, Some(real)));
-}
-
-/// Whether a room relays the stanza for a blocked user.
-pub(super) fn has_blocked_author(
-    session: &Session,
-    blocked: &Blocked,
-    stanza: &Stanza,
-    options: &Options,
-) -> bool {
-    let Some(from) = &stanza.from else { return false };
-    match stanza.kind {
-        Kind::Presence(_) | Kind::Message(MessageType::Groupchat) => return false,
-        _ if is_blocked_occupant(session, from) => return true,
-        _ if !may_be_relayed(stanza) => return false,
-        Kind::Message(_) | Kind::Iq(_) => {}
-    }
-    let children = stanza.children();
-    let is_sealed_blocked = |sender: SealedSender| blocked.0.iter().any(|jid| sender.matches(jid, options));
-    children
-        .iter()
-        .flat_map(|child| authors_in(from, child))
-        .any(|author| is_blocked_sender(session, &author))
-        || SealedSender::read(from, &children, options).is_some_and(is_sealed_blocked)
-}
-
-/// Whether the stanza can be a message that a room sends to one user for another.
-fn may_be_relayed(stanza: &Stanza) -> bool {
-    let is_of_room = || stanza.from.as_ref().is_some_and(Jid::is_bare) && stanza.facts.contains(Facts::OTHER);
-    match stanza.kind {
-        Kind::Presence(_) | Kind::Iq(_) | Kind::Message(MessageType::Groupchat) => false,
-        Kind::Message(kind) => {
-            stanza.facts.contains(Facts::MUC_USER) || kind == MessageType::Normal && is_of_room()
-        }
-    }
-}
-
-/// The addresses that a relayed message gives for its author, in the room or real. A real address comes last.
-pub fn named_authors(stanza: &Stanza) -> Vec<Jid> {
-    let Some(from) = stanza.from.as_ref().filter(|_| may_be_relayed(stanza)) else { return vec![] };
-    stanza.children().iter().flat_map(|child| authors_in(from, child)).collect()
-}
-
-/// The authors that a child of a room's message names.
-fn authors_in(from: &Jid, child: &Element) -> Vec<Jid> {
-    match (child.name(), child.ns().as_str()) {
-        // An invitation or a refusal (XEP-0045 §7.8.2).
-        ("x", ns::MUC_USER) if from.is_bare() => addresses(child, "from").collect(),
-        // Some rooms add the real address to private messages.
-        ("x", ns::MUC_USER) => addresses(child, "jid").collect(),
-        ("x", ns::DATA) => {
-            let form = Form::parse(child).ok().filter(|form| form.form_type() == Some(ns::MUC_REQUEST));
-            form.and_then(|form| Jid::new(form.value("muc#jid")?).ok()).into_iter().collect()
-        }
-        ("mentions", ns::MENTIONS) => {
-            let messages = child.children().flat_map(Element::children);
-            let real = messages.filter_map(|message| message.get_child("x", ns::MUC_USER));
-            let occupants = child.children().flat_map(|forwarded| addresses(forwarded, "from"));
-            occupants.chain(real.flat_map(|x| addresses(x, "jid"))).collect()
-        }
-        _ => vec![],
-    }
 }
 
 /// Whether the user invites a blocked address through a room, or refuses its invitation.

@@ -64,6 +64,7 @@ fn all_ways() -> Vec<String> {
         format!("<message to='{HALL}/Juliet' type='chat'><body>Hist!</body></message>"),
         format!("<message to='{HALL}'><x xmlns='{}' type='submit'>{kind}{role}</x></message>", ns::DATA),
         format!("<message to='{JULIET}' type='headline'><body>{MARK}</body></message>"),
+        format!("<iq to='{HALL}/Juliet' type='set' id='j'><jingle xmlns='{}'/></iq>", ns::JINGLE),
         format!("<presence><status>{MARK}</status></presence>"),
         format!("<presence to='{JULIET}/balcony'><status>{MARK}</status></presence>"),
         format!("<iq to='{JULIET}/balcony' type='set' id='{MARK}'><jingle xmlns='{}'/></iq>", ns::JINGLE),
@@ -86,7 +87,7 @@ fn no_way_reaches_a_connected_user() {
             world.says(romeo, &way);
             let heard = world.hears_xml(juliet).concat();
             assert_eq!(heard.contains(MARK), passes, "{blocked}: {way}");
-            assert!(!heard.contains(ns::SEALED_SENDER), "{heard}");
+            assert!(!heard.contains(ns::AUTHOR), "{heard}");
         }
     }
 }
@@ -199,10 +200,7 @@ fn a_block_stops_new_private_messages_of_an_anonymous_occupant_and_leaves_no_tra
         assert_eq!(world.hears_xml(romeo).concat().matches("Hist!").count(), usize::from(!blocks_first));
         world.says(desk, &format!("<iq type='set' id='q'><query xmlns='{}'/></iq>", ns::MAM));
         let archive = world.hears_xml(desk).concat();
-        assert!(
-            archive.contains("Hist!") != blocks_first && !archive.contains(ns::SEALED_SENDER),
-            "{archive}"
-        );
+        assert!(archive.contains("Hist!") != blocks_first && !archive.contains(ns::AUTHOR), "{archive}");
     }
 }
 
@@ -343,4 +341,48 @@ fn a_block_applies_to_an_occupant_who_is_in_a_remote_room_already() {
     world.says(juliet, &format!("<iq type='set' id='b'>{block}</iq>"));
     world.arrives(&private);
     assert!(!is_reached(&mut world, juliet));
+}
+
+#[test]
+fn no_request_and_no_item_of_a_blocked_user_arrives_through_a_node() {
+    let subscribe = |jid: &str| format!("<subscribe node='{MARK}' jid='{jid}'/>");
+    let publish = format!("<publish node='{MARK}'><item><a xmlns='urn:a'/></item></publish>");
+    let field =
+        |name: &str, value: &str| format!("<field var='pubsub#{name}'><value>{value}</value></field>");
+    let open = field("access_model", "open") + &field("publish_model", "open");
+    for (fields, way, is_anonymous) in [
+        (field("access_model", "authorize"), subscribe(ROMEO), false),
+        (open.clone() + &field("notify_sub", "1"), subscribe(ROMEO), false),
+        (open.clone(), publish.clone(), false),
+        (open + &field("itemreply", "owner"), publish, true),
+    ] {
+        for blocked in [ROMEO, "paris@montague.lit"] {
+            let (mut world, juliet, romeo) = verona();
+            let iq = |content: &str| {
+                format!(
+                    "<iq to='pubsub.capulet.lit' type='set' id='p'><pubsub xmlns='{}'>{content}</pubsub></iq>",
+                    ns::PUBSUB
+                )
+            };
+            let form = format!("<x xmlns='{}' type='submit'>{fields}</x>", ns::DATA);
+            world.says(juliet, &iq(&format!("<create node='{MARK}'/><configure>{form}</configure>")));
+            world.says(juliet, &iq(&subscribe(JULIET)));
+            asks(&mut world, juliet, "block", &[blocked]);
+            world.says(romeo, &iq(&way));
+            assert_eq!(is_reached(&mut world, juliet), is_anonymous || blocked != ROMEO, "{fields}");
+        }
+    }
+}
+
+#[test]
+fn an_anonymous_inviter_is_checked_only_on_arrival() {
+    let invitation = format!("<message to='{HALL}'>{}</message>", user_x(&format!("<invite to='{ROMEO}'/>")));
+    let (mut world, juliet, romeo) = hall();
+    world.closes(romeo);
+    world.says(juliet, &invitation);
+    let desk = world.bind("romeo@montague.lit/desk");
+    asks(&mut world, desk, "block", &[JULIET]);
+    world.says(juliet, &invitation);
+    world.says(desk, "<presence/>");
+    assert_eq!(world.hears_xml(desk).concat().matches("<invite ").count(), 1);
 }

@@ -13,10 +13,11 @@ use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
 use muster_proto::events::{self, EventKind};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
-use muster_proto::ns;
+use muster_proto::machine::Env;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
+use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -59,7 +60,7 @@ pub enum Reason {
 pub struct Alert {
     kind: AlertKind,
     from: Option<Jid>,
-    /// The user for whom a room has sent the stanza.
+    /// The user for whom a service has sent the stanza.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     author: Option<Jid>,
     id: Option<String>,
@@ -69,7 +70,7 @@ pub struct Alert {
 
 impl Alert {
     /// Describes a stanza for this account. `None`: the stanza needs no notification.
-    pub fn of(stanza: &Stanza, session: &Session) -> Option<Self> {
+    pub fn of(stanza: &Stanza, session: &Session, env: &Env<'_>) -> Option<Self> {
         let class = classify(stanza);
         let count = match class.wake(session) {
             Wake::No => return None,
@@ -85,7 +86,7 @@ impl Alert {
             _ => AlertKind::Message,
         };
         let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
-        let author = blocking::named_authors(stanza).pop();
+        let author = author::all(stanza, env.options).pop();
         Some(Self { kind, from: stanza.from.clone(), author, id, count })
             .filter(|alert| !alert.is_blocked(session))
     }
@@ -180,7 +181,7 @@ pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) ->
 
 /// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
-    let Some(alert) = Alert::of(stanza, cx.session) else { return };
+    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else { return };
     emit_push_needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
     let budget = Budget { sender: Relation::Room, is_call: alert.is_call() };
     for number in registrations_of(cx.session, jid, number) {
@@ -218,7 +219,7 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     if recipients.is_empty() && !is_for_all {
         return;
     }
-    let Some(alert) = Alert::of(stanza, cx.session) else { return };
+    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else { return };
     let session = &*cx.session;
     let budget = Budget { sender: session.relation(stanza.from.as_ref()), is_call: alert.is_call() };
     // A client that does not take a stored message counts as absent.

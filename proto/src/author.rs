@@ -1,0 +1,64 @@
+//! The author of a stanza that a service sends for a user, such as an invitation or a request for approval.
+//!
+//! The service adds one internal element for each address of the author. The account of the receiver reads them with [`all`], and
+//! needs no knowledge of the payload. Streams remove internal elements, so clients and other servers neither see nor forge them.
+//!
+//! The receiver must not be able to identify an anonymous author by blocking one address after another:
+//!
+//! | the receiver | the service calls |
+//! |---|---|
+//! | may know the address | [`add`] |
+//! | may not know it, and cannot notice a missing stanza | [`add_once`] |
+//! | may not know it, and can notice a missing stanza | neither |
+
+use jid::Jid;
+use minidom::Element;
+
+use crate::accounts::references::is_local;
+use crate::classify::foreign_authors;
+use crate::ns;
+use crate::registries::Registries;
+use crate::stanza::{Facts, Stanza};
+use crate::xml::{Build, el};
+
+fn element(author: &Jid) -> Element {
+    el("author", ns::AUTHOR).with("jid", author.as_str())
+}
+
+/// Adds an address that the receiver may know. It stays in a waiting message, so a later block applies.
+pub fn add(message: &mut Stanza, author: &Jid) {
+    message.push(&element(author));
+}
+
+/// Adds an address that applies only on arrival, if the receiver is a local account. That account calls [`expire`].
+pub fn add_once(stanza: &mut Stanza, author: &Jid, receiver: &Jid, registries: &Registries) {
+    if is_local(&receiver.to_bare(), registries) {
+        stanza.push(&element(author).with("once", "true"));
+    }
+}
+
+/// Removes the addresses of [`add_once`], before any queue, archive or notification has the stanza.
+pub fn expire(stanza: &mut Stanza) {
+    stanza.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR) && child.attr("once").is_some());
+}
+
+/// The addresses of the author: first that in a room, then the real one. Empty: no service has named an author.
+///
+/// Other servers and components cannot send the internal element, so the payload of their messages counts.
+pub fn all(stanza: &Stanza, registries: &Registries) -> Vec<Jid> {
+    // An error repeats the children of the refused stanza.
+    if stanza.is_answer() {
+        return vec![];
+    }
+    if !stanza.facts.contains(Facts::AUTHOR) {
+        return foreign_authors::of(stanza, registries);
+    }
+    let authors = stanza.children().into_iter().filter(|child| child.has_ns(ns::AUTHOR));
+    authors.filter_map(|author| Jid::stored(author.attr("jid")?).ok()).collect()
+}
+
+/// A stored message without its authors, for an export.
+pub(crate) fn removed_from(mut message: Element) -> Element {
+    while message.remove_child("author", ns::AUTHOR).is_some() {}
+    message
+}
