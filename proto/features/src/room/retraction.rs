@@ -1,5 +1,5 @@
 //! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
-//! archives and in the history of rooms a tombstone replaces the retracted message.
+//! archives and in the history of rooms a tombstone replaces the retracted message. The offline store does not deliver it.
 
 pub(crate) mod in_accounts;
 pub(super) mod in_rooms;
@@ -53,6 +53,7 @@ impl Feature for Retraction {
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, on_sent);
         hooks.state::<in_accounts::RetractedIds>();
+        hooks.withhold(|session, stanza, _| in_accounts::is_withheld(session, stanza));
         in_rooms::register(hooks);
     }
 }
@@ -60,6 +61,20 @@ impl Feature for Retraction {
 /// The element that says that a message was retracted, when, and by which message (§5).
 pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
     el("retracted", ns::RETRACT).with_some("id", by).with("stamp", datetime::stamp(at))
+}
+
+/// The id that a message retracts, in this version of the specification or the one before. Other messages are rarely parsed.
+fn retracted_id(message: &Stanza) -> Option<String> {
+    if !message.facts.intersects(Facts::RETRACT | Facts::AMENDMENT)
+        || message.tags("retract").next().is_none()
+    {
+        return None;
+    }
+    let is_retraction = |child: &Element| {
+        child.is("retract", ns::RETRACT)
+            || child.is("apply-to", ns::FASTEN) && child.has_child("retract", ns::RETRACT_0)
+    };
+    Some(message.children().into_iter().find(is_retraction)?.attr("id")?.to_owned())
 }
 
 /// The tombstone of a retracted message: its attributes, and the ids that a server gave it. `None` if the message is a tombstone
@@ -79,6 +94,7 @@ fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
 
 /// Retractions of strangers do not change the archive, because a search costs more than a message.
 fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
+    in_accounts::on_incoming(cx, message);
     if message.facts.contains(Facts::RETRACT) {
         let from = message.from.as_ref().map(Jid::to_bare);
         let is_known = is_own(cx, message) || from.is_some_and(|from| cx.session.roster.contains(&from));

@@ -1,14 +1,16 @@
-//! The last retracted messages of an account's conversations. The archive takes no later correction of them.
+//! The last retracted messages of an account's conversations. The archive takes no later correction of them, and clients
+//! do not get them from the offline store.
 
 use std::collections::VecDeque;
 
 use data_encoding::HEXLOWER;
 use muster_proto::hooks::{Cx, State};
-use muster_proto::stanza::{Facts, Stanza};
+use muster_proto::session::Session;
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::versions;
+use super::{retracted_id, versions};
 
 /// The ids of retracted messages that an account remembers.
 const RETRACTED_MAX: usize = 200;
@@ -37,33 +39,74 @@ fn reference(message: &Stanza, id: &str) -> String {
     HEXLOWER.encode(&Sha1::digest([from.0, nick, to.0, id].join("\n"))[..8])
 }
 
-fn is_known(cx: &Cx<'_, '_>, reference: &String) -> bool {
-    cx.session.features.get::<RetractedIds>().is_some_and(|known| known.0.contains(reference))
+fn is_known(session: &Session, reference: &String) -> bool {
+    session.features.get::<RetractedIds>().is_some_and(|known| known.0.contains(reference))
 }
 
 /// Remembers that the author of this message has retracted the messages with these ids.
 pub(super) fn remember<'a>(cx: &mut Cx<'_, '_>, message: &Stanza, ids: impl IntoIterator<Item = &'a str>) {
     let references = ids.into_iter().take(RETRACTED_MAX).map(|id| reference(message, id));
-    let new: Vec<_> = references.filter(|reference| !is_known(cx, reference)).collect();
+    let new: Vec<_> = references.filter(|reference| !is_known(cx.session, reference)).collect();
     if !new.is_empty() && cx.session.exists {
         cx.persist::<RetractedIds>(&(new, true));
     }
 }
 
-/// Examines a message for the archive. Returns whether it corrects a retracted message.
+fn corrects_known(session: &Session, message: &Stanza) -> bool {
+    let element = message.facts.contains(Facts::AMENDMENT).then(|| message.to_element());
+    element
+        .as_ref()
+        .and_then(versions::corrected)
+        .is_some_and(|id| is_known(session, &reference(message, id)))
+}
+
+fn is_direct(message: &Stanza) -> bool {
+    matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat))
+}
+
+/// Remembers the retraction of any sender while messages wait. Unacknowledged messages count, because they can be stored later.
+pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    if !is_direct(message) {
+        return;
+    }
+    // The archive has examined the messages that it took.
+    if cx.delivery.archive_id.is_none() {
+        corrects_retracted(cx, message);
+    }
+    let Some(id) = retracted_id(message) else { return };
+    let Session { offline, resources, .. } = &*cx.session;
+    let has_unacked =
+        resources.iter().flat_map(|client| &client.managed).any(|managed| !managed.queue.is_empty());
+    if has_unacked || offline.count + offline.unconfirmed_count > 0 {
+        remember(cx, message, [id.as_str()]);
+    }
+}
+
+/// Whether a delayed message was retracted, or corrects such a message. The retraction passes, because the client can have the
+/// message from the archive.
+pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
+    let is_named = || message.id.as_deref().is_some_and(|id| is_known(session, &reference(message, id)));
+    message.facts.contains(Facts::DELAY)
+        && is_direct(message)
+        && session.features.get::<RetractedIds>().is_some()
+        && (is_named() || corrects_known(session, message))
+        && retracted_id(message).is_none()
+}
+
+/// Examines a new message. Returns whether it corrects a retracted message.
 pub fn corrects_retracted(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
     if cx.session.features.get::<RetractedIds>().is_none() {
         return false;
     }
-    let element = message.facts.contains(Facts::AMENDMENT).then(|| message.to_element());
-    if element.as_ref().and_then(versions::corrected).is_some_and(|id| is_known(cx, &reference(message, id)))
-    {
+    if corrects_known(cx.session, message) {
         // The next correction can name this one.
         remember(cx, message, message.id.as_deref());
         return true;
     }
     // A client can use an id again.
-    if let Some(own) = message.id.as_deref().map(|id| reference(message, id)).filter(|it| is_known(cx, it)) {
+    if let Some(own) =
+        message.id.as_deref().map(|id| reference(message, id)).filter(|it| is_known(cx.session, it))
+    {
         cx.persist::<RetractedIds>(&(vec![own], false));
     }
     false

@@ -12,7 +12,7 @@ use muster_proto::stanza::{Condition, Facts, Stanza};
 use serde::{Deserialize, Serialize};
 
 use super::versions::{self, Target, Version};
-use super::{RETRIES_MAX, retracted};
+use super::{RETRIES_MAX, retracted, retracted_id};
 use crate::room::occupant_id;
 
 /// The ids of removed messages that a room remembers. A message has two or three.
@@ -50,14 +50,10 @@ fn may_have(message: &Stanza, name: &str) -> bool {
         && memmem::find(&message.inner, name.as_bytes()).is_some()
 }
 
-/// The message that an occupant retracts, in this version of the specification or the one before.
+/// The message that an occupant retracts.
 fn target(room: &Room, message: &Stanza) -> Option<Target> {
     let user = &may_have(message, "retract").then(|| room.author_of(message))??.user;
-    let is_retraction = |child: &Element| {
-        child.is("retract", ns::RETRACT)
-            || child.is("apply-to", ns::FASTEN) && child.has_child("retract", ns::RETRACT_0)
-    };
-    let id = message.children().into_iter().find(is_retraction)?.attr("id")?.to_owned();
+    let id = retracted_id(message)?;
     Some(Target { id, author: Some(occupant_id::of(room, user)), requester: user.clone().into() })
 }
 

@@ -286,3 +286,44 @@ fn only_its_author_retracts_a_private_message_of_an_occupant() {
         assert_eq!(left.contains("secret"), stays, "{nick} {id}: {left}");
     }
 }
+
+#[test]
+fn the_offline_store_delivers_no_retracted_message() {
+    let start = "<message to='juliet@capulet.lit' type='chat'";
+    let text =
+        |id: &str, body: &str, more: &str| format!("{start} id='{id}'><body>{body}</body>{more}</message>");
+    let old =
+        format!("<apply-to xmlns='{}' id='c'><retract xmlns='{}'/></apply-to>", ns::FASTEN, ns::RETRACT_0);
+    // With a session that can be resumed, the messages first wait in its queue.
+    for can_resume in [false, true] {
+        let mut world = crate::testing::new_world();
+        let [phone, romeo, paris] =
+            ["juliet@capulet.lit/phone", "romeo@montague.lit/orchard", "paris@montague.lit/hall"]
+                .map(|jid| world.enter(jid));
+        world.enables(phone, can_resume, None);
+        world.leaves(phone);
+        world.says(paris, &text("a", "kept", ""));
+        for xml in [
+            text("a", "wrong", ""),
+            text("b", "wrong", "<replace xmlns='urn:xmpp:message-correct:0' id='a'/>"),
+            format!("{start} {}", retract("a", "r")),
+            text("c", "wrong", ""),
+            text("s", "gone", &old),
+            // The client uses an id again, for a message that the archive does not take.
+            format!("{start} {}", retract("d", "t")),
+            text("d", "kept", "<no-permanent-store xmlns='urn:xmpp:hints'/>"),
+        ] {
+            world.says(romeo, &xml);
+        }
+        world.wait(700);
+        world.lose(std::sync::Arc::new(|_| true));
+        let desk = world.bind("juliet@capulet.lit/desk");
+        world.says(desk, "<presence/>");
+        let heard = world.hears_xml(desk).concat();
+        assert_eq!(
+            ["wrong", "kept", "<retract "].map(|text| heard.matches(text).count()),
+            [0, 2, 3],
+            "{heard}"
+        );
+    }
+}
