@@ -4,7 +4,7 @@
 //! nicknames of the device, takes the stanzas of its rooms, and decides about a notification. It keeps no room message:
 //! the device reads the archives of the rooms when it wakes. To contacts and to all other features the device is offline.
 
-mod mentions;
+pub(super) mod mentions;
 mod occupancies;
 mod stored;
 
@@ -405,7 +405,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let sid = sleeper.sid;
     match stanza.kind {
         Kind::Message(MessageType::Groupchat) => {
-            if occupancy.should_notify(cx.session, stanza) {
+            if occupancy.should_notify(cx.session, sleeper.registration, stanza) {
                 notify(cx, sid, stanza);
             }
         }

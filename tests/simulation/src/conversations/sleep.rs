@@ -111,3 +111,35 @@ fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() 
         assert_eq!(gone.attr("to"), Some(&*format!("{FAR_ROOM}/1")));
     });
 }
+
+#[test]
+fn a_phone_rings_and_gets_no_retracted_message_through_a_failover_and_a_handover() {
+    on_three_nodes(0, 2, 5, async |scene, mut clients| {
+        let (sender, mut far) = unbounded_channel();
+        scene.network.listen(OUTSIDE, Port::Servers);
+        spawn_local(listen(scene.clone(), sender));
+        let key =
+            "<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>AAAAAAAAAAAAAAAAAAAAAA==</encrypt>";
+        let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'>{key}</enable>");
+        ask(&mut clients[1], "", &enable).await;
+        clients[1].send("</stream:stream>").await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        let message = |id: &str, content: &str| {
+            format!(
+                "<message from='romeo@mantua.lit/r' to='{ACCOUNT}' type='chat' id='{id}'>{content}</message>"
+            )
+        };
+        far_sends(&scene, &message("a", "<body>wrong</body>")).await;
+        far_sends(&scene, &message("b", "<retract xmlns='urn:xmpp:message-retract:1' id='a'/>")).await;
+        for is_killed in [true, false] {
+            replace_owner(&scene, is_killed).await;
+            let call = format!("<propose xmlns='urn:xmpp:jingle-message:0' id='{is_killed}'/>");
+            far_sends(&scene, &message(&is_killed.to_string(), &call)).await;
+            far_gets(&mut far, "type='voip'").await;
+        }
+        let mut phone = Connection::open(&scene.network, 0, "u1").await.unwrap();
+        ask(&mut phone, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+        phone.send("<presence/>").await.unwrap();
+        assert_eq!(wait_for(&mut phone, "<message").await.attr("id"), Some("b"));
+    });
+}

@@ -4,11 +4,13 @@
 //! account. A device without a session, without a connection or with an inactive client is notified at once. Any other device is
 //! notified unless it confirms the stanza in time. Programs get the event `push_needed` by the same rule.
 
+mod encrypted;
+mod filters;
 mod outbox;
 mod registrations;
 mod unconfirmed;
 
-use jid::{FullJid, Jid};
+use jid::{BareJid, FullJid, Jid};
 use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
 use muster_proto::events::{self, EventKind};
@@ -22,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{blocking, client_state};
+use encrypted::Preview;
 use outbox::Budget;
 
 const DAY_MILLIS: u64 = 86_400_000;
@@ -66,6 +69,12 @@ pub struct Alert {
     id: Option<String>,
     /// The number of stanzas that the user should see; 0 if the app only has to update its display.
     count: u32,
+    /// Present only if a registration has a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    preview: Option<Preview>,
+    /// The numbers of the registrations whose filters exclude the stanza.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    muted: Vec<u64>,
 }
 
 impl Alert {
@@ -87,7 +96,12 @@ impl Alert {
         };
         let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
         let author = author::all(stanza, env.options).pop();
-        Some(Self { kind, from: stanza.from.clone(), author, id, count })
+        let all = registrations::all(session);
+        let muted: Vec<_> =
+            all.iter().filter(|it| it.filters.mutes(stanza, &session.address)).map(|it| it.number).collect();
+        let is_shown = all.iter().any(|it| it.encryption.is_some() && !muted.contains(&it.number));
+        let preview = is_shown.then(|| Preview::of(stanza, env.now));
+        Some(Self { kind, from: stanza.from.clone(), author, id, count, preview, muted })
             .filter(|alert| !alert.is_blocked(session))
     }
 
@@ -111,6 +125,7 @@ impl Feature for Push {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &[ns::PUSH]);
+        hooks.announce(AddressKind::Account, encrypted::FEATURES);
         hooks.state::<registrations::Registrations>();
         hooks.state::<outbox::Outbox>();
         hooks.state::<unconfirmed::Unconfirmed>();
@@ -149,7 +164,12 @@ fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
             let recipients: Vec<_> = cx.session.available().map(|client| client.sid).collect();
             on_stanza(cx, request, &recipients);
         }
-        (Event::Sent(_), Some(sid)) => unconfirmed::on_client_stanza(cx, sid),
+        (Event::Sent(stanza), Some(sid)) => {
+            unconfirmed::on_client_stanza(cx, sid);
+            if stanza.facts.contains(Facts::CALL) {
+                outbox::on_call_answered(cx, stanza);
+            }
+        }
         (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => on_client_active(cx, sid),
         (Event::Detached | Event::Closed, Some(sid)) => notify_client(cx, sid, None),
         (Event::Revoked(revocation), _) => revoke(cx, revocation),
@@ -177,6 +197,11 @@ pub(super) fn registration_of(session: &Session, client: &Resource) -> Option<u6
 pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) -> Vec<u64> {
     let own = registrations::all(session).iter().filter(|known| known.number == number || known.is_of(jid));
     own.map(|known| known.number).collect()
+}
+
+/// Whether the app with this registration has asked for each message of a room.
+pub(super) fn wants_all(session: &Session, number: u64, room: &BareJid) -> bool {
+    registrations::find(session, number).is_some_and(|known| known.filters.wants_all(room))
 }
 
 /// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.

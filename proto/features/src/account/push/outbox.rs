@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jid::Jid;
+use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, State, Verdict};
 use muster_proto::machine::ClusterTime;
@@ -20,6 +21,7 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{self, Build, el};
 use serde::{Deserialize, Serialize};
 
+use super::encrypted::{PRIORITY, Preview, next_shown};
 use super::registrations::{self, Registration};
 use super::{Alert, DAY_MILLIS, blocking};
 
@@ -71,6 +73,9 @@ pub(super) struct Notification {
     /// The senders of all stanzas since the last accepted notification. Empty: they are unknown, or too many.
     #[serde(default)]
     senders: BTreeSet<Jid>,
+    /// The stanza that an encrypted notification shows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shown: Option<Alert>,
     /// The time of the newest of these stanzas.
     since: ClusterTime,
     /// The number of times that it was repeated.
@@ -139,21 +144,34 @@ pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
 /// A silent notification takes over the count of an unanswered alert, because that alert can still fail.
 pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], budget: Option<Budget>) {
     let Some(target) = registrations::find(cx.session, registration).cloned() else { return };
+    let only_wakes = alerts.is_empty();
+    let alerts: Vec<_> = alerts.iter().filter(|alert| !alert.muted.contains(&registration)).collect();
+    if alerts.is_empty() && !only_wakes {
+        return;
+    }
     let (now, old) = (cx.step.now, find(cx.session, registration));
     let old = old.filter(|old| !old.is_blocked(cx.session));
     let (old, messages) = (old.as_ref(), alerts.iter().fold(0_u32, |sum, it| sum.saturating_add(it.count)));
     let new = alerts.iter().filter_map(|alert| alert.sender());
     let mut senders: BTreeSet<_> = new.chain(old.iter().flat_map(|old| &old.senders)).cloned().collect();
-    if alerts.is_empty() || old.is_some_and(|old| old.senders.is_empty()) || senders.len() > SENDERS_MAX {
+    if only_wakes || old.is_some_and(|old| old.senders.is_empty()) || senders.len() > SENDERS_MAX {
         senders.clear();
     }
     let waiting = old.filter(|old| old.request.is_none());
     let included = if messages == 0 { old } else { waiting };
     let messages = messages.saturating_add(included.map_or(0, |old| old.messages));
+    let mut shown = included.and_then(|old| old.shown.clone());
+    if waiting.is_none() {
+        // The app server has the call already.
+        shown.iter_mut().for_each(Alert::stop_ringing);
+    }
+    if target.encryption.is_some() {
+        shown = alerts.iter().fold(shown, |shown, new| next_shown(shown, new, now));
+    }
     let delayed = ClusterTime(now.0 + DELAY_MILLIS);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
     let notification =
-        Notification { registration, messages, senders, since: now, retries: 0, request: None, due };
+        Notification { registration, messages, senders, shown, since: now, retries: 0, request: None, due };
     let is_allowed = budget.is_none_or(|Budget { sender, is_call }| {
         let Buckets(buckets) = cx.session.transient().value();
         buckets[sender as usize][usize::from(is_call)].take(1, &RATE, Duration::from_millis(now.0))
@@ -163,6 +181,17 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], bu
     }
     report(cx, &target, PushOutcome::Delayed);
     put(cx, notification);
+}
+
+/// A client has answered or rejected a call. A notification that waits must not ring any more.
+pub(super) fn on_call_answered(cx: &mut Cx<'_, '_>, answer: &Stanza) {
+    let now = cx.step.now;
+    let is_ended = |call: &Alert| call.is_ended_by(&Preview::of(answer, now), now);
+    let ended = all(cx.session).filter(|it| it.shown.as_ref().is_some_and(is_ended));
+    for mut notification in ended.cloned().collect::<Vec<_>>() {
+        notification.shown.iter_mut().for_each(Alert::stop_ringing);
+        put(cx, notification);
+    }
 }
 
 /// Sends the notifications whose time has come.
@@ -187,18 +216,32 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
     }
 }
 
-/// §7. A notification contains neither the text nor the sender of a stanza.
+/// The element `<notification/>`. The app server can read neither the text nor the sender of a stanza.
+fn payload(cx: &Cx<'_, '_>, target: &Registration, notification: &Notification) -> Element {
+    let messages = notification.messages;
+    let shown = notification.shown.as_ref().filter(|alert| !alert.is_blocked(cx.session));
+    let encrypted = shown
+        .and_then(|alert| target.encryption.as_ref()?.element(alert, messages, cx.step.now, cx.step.random));
+    let priority = (target.wants_priority && messages > 0).then(|| el("priority", PRIORITY).text_of("high"));
+    el("notification", ns::PUSH).child(encrypted.unwrap_or_else(|| summary(messages))).children_of(priority)
+}
+
+fn summary(messages: u32) -> Element {
+    let count = Field::text("message-count").value(messages.to_string());
+    let mut summary = Form::new(FormKind::Submit, ns::PUSH_SUMMARY).field(count);
+    if messages > 0 {
+        // App servers give a notification high priority only if it has this field.
+        summary = summary.field(Field::text("last-message-body").value("New message"));
+    }
+    summary.to_element()
+}
+
+/// §7.
 fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notification) {
     if cx.step.options.unavailability(cx.session.address.domain().as_str()).is_some() {
         return cancel(cx, target.number);
     }
-    let count = Field::text("message-count").value(notification.messages.to_string());
-    let mut summary = Form::new(FormKind::Submit, ns::PUSH_SUMMARY).field(count);
-    if notification.messages > 0 {
-        // App servers give a notification high priority only if it has this field.
-        summary = summary.field(Field::text("last-message-body").value("New message"));
-    }
-    let item = el("item", ns::PUBSUB).child(el("notification", ns::PUSH).child(summary.to_element()));
+    let item = el("item", ns::PUBSUB).child(payload(cx, target, &notification));
     let publish = el("publish", ns::PUBSUB).with_some("node", target.node.as_ref()).child(item);
     let options = target.options.as_ref().and_then(|options| xml::parse(options.as_bytes()));
     let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));

@@ -12,6 +12,8 @@ use muster_proto::stanza::{Condition, Facts, Stanza, StanzaError};
 use serde::{Deserialize, Serialize};
 
 use super::DAY_MILLIS;
+use super::encrypted::{Encryption, PRIORITY};
+use super::filters::Filters;
 use crate::is_own;
 
 /// The number of registrations of one account.
@@ -33,6 +35,13 @@ pub(super) struct Registration {
     pub(super) node: Option<String>,
     /// The form that each notification carries, as XML.
     pub(super) options: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) encryption: Option<Encryption>,
+    #[serde(default, skip_serializing_if = "Filters::is_empty")]
+    pub(super) filters: Filters,
+    /// The app server needs `<priority/>` in a notification that the user sees.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) wants_priority: bool,
     /// The resource of the client that enabled it last. It identifies the device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     resource: Option<String>,
@@ -121,7 +130,10 @@ pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
     let seen =
         known.filter(|known| !known.is_outdated(cx.step.date)).map_or(cx.step.date, |known| known.seen);
     let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
-    let new = Registration { number, service, node, options, resource, seen };
+    let (encryption, filters) = (Encryption::parse(&enable)?, Filters::parse(&enable)?);
+    let wants_priority = encryption.is_some() || enable.has_child("priority", PRIORITY);
+    let new =
+        Registration { number, service, node, options, encryption, filters, wants_priority, resource, seen };
     match known {
         // Most clients repeat the request at each login.
         Some(known) if *known == new => return Ok(IqAnswer::Result(None)),

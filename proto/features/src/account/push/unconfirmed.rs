@@ -48,6 +48,7 @@ impl State for Unconfirmed {
             && let Some(last) = self.0.pop()
         {
             new.alert.count = new.alert.count.saturating_add(last.alert.count);
+            new.alert.muted.retain(|number| last.alert.muted.contains(number));
             new.due = new.due.min(last.due);
         }
         self.0.push(new);

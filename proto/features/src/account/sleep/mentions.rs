@@ -6,7 +6,7 @@ use muster_proto::stanza::Stanza;
 use muster_proto::{ns, uri};
 
 /// Whether the message mentions this account, or its nickname in the room.
-pub(super) fn is_mentioned(message: &Stanza, account: &BareJid, room: &BareJid, nick: &str) -> bool {
+pub(crate) fn is_mentioned(message: &Stanza, account: &BareJid, room: &BareJid, nick: &str) -> bool {
     let is_user = |jid: Jid| match jid.to_bare() {
         bare if bare == *room => jid.resource().is_some_and(|it| it.as_str() == nick),
         bare => bare == *account,

@@ -57,13 +57,15 @@ impl Occupancy {
     }
 
     /// The rule for a sleeping device: each message of another user in a private group, and mentions in a public room.
-    pub(super) fn should_notify(&self, session: &Session, message: &Stanza) -> bool {
+    /// The registration of the device can ask for each message.
+    pub(super) fn should_notify(&self, session: &Session, registration: u64, message: &Stanza) -> bool {
         let Some(from) = &message.from else { return false };
         let room = from.to_bare();
         let is_own = all(session).any(|(_, occupancies)| {
             occupancies.get(&room).is_some_and(|occupancy| occupancy.has_nick_of(from))
         });
-        !is_own && (self.is_private || is_mentioned(message, &session.address, &room, &self.nick))
+        let wants_all = self.is_private || push::wants_all(session, registration, &room);
+        !is_own && (wants_all || is_mentioned(message, &session.address, &room, &self.nick))
     }
 }
 

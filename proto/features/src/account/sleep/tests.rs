@@ -469,3 +469,19 @@ fn a_phone_that_has_lost_a_room_by_a_fault_is_woken() {
         assert_eq!((scene.pushes().len(), scene.sleeping()), (pushes, 0), "{code}");
     }
 }
+
+#[test]
+fn the_rule_of_the_app_for_a_room_replaces_that_of_the_server() {
+    for (settings, allow, expected) in
+        [(PUBLIC, "always", [1, 1]), (PRIVATE, "mentioned", [0, 1]), (PRIVATE, "never", [0, 0])]
+    {
+        let mut scene = Scene::new(settings);
+        let phone = scene.phone(PHONE);
+        let room = format!("<room jid='{HALL}' allow='{allow}' nick='Jul'/>");
+        let rules = format!("><groupchat xmlns='tigase:push:filter:groupchat:0'>{room}</groupchat></enable>");
+        scene.world.says(phone, &ENABLE.replace("/>", &rules));
+        scene.join(phone, HALL, "Jul");
+        scene.world.closes(phone);
+        assert_eq!([scene.say("Supper"), scene.say("Jul")], expected, "{allow}");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod app_server;
 mod devices;
+mod encrypted;
 mod rule;
 
 use muster_proto::ns;
