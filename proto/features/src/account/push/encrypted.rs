@@ -5,7 +5,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::ClusterTime;
 use muster_proto::sasl::Hash;
 use muster_proto::secret;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza, StanzaError};
@@ -56,12 +56,12 @@ pub(super) struct Preview {
 struct Call {
     id: String,
     media: Vec<String>,
-    rings_until: Timestamp,
+    rings_until: ClusterTime,
 }
 
 impl Preview {
     /// Parses the stanza.
-    pub(super) fn of(stanza: &Stanza, now: Timestamp) -> Self {
+    pub(super) fn of(stanza: &Stanza, now: ClusterTime) -> Self {
         // The body of an encrypted message only says that the client cannot decrypt it.
         let text = match stanza.facts.contains(Facts::ENCRYPTED) {
             true => Some("Encrypted message".to_owned()),
@@ -76,20 +76,20 @@ impl Preview {
 }
 
 impl Call {
-    fn of(stanza: &Stanza, now: Timestamp) -> Option<Self> {
+    fn of(stanza: &Stanza, now: ClusterTime) -> Option<Self> {
         let children = stanza.facts.contains(Facts::CALL).then(|| stanza.children())?;
         let step = children.iter().find(|child| child.has_ns(JINGLE_MESSAGE) && child.name() != "ringing")?;
         let id = step.attr("id").filter(|id| id.len() <= ID_BYTES_MAX)?.to_owned();
         let is_offered = |media: &&str| step.children().any(|child| child.attr("media") == Some(*media));
         let media = ["audio", "video"].into_iter().filter(is_offered).map(str::to_owned).collect();
         let rings = step.name() == "propose" && !stanza.facts.contains(Facts::DELAY);
-        Some(Self { id, media, rings_until: Timestamp(if rings { now.0 + RING_MILLIS } else { 0 }) })
+        Some(Self { id, media, rings_until: ClusterTime(if rings { now.0 + RING_MILLIS } else { 0 }) })
     }
 }
 
 impl Alert {
     /// The call for which a phone should ring now.
-    fn ringing_call(&self, now: Timestamp) -> Option<&Call> {
+    fn ringing_call(&self, now: ClusterTime) -> Option<&Call> {
         self.preview.as_ref()?.call.as_ref().filter(|call| now < call.rings_until)
     }
 
@@ -99,13 +99,13 @@ impl Alert {
     }
 
     /// Whether a later stanza answers, rejects or retracts this call.
-    pub(super) fn is_ended_by(&self, later: &Preview, now: Timestamp) -> bool {
+    pub(super) fn is_ended_by(&self, later: &Preview, now: ClusterTime) -> bool {
         self.ringing_call(now).zip(later.call.as_ref()).is_some_and(|(call, later)| call.id == later.id)
     }
 }
 
 /// The stanza that a notification shows after one more stanza: a ringing call, or else the newest visible one.
-pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: Timestamp) -> Option<Alert> {
+pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) -> Option<Alert> {
     let rings = |alert: &Alert| alert.ringing_call(now).is_some();
     if new.count > 0 && (rings(new) || !shown.as_ref().is_some_and(rings)) {
         return Some(new.clone());
@@ -123,7 +123,7 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: Timestamp) -> O
 }
 
 /// The JSON that the app reads.
-fn content(alert: &Alert, unread: u32, now: Timestamp) -> Option<Value> {
+fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Value> {
     let (from, preview) = (alert.from.as_ref()?, alert.preview.as_ref()?);
     if let Some(Call { id, media, .. }) = alert.ringing_call(now) {
         return Some(json!({ "unread": unread, "sender": from, "type": "call", "sid": id, "media": media }));
@@ -160,7 +160,13 @@ impl Encryption {
     }
 
     /// The element that replaces the summary. `None`: the alert has no preview, or the content is too large.
-    pub(super) fn element(&self, alert: &Alert, unread: u32, now: Timestamp, random: u64) -> Option<Element> {
+    pub(super) fn element(
+        &self,
+        alert: &Alert,
+        unread: u32,
+        now: ClusterTime,
+        random: u64,
+    ) -> Option<Element> {
         let (iv, encrypted) = self.encrypt(content(alert, unread, now)?.to_string().into_bytes(), random)?;
         let text = Some(STANDARD.encode(encrypted)).filter(|text| text.len() <= self.content_bytes_max)?;
         let element = el("encrypted", ENCRYPT).with("iv", STANDARD.encode(iv));
