@@ -214,7 +214,8 @@ fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site
 #[test]
 fn the_primary_site_learns_of_files_that_a_moved_account_has_left() {
     let configure: fn(SiteId, &mut muster_proto::options::Options) = |_, options| {
-        options.upload = Some(muster_proto::upload::Upload {
+        options.domains.update(DOMAIN, |domain| domain.upload = "upload.verona.lit".into());
+        options.upload = Some(std::sync::Arc::new(muster_proto::upload::Upload {
             url: "https://files.verona.lit".into(),
             secret: [0_u8; 32].into(),
             file_bytes_max: 9,
@@ -222,7 +223,7 @@ fn the_primary_site_learns_of_files_that_a_moved_account_has_left() {
             component_bytes_max: 9,
             days_max: 7,
             bucket: None,
-        });
+        }));
     };
     simulate(Layout { configure, ..Layout::default() }, async |world| {
         let juliet = world.user(PADUA, "juliet").await;
