@@ -5,7 +5,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use crate::machine::Timestamp;
+use crate::machine::ClusterTime;
 use crate::sasl::Hash;
 use crate::sasl::device_passwords::ID_START;
 use crate::stanza::Stanza;
@@ -48,7 +48,7 @@ pub struct ExpiredResource {
     /// The number of handled stanzas of the client.
     pub handled: u32,
     /// The entry is removed at this time.
-    pub until: Timestamp,
+    pub until: ClusterTime,
 }
 
 /// The id for resumption. Clients do not interpret it, and it is only valid for this account.
