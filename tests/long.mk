@@ -95,6 +95,16 @@ long-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a Postgre
 	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
 	python3 -B tests/system/site_recovery.py $(or $(MUSTER),$(QUICK))
 
+SOFTWARE_PACKAGES := sendxmpp libio-socket-ssl-perl go-sendxmpp python3-slixmpp python3-venv libmagic-dev biboumi ngircd tsung openssl
+
+.PHONY: long-software
+long-software: $(if $(MUSTER),,quick) $(if $(PROGRAMS),,long-odd-stanzas) ## Scripts, libraries, gateways and Tsung with their default settings, and odd-stanzas; PROGRAMS=
+	$(call need,dpkg -s $(SOFTWARE_PACKAGES),$(SOFTWARE_PACKAGES),biboumi ngircd)
+	$(call need,command -v npm,nodejs npm)
+	python3 -m venv $(TARGET)/software/venv && $(TARGET)/software/venv/bin/pip install -q slidge==0.4.2
+	npm --prefix $(TARGET)/software install --loglevel=error --no-audit --no-fund --ignore-scripts stanza@12.22.1 strophe.js@5.0.0 @xmldom/xmldom@0.9.12
+	python3 -B tests/interop/software.py $(or $(MUSTER),$(QUICK)) $(TARGET)/software $(PROGRAMS)
+
 .PHONY: long-gajim
 long-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed
 	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)
