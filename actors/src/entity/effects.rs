@@ -7,6 +7,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
 use muster_cluster::{hash64, simulation};
+use muster_proto::accounts::references::is_local;
 use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
@@ -40,8 +41,14 @@ impl EffectNumbering {
 }
 
 /// Whether the effect sends a message that its receiver may store.
-fn is_message<M: EntityKind>(effect: &Effect<M>) -> bool {
-    matches!(effect, Effect::Route(stanza) if matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal)))
+fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
+    let Effect::Route(stanza) = effect else { return false };
+    match stanza.kind {
+        Kind::Message(MessageType::Error) => {
+            stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare(), &context.options))
+        }
+        kind => matches!(kind, Kind::Message(MessageType::Chat | MessageType::Normal)),
+    }
 }
 
 /// Starts the work that the entity at `address` asks for. `None`: the work has failed, and the log has the reason.
@@ -121,7 +128,10 @@ impl<M: EntityKind> EntityActor<M> {
         // The replica holds the pending effects. From here on this owner is responsible for them. But a message
         // is acknowledged only after its receiver has stored it.
         let own = pending.map(|number| {
-            let input = effects.iter().any(is_message).then(|| delivery.completion.clone());
+            let input = effects
+                .iter()
+                .any(|effect| is_message(effect, &self.context))
+                .then(|| delivery.completion.clone());
             self.pending_delivery(number, input.unwrap_or_default())
         });
         // The journal keeps all effects of the step until its writes are done.

@@ -18,6 +18,7 @@ use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::kinds::EntityKind;
+use crate::router::entity_requests::until_safe;
 
 /// The time that other servers and components have to confirm the last presences of rooms.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(5);
@@ -30,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(5);
 
 impl System {
     /// If this is the last node, rooms remove the occupants of other servers and components, and tell them why. Waits until
-    /// these have confirmed it.
+    /// these have confirmed it. Stanzas that still wait for a connection then return as errors.
     pub(super) async fn announce_shutdown(&self) {
         let told = async {
             if !self.is_last() || self.external_occupants().await == 0 {
@@ -47,6 +48,16 @@ impl System {
         };
         if timeout(CONFIRM_TIME_MAX, told).await.is_err() {
             tracing::warn!("some servers have not confirmed that their users are no longer in the rooms");
+        }
+        let refused = until_safe(|done| {
+            let shutdown =
+                |_: &BareJid| Some(Call::Input(Input::Shutdown, DeliveryContext::new(done.clone(), None)));
+            self.context.kinds.of::<RemoteDomain>().call_each(shutdown);
+            self.context.kinds.of::<Component>().call_each(shutdown);
+            done.settle();
+        });
+        if self.is_last() && !matches!(timeout(CONFIRM_TIME_MAX, refused).await, Ok(Ok(()))) {
+            tracing::warn!("some errors for messages to other servers or components may not be stored");
         }
     }
 

@@ -238,6 +238,17 @@ impl Class<'_> {
         self.is_normal_or_chat() && !self.may_be_discarded() && !self.stanza.facts.contains(Facts::NO_STORE)
     }
 
+    /// Whether the stanza tells a client that its message has failed. Errors for chat states and receipts do not count.
+    #[inline]
+    pub fn is_bounce(self) -> bool {
+        let (facts, signals) = (self.stanza.facts, Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER);
+        self.stanza.kind == Kind::Message(MessageType::Error)
+            && facts.contains(Facts::ERROR)
+            && self.stanza.to.as_ref().is_some_and(Jid::is_full)
+            && (self.stanza.id.is_some() || facts.contains(Facts::BODY))
+            && !(facts.intersects(signals) && (Facts::INCIDENTAL | Facts::ERROR | signals).contains(facts))
+    }
+
     /// Whether the message can be discarded without an error if no client takes it.
     pub fn may_be_discarded(self) -> bool {
         self.content == Content::Typing

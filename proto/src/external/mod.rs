@@ -169,7 +169,13 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, step),
             Input::Stanza(stanza) => P::send(self, stanza, step),
             Input::Order(order) => P::handle_order(self, order, step),
-            Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged => {}
+            // The queues end with the last node.
+            Input::Shutdown => {
+                for sid in self.sids(|connection| !connection.queue.is_attached()) {
+                    self.refuse_all(sid, &P::unavailable(&self.address), step);
+                }
+            }
+            Input::AddressesLost(_) | Input::GroupsChanged => {}
             Input::Repair(_) | Input::Outbox(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {

@@ -167,7 +167,8 @@ impl Session {
         }
         let delivery = cx.delivery;
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
-        let delivered = match decide_delivery(stanza.kind, self.exists, resource, &self.resources) {
+        let kind = self.delivery_kind(&stanza, step);
+        let delivered = match decide_delivery(kind, self.exists, resource, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
                 // A client that is in no room can get a message for an earlier session, before its stream is managed. The replica
                 // must record the delivery, or a new owner would repeat it.

@@ -2,6 +2,7 @@
 
 mod apply;
 mod backlog;
+pub mod bounces;
 pub(crate) mod budget;
 mod client;
 pub(crate) mod daily_quota;

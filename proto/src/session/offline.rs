@@ -79,7 +79,9 @@ impl Session {
     /// Stores a message for an absent user. Returns `false` if the message was refused.
     pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) -> bool {
         let class = classify(&stanza);
-        if !class.is_for_offline_store() {
+        if class.is_bounce() {
+            stanza = super::bounces::without_content(&stanza);
+        } else if !class.is_for_offline_store() {
             // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
             if !class.may_be_discarded() {
                 self.refuse_message(&stanza, recipient_unavailable(), step);

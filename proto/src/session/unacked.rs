@@ -161,7 +161,7 @@ impl Session {
                     None => continue,
                 },
             };
-            match stanza.kind {
+            match self.delivery_kind(&stanza, step) {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
                     let stanza =
@@ -171,7 +171,7 @@ impl Session {
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {
                     step.refuse(&stanza, Condition::ServiceUnavailable);
                 }
-                // Answers and notifications without a receiver need no error, also if they come from a room that the
+                // Other answers and notifications without a receiver need no error, also if they come from a room that the
                 // client has left.
                 Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => {}
             }
@@ -180,7 +180,7 @@ impl Session {
 
     /// Delivers the message as if it had just arrived for the account.
     fn redeliver_message(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
-        match decide_delivery(stanza.kind, self.exists, None, &self.resources) {
+        match decide_delivery(self.delivery_kind(&stanza, step), self.exists, None, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
                 self.with_shared_delivery(step, |session, step| {
                     session.deliver_to_sessions(sids, &stanza, step)

@@ -14,7 +14,7 @@ use muster_proto::hooks::{
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::session::delivery::{DeliveryDecision, decide_delivery};
-use muster_proto::session::{Change, Session};
+use muster_proto::session::{Change, Session, bounces};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -135,14 +135,16 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let resource = message.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
     // A message that the account refuses is not archived (§5.1).
     let is_accepted = || {
-        let decision = decide_delivery(message.kind, cx.session.exists, resource, &cx.session.resources);
+        let kind = cx.session.delivery_kind(message, cx.step);
+        let decision = decide_delivery(kind, cx.session.exists, resource, &cx.session.resources);
         matches!(decision, DeliveryDecision::Deliver(_) | DeliveryDecision::StoreOffline)
     };
     let class = classify(message);
     // A private message to the user's own nickname in a room was archived when it was sent.
     let is_reflected = || class.is_own(cx.session) && !is_own(cx, message);
     let is_skipped = || is_reflected() || super::push::ends_registration(cx.session, message);
-    if !class.is_for_account_archive()
+    let is_bounce = cx.session.keeps_bounce(message, cx.step);
+    if !(is_bounce || class.is_for_account_archive())
         || !should_archive(cx, peer)
         || !is_accepted()
         || is_skipped()
@@ -155,7 +157,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let id = copies::id_for(cx.session, message, new);
     archive::stamp(message, &cx.session.address, Some(id));
     if id == new {
-        store(cx, id, message);
+        store(cx, id, is_bounce.then(|| bounces::without_content(message)).as_ref().unwrap_or(message));
     } else {
         // The change replicates the idempotency key of the copy, as the change for a new entry does.
         cx.commit(Change::Archived(cx.session.last_archive_id));
