@@ -85,6 +85,11 @@ impl DeliveryContext {
         Self { completion, key, ..Self::default() }
     }
 
+    /// Whether the input was delivered before, so that its sender must get no error: see [`muster_proto::site::replay`].
+    pub fn is_replay(&self) -> bool {
+        self.arrival.as_ref().is_some_and(|arrival| arrival.is_replay)
+    }
+
     /// The context of an effect that this actor performs for the input.
     pub fn for_effect(&self, actor: u64, name: u64) -> Self {
         self.clone().into_effect(actor, name)

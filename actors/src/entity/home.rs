@@ -145,8 +145,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The effects of a call on an entity that does not exist. `None`: the call can create it.
     fn effects_if_missing(&self, call: &Call) -> Option<Vec<Effect<M>>> {
-        let Call::Input(input, _) = call else { return Some(vec![]) };
+        let Call::Input(input, delivery) = call else { return Some(vec![]) };
         let mut step = Step::new(self.context.env());
+        step.env.arrival = delivery.arrival.as_deref();
         step.out.is_unrecorded = true;
         let exists = self.context.panic_guard.guard(self.address.as_str(), || {
             let mut machine = M::new(self.address.clone());

@@ -42,8 +42,14 @@ pub(super) fn records() -> Vec<Record> {
     ];
     let mut records = samples::of_kind::<Outbox>(outbox::address(SITE, PARTITION).as_str(), changes);
     let cursor = Cursor { producer: 77, number: 10 };
-    let arrival =
-        Arrival { site: SITE, partition: PARTITION, cursor, written_at: Timestamp(4), is_backlog: true };
+    let arrival = Arrival {
+        site: SITE,
+        partition: PARTITION,
+        cursor,
+        written_at: Timestamp(4),
+        is_backlog: true,
+        is_replay: false,
+    };
     let juliet = BareJid::new("juliet@capulet.lit").unwrap();
     let routed = RoutedMessage::Input(Session::ID, juliet, Input::Order(samples::orders().remove(0)));
     let (attempt, arrival) = (Attempt::First, Some(Box::new(arrival)));

@@ -98,14 +98,14 @@ impl NodeContext {
         delivery.completion.settle();
     }
 
-    /// Answers a stanza with an error, unless it is an answer itself.
+    /// Answers a stanza with an error, unless it is an answer itself or a replay.
     pub fn route_error(
         self: &Arc<Self>,
         stanza: &Stanza,
         error: impl Into<StanzaError>,
         delivery: &DeliveryContext,
     ) {
-        if let Some(error) = stanza.error(error) {
+        if let Some(error) = stanza.error(error).filter(|_| !delivery.is_replay()) {
             self.diagnostics.tracer.refused_by_node(stanza, &error);
             self.route(error, delivery.for_effect(REFUSED, 0));
         }

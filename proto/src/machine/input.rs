@@ -155,4 +155,6 @@ pub struct Arrival {
     pub written_at: Timestamp,
     /// The entry has waited, so many more can follow faster than their senders wrote them.
     pub is_backlog: bool,
+    /// This site has handled the entry before its recovery: see [`crate::site::replay`].
+    pub is_replay: bool,
 }

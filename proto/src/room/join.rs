@@ -30,6 +30,12 @@ impl Room {
         let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
             return self.presence_of_account(kind, &stanza, step);
         };
+        if step.options.sites.is_enabled() && !self.has_client(&from) {
+            self.track_lost(&from, kind, &stanza, step);
+            if step.is_replay() {
+                return;
+            }
+        }
         match kind {
             PresenceType::Available => self.available(&from, stanza, step),
             PresenceType::Unavailable if stanza.id.as_deref() == Some(CHECK_ID) => {
@@ -163,7 +169,7 @@ impl Room {
         if self.config.whois == Whois::Anyone { vec![100] } else { vec![] }
     }
 
-    fn may_enter(
+    pub(super) fn may_enter(
         &mut self,
         from: &FullJid,
         jid: &FullJid,

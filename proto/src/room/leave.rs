@@ -70,6 +70,7 @@ impl Room {
             self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, step);
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
+        gone.iter().filter(|_| !is_inactive).for_each(|session| self.mark_lost(session, step));
         self.remove_sessions(gone, 332, step);
     }
 

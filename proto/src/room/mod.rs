@@ -22,6 +22,7 @@ mod join;
 mod kept_sessions;
 mod key;
 mod leave;
+mod lost_sessions;
 mod message;
 pub(crate) mod moved;
 mod nick_index;
@@ -190,6 +191,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<delayed_presence::DelayedPresence>(),
         StateKind::of::<kept_sessions::KeptSessions>(),
         StateKind::of::<key::RoomKey>(),
+        StateKind::of::<lost_sessions::LostSessions>(),
         StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
         StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
@@ -241,7 +243,13 @@ impl Machine for Room {
         self.notice_groups(step);
         match input {
             Input::GroupsChanged => self.follow_groups(step),
-            Input::Stanza(stanza) => self.handle_stanza(stanza, step),
+            Input::Stanza(stanza) => {
+                let first = step.out.effects.len();
+                self.handle_stanza(stanza, step);
+                if step.is_replay() {
+                    step.discard_repeated(first);
+                }
+            }
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, step),
             Input::Repair(repair) => self.repair(repair, step),
             Input::CheckArchive => self.check_archive(step),
@@ -255,7 +263,7 @@ impl Machine for Room {
     fn commit(&mut self, change: Change, step: &mut Step<'_, Self>) {
         self.index_references(&change, step);
         step.record(&change);
-        self.apply(change);
+        if step.options.sites.is_enabled() { self.apply_at_site(change, step) } else { self.apply(change) }
     }
 
     fn apply(&mut self, change: Change) {
@@ -366,6 +374,7 @@ impl Room {
         let (trace, before) = (stanza.trace, step.out.effects.len());
         match stanza.kind {
             Kind::Presence(kind) => self.presence(kind, stanza, step),
+            Kind::Message(kind) if step.arrival.is_some() => self.message_of_site(kind, stanza, step),
             Kind::Message(kind) => self.message(kind, stanza, step),
             Kind::Iq(kind) if stanza.to.as_ref().is_some_and(|to| to.is_full()) => {
                 self.relay(kind, stanza, step);

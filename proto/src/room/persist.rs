@@ -12,6 +12,7 @@ use super::config::{Config, Whois};
 use super::history::History;
 use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
+use super::lost_sessions::LostSessions;
 use super::{Room, Subject};
 use crate::archive::HISTORY;
 use crate::authorization::Requester;
@@ -351,7 +352,10 @@ impl Room {
         writes
             .extend(self.affiliations.iter().flat_map(|(user, entry)| self.entry_writes(user, Some(entry))));
         writes.extend(self.history_writes());
-        let states = self.features.to_json().filter(|(name, _)| *name != KeptSessions::NAME);
+        let states = self
+            .features
+            .to_json()
+            .filter(|(name, _)| *name != KeptSessions::NAME && *name != LostSessions::NAME);
         writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
         writes.extend(self.kept_session_writes());
         writes

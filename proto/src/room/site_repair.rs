@@ -36,10 +36,16 @@ impl Room {
         match phase {
             RepairStep::Refresh => {
                 let there = sessions.filter(|jid| step.options.may_have_been_at(jid, site));
-                let to: Vec<Jid> = there.map(|jid| jid.clone().into()).collect();
-                if !to.is_empty() {
-                    deliver(check(self.address.clone(), CHECK_ID), to, step);
+                let there: Vec<FullJid> = there.cloned().collect();
+                // The previous home has not stored its own sessions.
+                if step.options.sites.homes().has_moved(self.address.as_str()) {
+                    self.store_sessions(&there, step);
                 }
+                deliver(
+                    check(self.address.clone(), CHECK_ID),
+                    there.into_iter().map(Jid::from).collect(),
+                    step,
+                );
             }
             RepairStep::Forget(is_gone) => {
                 let gone: Vec<_> = sessions.filter(|jid| is_gone(&jid.to_bare())).cloned().collect();

@@ -117,8 +117,14 @@ mod tests {
         let mut session = world.session("juliet@capulet.lit").unwrap().clone();
         let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
         let (now, cursor) = (Timestamp(1), Cursor::default());
-        let arrival =
-            Arrival { site: SiteId(1), partition: Partition(0), cursor, written_at: now, is_backlog: true };
+        let arrival = Arrival {
+            site: SiteId(1),
+            partition: Partition(0),
+            cursor,
+            written_at: now,
+            is_backlog: true,
+            is_replay: false,
+        };
         let (options, features) = (&options(), &Features::new(vec![]));
         let env = Env {
             now: ClusterTime(1),

@@ -114,6 +114,9 @@ impl Session {
         {
             return step.route(result);
         }
+        if step.arrival.is_some() && self.handle_comparison(&stanza, step) {
+            return;
+        }
         let caused_load = self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
         if self.exists || stanza.is_answer() || caused_load {
             return self.handle_inbound(stanza, step);
@@ -126,17 +129,29 @@ impl Session {
                 }
                 session.handle_inbound(stanza, step);
             }
+            Err(_) if step.is_replay() => {}
             Err(error) => step.refuse(&stanza, store_error(&error)),
         });
     }
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.
     pub(super) fn handle_inbound(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        // The step of a replay can also release deferred stanzas of the account's clients.
+        let replayed_from =
+            stanza.from.as_ref().filter(|from| step.is_replay() && !self.is_own(from)).cloned();
+        let (kind, first) = (stanza.kind, step.out.effects.len());
         match stanza.kind {
             Kind::Message(_) => {
                 self.with_shared_delivery(step, |session, step| session.filter_and_deliver(stanza, step))
             }
             Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, step),
+        }
+        if let Some(from) = replayed_from {
+            step.discard_repeated(first);
+            // The user's answer to a subscription stanza can be lost.
+            if matches!(kind, Kind::Presence(_)) {
+                self.compare_subscription(&from.to_bare(), None, step);
+            }
         }
     }
 

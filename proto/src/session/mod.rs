@@ -28,6 +28,7 @@ pub mod strangers;
 pub mod stream_management;
 mod subscribing;
 pub mod subscription;
+pub mod subscription_repair;
 mod transient;
 mod unacked;
 mod unloaded;

@@ -13,10 +13,10 @@ use crate::classify::classify;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, State};
 use crate::machine::{ClusterTime, Effect, Env, Machine, Step};
-use crate::room;
 use crate::site::SiteId;
-use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
+use crate::site::repair::{CHECK_ID, REMOVED_ID, Repair, RepairStep, check};
 use crate::stanza::{Kind, PresenceType, Stanza};
+use crate::{ns, room};
 
 /// The size of the directed presence that a client keeps for one receiver, in bytes. A larger one is repeated without content.
 const DIRECTED_BYTES_MAX: usize = 1_024;
@@ -120,18 +120,14 @@ impl Session {
                 }
             }
             // The confirmation of a request to enter can be among the lost stanzas.
-            RepairStep::LeaveRooms(is_selected) => {
-                self.give_up_rooms(&|_, room| is_selected(room), true, step)
-            }
+            RepairStep::LeaveRooms(is_selected) => self.give_up_rooms(&*is_selected, true, step),
             RepairStep::Recovered => {
                 let options = step.options;
-                let is_lost =
-                    |client: &Resource, room: &BareJid| client.has_joined(room) && options.is_at(room, site);
-                self.give_up_rooms(&is_lost, true, step);
+                self.give_up_rooms(&|room| options.is_at(room, site), true, step);
             }
             RepairStep::Forget(is_selected) => {
                 self.doubt_clients(site, &|_| true, true, step);
-                self.give_up_rooms(&|_, room| is_selected(room), false, step);
+                self.give_up_rooms(&*is_selected, false, step);
             }
         }
     }
@@ -165,17 +161,11 @@ impl Session {
     }
 
     /// Tells clients that they are no longer in these rooms. A room that still exists gets unavailable presence.
-    fn give_up_rooms(
-        &mut self,
-        is_lost: &dyn Fn(&Resource, &BareJid) -> bool,
-        exists: bool,
-        step: &mut Step<'_, Self>,
-    ) {
+    fn give_up_rooms(&mut self, is_lost: &dyn Fn(&BareJid) -> bool, exists: bool, step: &mut Step<'_, Self>) {
         let is_occupant = |to: &Jid| to.is_full() && step.options.conference(to.domain().as_str()).is_some();
         let mut lost = vec![];
         for client in &self.resources {
-            let addresses =
-                client.directed.iter().filter(|to| is_occupant(to) && is_lost(client, &to.to_bare()));
+            let addresses = client.directed.iter().filter(|to| is_occupant(to) && is_lost(&to.to_bare()));
             lost.extend(addresses.map(|to| (client.sid, client.jid.clone(), to.clone())));
         }
         for (sid, client, occupant) in lost {
@@ -240,6 +230,15 @@ impl Session {
         let (sid, room) = (client.sid, from.to_bare());
         let was_joined = client.has_joined(&room);
         let is_joined = is_available && client.sends_presence_to(&room);
+        // Until this probe, the room can accept messages of the client as a backlog.
+        if was_joined
+            && !is_available
+            && step.arrival.is_some()
+            && client.sends_presence_to(&room)
+            && !changes_nickname(presence)
+        {
+            step.route(check(client.jid.clone(), REMOVED_ID).with_to(from.clone()));
+        }
         if is_joined != was_joined {
             // A room may never have confirmed a departure. So the limit of directed presence bounds this state.
             let joined = client.joined_rooms().filter(|it| it.len() > client.directed.len());
@@ -276,6 +275,13 @@ impl Session {
     fn change_client<S: State>(&mut self, sid: u64, change: &S::Change, step: &mut Step<'_, Self>) {
         self.commit(Change::ClientFeature(sid, FeatureChange::new::<S>(change)), step);
     }
+}
+
+/// XEP-0045 §7.6.
+fn changes_nickname(presence: &Stanza) -> bool {
+    presence
+        .child("x", ns::MUC_USER)
+        .is_some_and(|x| x.children().any(|child| child.attr("code") == Some("303")))
 }
 
 /// The presence that removes a client from a room with status 333.

@@ -39,6 +39,8 @@ pub struct Received {
     pub bytes: usize,
     /// An earlier connection may have carried it.
     pub may_be_repeated: bool,
+    /// See [`super::replay`].
+    pub is_replay: bool,
     /// Its age at its arrival.
     pub age: Duration,
     /// The time of its arrival.

@@ -75,6 +75,8 @@ pub struct Batch {
     pub elapsed: u64,
     /// An earlier connection may have carried the entries up to this number.
     pub repeated_until: u64,
+    /// The receiving site has once confirmed the entries up to this number: see [`super::replay`].
+    pub delivered_until: u64,
     /// The number and the length of each entry.
     pub entries: Vec<(u64, usize)>,
 }

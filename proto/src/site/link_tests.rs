@@ -45,7 +45,15 @@ fn at(producer: u64, number: u64) -> Cursor {
 }
 
 fn receive(inbox: &mut Inbox, cursor: Cursor, content: Content) {
-    inbox.receive(Received { cursor, content, bytes: 100, may_be_repeated: false, age: START, at: START });
+    inbox.receive(Received {
+        cursor,
+        content,
+        bytes: 100,
+        may_be_repeated: false,
+        is_replay: false,
+        age: START,
+        at: START,
+    });
 }
 
 /// The numbers of all entries that can be routed now.
@@ -240,7 +248,14 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     let append =
         |name| Effect::<Session>::Persist(vec![Write::Append(Key::new(name, juliet), 1, vec![])], None);
     let (partition, cursor) = (Partition(2), at(1, 5));
-    let arrival = Arrival { site: TOKYO, partition, cursor, written_at: Timestamp(0), is_backlog: false };
+    let arrival = Arrival {
+        site: TOKYO,
+        partition,
+        cursor,
+        written_at: Timestamp(0),
+        is_backlog: false,
+        is_replay: false,
+    };
     assert!(!receipts::record(&mut [append(UPLOADS.name)], juliet, &arrival));
     let mut effects = [append(ARCHIVE.name), append(OFFLINE.name)];
     assert!(receipts::record(&mut effects, juliet, &arrival));

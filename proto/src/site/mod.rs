@@ -16,6 +16,7 @@ pub mod outbox;
 pub mod reads;
 pub mod receipts;
 pub mod repair;
+pub mod replay;
 pub mod table;
 pub mod trust;
 

@@ -14,10 +14,19 @@ use crate::machine::{ClusterTime, LostAddresses};
 use crate::options::Options;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
+crate::store::table! {
+    /// By another site and a bucket of the home registry: the generations of this site and of that one, at the last comparison of
+    /// subscriptions. See [`crate::session::subscription_repair`].
+    pub SITE_COMPARED: Map<str, [u64; 2]> = "site-compared", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
+
 /// The time in which another site must repeat the presence of a doubted client, in milliseconds.
 pub const DOUBT_MILLIS: u64 = 20_000;
 /// The id of a check between a client and a room, and of the unavailable presence that answers it.
 pub(crate) const CHECK_ID: &str = "site-check";
+/// The id of the probe with which an account tells a room of another site that a client knows of its removal.
+pub(crate) const REMOVED_ID: &str = "site-removed";
 /// The id of the check of a sleeping device. Such a device has no list of occupants that could be outdated.
 pub const SLEEPER_CHECK_ID: &str = "site-check-asleep";
 
@@ -43,7 +52,7 @@ pub enum RepairStep {
     LeaveRooms(LostAddresses),
     /// The site was recovered without the occupants of its rooms. Clients leave these rooms, and are told to enter again.
     ///
-    /// A check is not enough. A replayed request can make a client an occupant again, while its list of occupants is outdated.
+    /// A check is not enough. The answer to a client that is still entering can be lost, and a replay gets no answer.
     Recovered,
     /// The site was removed with these accounts and rooms.
     Forget(LostAddresses),

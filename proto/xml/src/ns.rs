@@ -127,6 +127,8 @@ pub const GUEST: &str = "urn:muster:guest";
 pub const SEALED_SENDER: &str = "urn:muster:sealed-sender";
 /// Requests of a local account to a local room about its occupants.
 pub const OCCUPANTS: &str = "urn:muster:occupants";
+/// The subscription state that two accounts compare after the recovery of a site.
+pub const SUBSCRIPTION: &str = "urn:muster:subscription";
 /// The resources of a local account that must not get a presence.
 pub const HIDDEN: &str = "urn:muster:hidden";
 /// Avatars, the picture (XEP-0084).

@@ -12,6 +12,7 @@ pub(crate) mod lost;
 pub(crate) mod moves;
 pub(crate) mod records;
 mod routing;
+mod subscriptions;
 mod trust;
 mod unlocated;
 pub(crate) mod upkeep;
@@ -142,6 +143,7 @@ impl Homes {
             exchange::start(self.clone());
             upkeep::start(self.clone());
             lost::start(self.clone());
+            subscriptions::start(self.clone());
         }
     }
 

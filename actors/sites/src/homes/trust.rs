@@ -70,7 +70,7 @@ impl Homes {
         let text = format!("This was not delivered: the site {} may not send it.", options.site_name(from));
         let error = Condition::PolicyViolation.text(text).of_type(ErrorType::Wait);
         let error = if fits { error } else { Refusal::Oversized.error(options.sites.me(), options) };
-        if let Some(error) = content.error(content.class(options), error) {
+        if let Some(error) = content.error(content.class(options), error).filter(|_| !delivery.is_replay()) {
             self.router.route(error, delivery.for_effect(REFUSED, 0));
         }
         Ok(false)

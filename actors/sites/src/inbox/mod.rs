@@ -35,6 +35,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::LocalSite;
+use crate::homes::moves::held::HeldEntries;
 use crate::links::frames::{read_frame, write_json};
 use crate::logs::{LogId, NODE_TIME_MAX, log_metrics};
 
@@ -235,6 +236,7 @@ impl InboxTask {
                     content,
                     bytes,
                     may_be_repeated,
+                    is_replay: number <= batch.delivered_until,
                     age,
                     at,
                 });
@@ -398,7 +400,11 @@ impl InboxTask {
     }
 
     async fn route(&self, entry: Received, age: Duration) -> io::Result<()> {
-        let (local, Received { cursor, mut content, .. }) = (&self.local, entry);
+        let (local, Received { cursor, mut content, is_replay, .. }) = (&self.local, entry);
+        if is_replay {
+            content.restrict_to_replay(&local.options);
+            HeldEntries::mark_replay(&mut content);
+        }
         let written_at =
             Timestamp(now().0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
         let is_backlog = age >= BACKLOG_AGE_MIN;
@@ -409,11 +415,12 @@ impl InboxTask {
         let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
-        let arrival = Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog };
+        let arrival =
+            Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog, is_replay };
+        delivery.arrival = Some(Box::new(arrival));
         if !local.homes.admit_content(self.site, &content, &delivery).await.map_err(io::Error::other)? {
             content = Content::Empty;
         }
-        delivery.arrival = Some(Box::new(arrival));
         match content {
             Content::Stanza(stanza)
                 if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.options) =>

@@ -33,6 +33,8 @@ impl Logs {
         let is_removed =
             self.options.sites.table().is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
         let refusal = match class {
+            // The receiver has taken this stanza along to its new home.
+            _ if delivery.is_replay() => return delivery.completion.settle(),
             // No site forwards stanzas for another.
             _ if delivery.arrival.is_some() => Refusal::Misdirected,
             _ if is_removed => Refusal::Removed,

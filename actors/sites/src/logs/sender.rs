@@ -240,7 +240,7 @@ impl OutboxTask {
         tokio::select! {
             biased;
             ended = self.read_confirmations(reader, position, &unconfirmed) => ended,
-            ended = self.send_entries(writer, position, status.last, &unconfirmed) => ended,
+            ended = self.send_entries(writer, position, &status, &unconfirmed) => ended,
         }
     }
 
@@ -288,13 +288,14 @@ impl OutboxTask {
         &self,
         mut writer: impl AsyncWrite + Unpin,
         mut position: u64,
-        repeated_until: u64,
+        at_start: &Status,
         unconfirmed: &Unconfirmed,
     ) -> io::Result<()> {
         let (began, mut page_entries) = (Instant::now(), FIRST_PAGE_ENTRIES);
         let header = |producer| {
             let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-            Batch { producer, now: now(), elapsed, repeated_until, entries: vec![] }
+            let (repeated_until, delivered_until) = (at_start.last, at_start.delivered);
+            Batch { producer, now: now(), elapsed, repeated_until, delivered_until, entries: vec![] }
         };
         let has_window = || unconfirmed.borrow().iter().map(|(_, bytes)| bytes).sum::<usize>() < WINDOW_BYTES;
         // The first heartbeat gives the inbox the usual transit time.

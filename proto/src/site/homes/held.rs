@@ -33,6 +33,9 @@ pub struct HeldEntry {
     pub at: Timestamp,
     /// A stanza or an order.
     pub content: Content,
+    /// See [`crate::site::replay`].
+    #[serde(default)]
+    pub is_replay: bool,
 }
 
 /// The writer of one log. Serialised, it is its own snapshot.
@@ -93,13 +96,15 @@ impl Machine for HeldStanzas {
         };
         if let Some(error) = self.refusal(content.class(step.options), step) {
             self.commit(Change::Measured(self.size.0, self.size.1), step);
-            return content.stanza().into_iter().for_each(|stanza| step.refuse(stanza, error.clone()));
+            let refused = content.stanza().filter(|_| !step.is_replay());
+            return refused.into_iter().for_each(|stanza| step.refuse(stanza, error.clone()));
         }
         let id = crate::archive::next_id(self.last_id, step.date);
         let entry = MOVE_HELD.encode(&HeldEntry {
             id,
             at: step.arrival.map_or(step.date, |it| it.written_at),
             content,
+            is_replay: step.is_replay(),
         });
         self.commit(Change::Appended(id, entry.len() as u64), step);
         let append = Write::Append(MOVE_HELD.key(&self.address), id, entry);

@@ -40,6 +40,8 @@ pub struct Log {
     pub(super) tail: Totals,
     /// The other site has all entries up to this number.
     pub(super) confirmed: u64,
+    /// The highest value of `confirmed`, which falls when the other site is recovered.
+    pub(super) delivered: u64,
     /// The entries up to this number have expired.
     pub(super) expired: u64,
     /// The number of unconfirmed entries among them that never expire.
@@ -96,6 +98,7 @@ impl Log {
     }
 
     pub(super) fn confirm(&mut self, number: u64) {
+        self.delivered = self.delivered.max(self.confirmed).max(number);
         self.confirmed = number;
         while self.checkpoints.pop_back_if(|checkpoint| checkpoint.number > number).is_some() {}
         if number >= self.expired {
@@ -142,6 +145,7 @@ impl Log {
             segments: self.segments.clone(),
             trimmed: self.trimmed.number,
             confirmed: self.confirmed,
+            delivered: self.delivered,
             written,
             last: self.last,
             entries: self.tail.entries.saturating_sub(self.head.entries) + self.kept,
@@ -162,6 +166,8 @@ pub struct Status {
     pub trimmed: u64,
     /// The other site has the entries up to this number.
     pub confirmed: u64,
+    /// The highest value of `confirmed`.
+    pub delivered: u64,
     /// The store has the entries up to this number.
     pub written: u64,
     /// The number of the last entry.

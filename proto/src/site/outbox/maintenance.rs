@@ -27,6 +27,8 @@ fn replay_step(env: &Env<'_>) -> u64 {
 impl Outbox {
     /// The time at which an entry of this time expires. The entries for a removed site expire at once.
     fn expiry(&self, at: Timestamp, env: &Env<'_>) -> Timestamp {
+        // A restored log can have entries that were delivered since. They must wait for the cursors of the other site.
+        let at = env.options.sites.recovered_at().map_or(at, |recovered_at| at.max(recovered_at));
         match self.is_removed(env) {
             true => Timestamp(0),
             false => {
@@ -121,7 +123,9 @@ impl Outbox {
                 break;
             }
             (log.expired, log.head) = (number, header.before.with(content.len() as u64));
-            if matches!(header.class, Class::Answer | Class::Reserved) && !is_removed {
+            if (matches!(header.class, Class::Answer | Class::Reserved) || number <= log.delivered)
+                && !is_removed
+            {
                 log.kept += 1;
             } else {
                 log.lost_slots.extend(header.class.needs_repair().then_some(header.slot));
@@ -171,7 +175,9 @@ impl Outbox {
         let Some((header, content)) = decoded else { return self.set_aside(number, entry) };
         let refusal = if self.is_removed(step) { Refusal::Removed } else { Refusal::Expired };
         self.progress.events.push(Event::Refused(refusal));
-        if let Some(error) = content.error(header.class, refusal.error(self.site, step.options)) {
+        if number > self.log.delivered
+            && let Some(error) = content.error(header.class, refusal.error(self.site, step.options))
+        {
             step.route(error);
         }
         vec![SITE_LOG.remove(self.address(), number)]

@@ -66,6 +66,21 @@ pub(crate) struct HeldEntries {
     entries: Vec<HeldEntry>,
 }
 
+impl HeldEntries {
+    /// If the content is such a notice, marks its entries as replays.
+    pub(crate) fn mark_replay(content: &mut Content) {
+        if let Content::Notice { name, notice } = content
+            && name.as_str() == Self::NAME
+            && let Some(serde_json::Value::Array(entries)) = notice.get_mut("entries")
+        {
+            entries
+                .iter_mut()
+                .filter(|entry| entry.is_object())
+                .for_each(|entry| entry["is_replay"] = true.into());
+        }
+    }
+}
+
 impl SiteNotice for HeldEntries {
     const NAME: &'static str = "move-held";
 
@@ -84,7 +99,10 @@ impl SiteNotice for HeldEntries {
         {
             local.homes.keep_records(from, vec![entry]).await?;
         }
-        for held in std::mem::take(&mut self.entries) {
+        for mut held in std::mem::take(&mut self.entries) {
+            if held.is_replay {
+                held.content.restrict_to_replay(&local.options);
+            }
             let is_for_address =
                 matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
             if is_for_address
@@ -98,7 +116,7 @@ impl SiteNotice for HeldEntries {
 
     fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
         let (options, refusal) = (&local.options, Refusal::Expired);
-        for HeldEntry { id, content, .. } in self.entries {
+        for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay) {
             let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
             error.into_iter().for_each(|error| local.router.route(error, delivery.for_effect(REFUSED, id)));
         }
@@ -368,7 +386,7 @@ impl Homes {
         let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me(), now());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
-            for (number, HeldEntry { id, at, content }) in (2..).zip(entries) {
+            for (number, HeldEntry { id, at, content, is_replay }) in (2..).zip(entries) {
                 let cursor = Cursor { producer, number: id };
                 if !stored.iter().any(|stored| stored.covers(cursor)) {
                     let age = sent_at.0.saturating_sub(at.0);
@@ -383,7 +401,7 @@ impl Homes {
                     self.deliver_entry(
                         (&address, awaits_copy),
                         content,
-                        Arrival { site, partition, cursor, written_at, is_backlog },
+                        Arrival { site, partition, cursor, written_at, is_backlog, is_replay },
                         delivery,
                     );
                 }
@@ -428,7 +446,8 @@ impl Homes {
             // The address has begun its next move, or its data has not been replayed yet.
             _ => self.options.location(address),
         };
-        delivery.arrival = (!matches!(location, Location::At(_))).then(|| Box::new(arrival));
+        delivery.arrival =
+            (arrival.is_replay || !matches!(location, Location::At(_))).then(|| Box::new(arrival));
         self.pass_content(location, content, delivery);
     }
 }
