@@ -6,6 +6,7 @@
 mod ask;
 mod gather;
 mod input;
+mod replay;
 mod socket;
 mod time;
 

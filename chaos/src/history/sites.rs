@@ -254,7 +254,7 @@ impl History {
         };
         let is_there = |subject| self.home_at(subject, lag.start) == Some(*site);
         let acked = message.acked_at.unwrap_or(Duration::MAX);
-        // Another site repeats its messages to a room, but the recovered room has no occupants.
+        // Another site repeats its messages to a room, but the recovered room sends them to no other site.
         let is_for_room = message.kind == Kind::Room && is_there(Movable::Room(message.to));
         message.composed_at <= lag.end
             && (is_there(Movable::Account(message.from)) && acked >= lag.start

@@ -51,7 +51,7 @@ fn written(xml: &[u8]) -> Option<SentMessage> {
     parser.feed(b"<stream>");
     parser.feed(xml);
     parser.next()?;
-    let stanza = parser.next()?;
+    let stanza = parser.next().filter(|stanza| stanza.attr("type") != Some("error"))?;
     Message::read(stanza.attr("id")?)
 }
 

@@ -281,6 +281,18 @@ fn expired_messages_return_once_and_notices_stay() {
 }
 
 #[test]
+fn a_delivered_message_does_not_expire_when_a_recovered_site_needs_it_again() {
+    let mut fixture = Fixture::new();
+    let last = fixture.append(1, &chat("a"));
+    fixture.input(Input::Confirmed(last));
+    fixture.input(Input::Confirmed(0));
+    fixture.now.0 += 8 * DAY;
+    fixture.wait(30 * SECOND);
+    fixture.restart();
+    assert_eq!((fixture.errors.len(), fixture.stored(), fixture.status().delivered), (0, 1, last));
+}
+
+#[test]
 fn a_request_times_out_after_thirty_seconds_unless_it_is_confirmed() {
     let mut fixture = Fixture::new();
     let confirmed = fixture.append(1, &request("confirmed"));

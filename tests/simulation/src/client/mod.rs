@@ -394,8 +394,10 @@ impl Client {
                         let is_room = message.kind == Kind::Room;
                         // A client that has not entered yet cannot send messages: another client may be creating the
                         // room.
-                        let may_speak = !is_room || session.is_in(message.to, &format!("u{me}"));
-                        if is_room {
+                        let is_current = of == session.number;
+                        let may_speak =
+                            !is_room || is_current && session.is_in(message.to, &format!("u{me}"));
+                        if is_room && is_current {
                             // The client is not in the room, whatever it was told before, and enters again.
                             session.rooms.remove(&message.to);
                         }

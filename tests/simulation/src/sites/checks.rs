@@ -154,10 +154,11 @@ impl Checks {
     fn may_be_lost(&self, message: &Message, delivery: &Delivery) -> bool {
         let is_after_standby = self.standby_time.get().is_some_and(|time| delivery.acked > Some(time));
         let is_from_lost_site = self.plan.recovered() == Some(HOMES[message.from]);
-        // A room refuses the message of a lost occupant. The error needs the session that has sent the message.
+        // A room refuses the message of a lost occupant. Only the archive has an error that has died with a session.
         let loses_room = self.plan.loses(VERONA) || self.plan.moves(&room("r0")) && self.plan.loses_a_site();
         let has_lost_error = message.kind == Kind::Room
             && (loses_room || self.plan.small_outboxes)
+            && (self.plan.loses(HOMES[message.from]) || !self.plan.is_resident(message.from))
             && delivery.session != self.oracle.last_session(message.from);
         is_after_standby && is_from_lost_site || has_lost_error
     }

@@ -9,6 +9,7 @@ mod homes;
 mod invariants;
 mod logs;
 mod moves;
+mod recovery;
 mod shared;
 mod steps;
 mod trust;

@@ -1,0 +1,144 @@
+//! What the users of other sites notice after a backlog has expired, and after a site has restarted or was recovered.
+
+use muster_proto::BareJid;
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::session::roster::{REQUESTS, ROSTER};
+use muster_proto::store::Key;
+
+use super::*;
+
+const ERROR: &str = "type='error'";
+
+/// The number of entries with this text in an archive.
+async fn archived(world: &World, site: SiteId, key: Key, text: &str) -> usize {
+    let entries = world.site(site).store.log(key).await;
+    entries.iter().filter(|xml| String::from_utf8_lossy(xml).contains(text)).count()
+}
+
+#[test]
+fn the_error_for_an_expired_message_waits_for_its_sender() {
+    let layout =
+        Layout { configure: |_, options| options.links.backlog_seconds_max = 20, ..Layout::default() };
+    simulate(layout, async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "juliet").await);
+        world.cut_off(PADUA);
+        sleep(seconds(20)).await;
+        romeo.chat(juliet.bare(), "letter");
+        romeo.acknowledged().await;
+        drop(romeo);
+        sleep(seconds(40)).await;
+        assert_eq!(archived(&world, VERONA, ARCHIVE.key(account("romeo")), ERROR).await, 1);
+        let phone = world.connect(VERONA, 0, "romeo", "phone").await.unwrap();
+        phone.send("<presence/>");
+        phone.expect_all(&[ERROR, "id='letter'", "remote-server-timeout"]).await;
+    });
+}
+
+#[test]
+fn a_restarted_room_accepts_only_what_its_occupants_have_written() {
+    simulate(Layout::default(), async |world| {
+        let (juliet, tomb) = (world.user(PADUA, "juliet").await, room("padua-tomb"));
+        juliet.enter(&tomb, "J").await;
+        let mut users = vec![];
+        for name in ["stays", "leaves", "kicked", "muted"] {
+            let user = world.user(VERONA, name).await;
+            user.enter(&tomb, name).await;
+            users.push((name, user));
+        }
+        world.cut_off(PADUA);
+        sleep(seconds(20)).await;
+        for item in ["<item nick='kicked' role='none'/>", "<item nick='muted' role='visitor'/>"] {
+            let query = format!("<query xmlns='http://jabber.org/protocol/muc#admin'>{item}</query>");
+            assert!(juliet.ask("set", &tomb, &query).await.has("type='result'"));
+        }
+        users.iter().for_each(|(name, user)| user.say(&tomb, name));
+        sleep(seconds(2)).await;
+        drop(users.remove(1));
+        world.restart(PADUA).await;
+        world.heal();
+        for (name, user) in &users[1..] {
+            user.expect_all(&[ERROR, &format!("id='{name}'")]).await;
+        }
+        let (_, user) = &users[0];
+        user.expect_all(&["code='110'", "code='333'"]).await;
+        user.say(&tomb, "outside");
+        user.expect_all(&[ERROR, "id='outside'"]).await;
+        assert!(world.wait_for_empty_backlogs(seconds(60)).await);
+        for (name, count) in [("stays", 1), ("leaves", 1), ("kicked", 0), ("muted", 0)] {
+            let author = format!("from='{tomb}/{name}'");
+            assert_eq!(archived(&world, PADUA, HISTORY.key(&tomb), &author).await, count, "{name}");
+        }
+    });
+}
+
+#[test]
+fn a_replay_restores_archives_and_shows_nothing_at_other_sites() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, nurse) = (world.user(VERONA, "romeo").await, world.user(VERONA, "nurse").await);
+        let (juliet, moved) = (world.user(PADUA, "juliet").await, world.user(PADUA, "moved").await);
+        let (tomb, new_room) = (room("padua-tomb"), room("padua-new"));
+        juliet.enter(&tomb, "J").await;
+        nurse.enter(&tomb, "N").await;
+        sleep(seconds(2)).await;
+        let standby = world.site(PADUA).store.snapshot();
+        juliet.enter(&new_room, "J").await;
+        let new_user = world.user(PADUA, "new").await;
+        for room in [&tomb, &new_room] {
+            romeo.enter(room, "R").await;
+            romeo.say(room, "spoken");
+        }
+        nurse.say(&tomb, "spoken");
+        for receiver in [&juliet, &moved, &new_user] {
+            romeo.chat(receiver.bare(), "letter");
+            receiver.expect("<body>letter").await;
+        }
+        world.move_address(moved.bare(), VERONA).await.unwrap();
+        assert!(world.wait_for_empty_backlogs(seconds(60)).await);
+        drop((romeo.take(), nurse.take()));
+        world.kill(PADUA, true);
+        world.recover(PADUA, &standby).await;
+        sleep(seconds(60)).await;
+        for seen in [romeo.take(), nurse.take()] {
+            assert!(!seen.is_empty() && seen.iter().all(|it| it.has("code='333'")), "{seen:#?}");
+        }
+        assert_eq!(archived(&world, PADUA, HISTORY.key(&tomb), "<body>spoken").await, 2);
+        assert_eq!(archived(&world, PADUA, ARCHIVE.key(juliet.bare()), "<body>letter").await, 1);
+    });
+}
+
+/// The stored `to` and `from` of an account for a contact. No request may be open.
+async fn subscription(world: &World, user: &User, contact: &User) -> (bool, bool) {
+    let (store, contact) =
+        (world.site(world.home(user.bare()).unwrap()).store, BareJid::new(contact.bare()).unwrap());
+    let item = store.select(ROSTER.get(user.bare(), &contact)).await.unwrap_or_default();
+    assert!(!item.ask && store.select(REQUESTS.get(user.bare(), &contact)).await.is_none());
+    (item.to, item.from)
+}
+
+#[test]
+fn subscriptions_agree_after_a_recovery_and_only_the_primary_site_restores_them() {
+    simulate(Layout::default(), async |world| {
+        let (juliet, romeo) = (world.user(PADUA, "juliet").await, world.user(VERONA, "romeo").await);
+        let (paris, friar) = (world.user(VERONA, "paris").await, world.user(MANTUA, "friar").await);
+        let nurse = world.user(MANTUA, "nurse").await;
+        juliet.befriend(&paris).await;
+        juliet.befriend(&nurse).await;
+        sleep(seconds(2)).await;
+        let standby = world.site(PADUA).store.snapshot();
+        juliet.befriend(&romeo).await;
+        juliet.befriend(&friar).await;
+        for (user, contact) in [(&juliet, &paris), (&paris, &juliet)] {
+            let item = format!("<item jid='{}' subscription='remove'/>", contact.bare());
+            user.ask("set", "", &format!("<query xmlns='jabber:iq:roster'>{item}</query>")).await;
+            sleep(seconds(2)).await;
+        }
+        world.kill(PADUA, true);
+        world.recover(PADUA, &standby).await;
+        sleep(seconds(60)).await;
+        for (contact, exists) in [(&romeo, true), (&nurse, true), (&paris, false), (&friar, false)] {
+            let both =
+                [subscription(&world, &juliet, contact).await, subscription(&world, contact, &juliet).await];
+            assert_eq!(both, [(exists, exists); 2], "{}", contact.address);
+        }
+    });
+}
