@@ -15,6 +15,12 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 long-outages: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
+IMPAIRMENTS := node-disk-full,node-no-descriptors$(if $(filter redis postgres,$(STORE)),$(,)node-no-store$(,)node-starved)
+
+.PHONY: long-impaired
+long-impaired: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## One node lacks disk space, descriptors, STORE or processor time, for a minute each
+	$(CHAOS) run --muster $(QUICK) --out var/impaired $(EACH_ONCE) --store $(STORE) --fault $(IMPAIRMENTS)
+
 .PHONY: long-store
 long-store: needs ## The storage contract against your server: URL=postgres://… (an empty database) or redis://HOST:PORT; PASSWORD_FILE= TLS=1 CA=
 	STORE_URL='$(URL)' STORE_PASSWORD_FILE='$(abspath $(PASSWORD_FILE))' STORE_TLS='$(TLS)' STORE_CA='$(abspath $(CA))' \

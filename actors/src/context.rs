@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{Cluster, Encoded, Incarnation, Role, Slot, simulation};
+use muster_cluster::{Cluster, Encoded, Fitness, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::{GroupId, Totals};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Connect, Env, SocketId, ToSocket};
@@ -114,6 +114,8 @@ pub struct Lifecycle {
     pub draining: AtomicBool,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
     pub settled: AtomicBool,
+    /// The best fitness that descriptors and disk permit. `None`: they were not tested.
+    pub(crate) resources: Mutex<Option<Fitness>>,
 }
 
 /// The parts of a [`NodeContext`].

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, join, join_all};
 use jid::Jid;
-use muster_cluster::{Role, Slot};
+use muster_cluster::{Incarnation, Member, Role, Slot};
 use muster_proto::accounts::AccountQuery;
 use muster_proto::groups::GroupId;
 use muster_proto::machine::{self, Read};
@@ -210,7 +210,10 @@ impl NodeContext {
 
     /// Reports the state of this node's queue to the other nodes. Called twice a second.
     pub fn report_queue_state(&self) {
-        let (outage, state) = (&self.store_outage, self.storage.queue_state());
+        // No message waits for the writes of a node that has not gone up.
+        let (outage, table) = (&self.store_outage, self.membership.table());
+        let is_active = table.member_of(Incarnation(self.membership.me())).is_some_and(Member::is_active);
+        let state = if is_active { self.storage.queue_state() } else { QueueState::Normal };
         if outage.report(self.membership.me(), state) || state != QueueState::Normal {
             for node in self.membership.others() {
                 if self.send(node, NodeMessage::WriteQueue(state)).is_err() {

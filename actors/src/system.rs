@@ -4,6 +4,7 @@ mod accounts;
 mod connections;
 mod diagnostics;
 mod domains;
+mod fitness;
 mod gauges;
 mod leaving;
 mod lists;
@@ -247,6 +248,7 @@ impl System {
         tasks.critical("timers", self.clone().run_periodic_tasks());
         tasks.serve("join", async move || system.join().await);
         follow_settings(&self.context);
+        self.report_fitness();
         self
     }
 
@@ -349,7 +351,10 @@ impl System {
         if self.context.lifecycle.leaving.load(Ordering::Relaxed) {
             return Err("about to drain: waiting until load balancers have noticed");
         }
-        // The store is not checked. Existing sessions continue without it, and all other nodes have lost it, too.
+        // A node stays ready without the store if its peers have lost it, too.
+        if let Some(why) = self.why_withdrawn() {
+            return Err(why);
+        }
         if self.context.is_fenced() && self.context.membership.epoch() > 0 {
             return Err(self.why_no_lease());
         }

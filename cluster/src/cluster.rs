@@ -21,8 +21,8 @@ use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::{Body, BodyError, Unreadable};
 use crate::{
-    Config, Conflict, Incarnation, Liveness, Load, NodeId, RoutingTable, SendError, StartError, State,
-    Status, TlsMaterial, TransitionError, View, ViewRegister, metrics, thread,
+    Config, Conflict, Fitness, Incarnation, Liveness, Load, NodeId, RoutingTable, SendError, StartError,
+    State, Status, TlsMaterial, TransitionError, View, ViewRegister, clock, metrics, thread,
 };
 
 /// A message between nodes.
@@ -438,6 +438,24 @@ impl<M: Message> Cluster<M> {
     /// Reports this node's load to the others by gossip.
     pub fn report_load(&self, load: Load) {
         *self.shared.load.lock() = load;
+    }
+
+    /// Reports what the application has measured. After the first call, a node without a call for three seconds counts as slow.
+    pub fn report_fitness(&self, fitness: Fitness) {
+        self.shared.meter.lock().report = Some((fitness, clock::now()));
+    }
+
+    /// Whether the application should test the store with a write: this node lacks the store, or a member wants to withdraw.
+    pub fn needs_write_probe(&self) -> bool {
+        let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
+        let mut members = reports.values().filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
+        members.any(|(report, member)| report.alive && report.fitness.next_state(member.state).is_some())
+            || self.shared.meter.lock().fitness == Fitness::NoStore
+    }
+
+    /// The impairment because of which this node is not ready. It stays until the node returns.
+    pub fn withdrawn_for(&self) -> Option<Fitness> {
+        if self.is_ready() { None } else { self.shared.health.lock().withdrawn_for }
     }
 
     /// Whether this node is up in the view, has read the register, has links to a majority, and holds its lease.

@@ -15,6 +15,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::gossip::DatagramCipher;
+use crate::health::Advice;
 use crate::link::{self, Event, LinkContext, Receivers, Remote};
 use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
@@ -192,6 +193,7 @@ impl<'a> MembershipDriver<'a> {
     pub(crate) async fn run(mut self, commands: &mut mpsc::UnboundedReceiver<Command>) -> ExitReason {
         let mut tick = interval(if self.resources.is_stand_alone() { TICK_STAND_ALONE } else { TICK });
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.check_health();
         loop {
             let input = tokio::select! {
                 // A fixed order lets a simulation repeat the run. Links bound the number of events.
@@ -204,6 +206,7 @@ impl<'a> MembershipDriver<'a> {
                 _ = tick.tick() => {
                     self.reap_tasks();
                     self.refresh_all_peers();
+                    self.check_health();
                     self.step(Input::Tick);
                     self.update_metrics();
                     None
@@ -235,6 +238,29 @@ impl<'a> MembershipDriver<'a> {
                 return self.end(ExitReason::Stop);
             }
         }
+    }
+
+    /// Measures this node, and tells [`Membership`] whether it withdraws or returns.
+    fn check_health(&mut self) {
+        if self.resources.is_stand_alone() {
+            return;
+        }
+        let (NodeResources { shared, config, .. }, now) = (self.resources, crate::clock::now());
+        let remotes = self.context.remotes.load();
+        let rtts = || remotes.values().filter(|remote| remote.is_up()).filter_map(|remote| remote.rtt());
+        // A single link does not show which of its ends is slow.
+        let rtt = rtts().min().filter(|_| rtts().count() > 1).unwrap_or_default();
+        let lacks_register = self.membership.view().epoch > 0 && !self.membership.is_register_up();
+        let fitness = shared.meter.lock().tick(lacks_register, rtt, now);
+        let roles = if config.weight == 0 { Roles::EDGE } else { config.roles };
+        let advice = match self.desired_state {
+            DesiredState::Draining => Advice::Serve,
+            _ => shared.health.lock().advise(roles, fitness, || shared.status(), now),
+        };
+        if matches!(advice, Advice::Withdraw(_)) && self.resources.log_throttle.due("withdrawal").is_some() {
+            tracing::error!(cause = ?fitness, "this node withdraws, because other nodes can do its work better");
+        }
+        self.membership.set_advice(advice);
     }
 
     fn end(&self, end: ExitReason) -> ExitReason {

@@ -16,7 +16,7 @@ pub(crate) use encryption::DatagramCipher;
 
 use crate::log_throttle::LogThrottle;
 use crate::map::{HashMap, HashSet};
-use crate::{GossipReport, Incarnation, Load, Member, NodeId};
+use crate::{Fitness, GossipReport, Incarnation, Load, Member, NodeId};
 
 /// How often a node gossips, each time with three others.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -32,6 +32,7 @@ const VERSION: &str = "version";
 const EPOCH: &str = "epoch";
 const LOAD: &str = "load";
 const MISSING: &str = "missing";
+const FITNESS: &str = "fitness";
 const REGISTER: &str = "register";
 
 /// The gossip of one incarnation. Ends when dropped.
@@ -103,8 +104,16 @@ impl Gossip {
         let _ = self.handle.gossip(address);
     }
 
-    /// Reports this node's epoch, load and missing links to the others.
-    pub(crate) async fn publish(&self, epoch: u64, load: Load, missing: u16, register: bool) {
+    /// Reports this node's epoch, load, missing links and fitness to the others.
+    pub(crate) async fn publish(
+        &self,
+        epoch: u64,
+        load: Load,
+        missing: u16,
+        register: bool,
+        fitness: Fitness,
+    ) {
+        let fitness = serde_json::to_string(&fitness).expect("a fitness is a name");
         let load = serde_json::to_string(&load).expect("a load has only numbers and a name");
         self.handle
             .with_chitchat(|chitchat| {
@@ -113,6 +122,7 @@ impl Gossip {
                 state.set(LOAD, &load);
                 state.set(MISSING, missing);
                 state.set(REGISTER, register);
+                state.set(FITNESS, &fitness);
             })
             .await;
     }
@@ -153,5 +163,6 @@ fn read(state: &NodeState, incarnation: Incarnation, alive: bool) -> GossipRepor
         load: state.get(LOAD).and_then(|l| serde_json::from_str(l).ok()).unwrap_or_default(),
         missing: state.get(MISSING).and_then(|m| m.parse().ok()).unwrap_or_default(),
         register: state.get(REGISTER).and_then(|r| r.parse().ok()),
+        fitness: state.get(FITNESS).and_then(|f| serde_json::from_str(f).ok()).unwrap_or_default(),
     }
 }

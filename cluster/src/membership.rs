@@ -20,6 +20,7 @@ mod tests;
 
 use std::time::Duration;
 
+use crate::health::Advice;
 use crate::lease::Lease;
 use crate::map::HashSet;
 use crate::{Config, Conflict, Incarnation, Limits, Member, NodeId, State, View};
@@ -144,6 +145,8 @@ pub(crate) struct Membership {
     /// The source of the identity that this node writes into the view. None in a simulation.
     config: Option<Config>,
     desired_state: DesiredState,
+    /// Restricts [`DesiredState::Up`] while this node is impaired.
+    advice: Advice,
     view: View,
     /// When this node received the view.
     view_received_at: Duration,
@@ -188,6 +191,7 @@ impl Membership {
             is_stand_alone,
             config: None,
             desired_state,
+            advice: Advice::Serve,
             view: View::default(),
             view_received_at: Duration::ZERO,
             register_call: None,
@@ -207,6 +211,11 @@ impl Membership {
     /// The node enters only a view that permits the identity of this configuration.
     pub(crate) fn with_identity(self, config: Option<Config>) -> Membership {
         Membership { config, ..self }
+    }
+
+    /// Sets the advice for the current view. It takes effect with the next input.
+    pub(crate) fn set_advice(&mut self, advice: Advice) {
+        self.advice = advice;
     }
 
     /// The current view.
@@ -383,6 +392,10 @@ impl Membership {
         self.lease.set_view(&self.view);
         self.voted_against.clear();
         self.resigned = None;
+        if self.advice != Advice::Serve {
+            // Another node may have withdrawn first.
+            self.advice = Advice::Wait;
+        }
         out.push(Effect::Adopt { view: self.view.clone(), broadcast });
         let end = self.view.member(&self.me.node).and_then(|mine| {
             if mine.replaces(&self.me) {

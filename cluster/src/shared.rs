@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::gossip::NodeReports;
+use crate::health::{FitnessMeter, Health};
 use crate::link::Remotes;
 use crate::tls::Tls;
 use crate::{
@@ -35,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) tls: Arc<ArcSwap<Option<Tls>>>,
     pub(crate) reports: ArcSwap<NodeReports>,
     pub(crate) load: Mutex<Load>,
+    pub(crate) meter: Mutex<FitnessMeter>,
+    pub(crate) health: Mutex<Health>,
     pub(crate) ready: AtomicBool,
     pub(crate) is_register_up: AtomicBool,
     /// The time until which this node may act as an owner, in microseconds of [`crate::clock`]. The highest number
@@ -66,6 +69,8 @@ impl Shared {
             tls: Arc::new(ArcSwap::from_pointee(tls)),
             reports: ArcSwap::default(),
             load: Mutex::default(),
+            meter: Mutex::default(),
+            health: Mutex::default(),
             ready: AtomicBool::new(false),
             is_register_up: AtomicBool::new(false),
             // A single node has an unlimited lease.

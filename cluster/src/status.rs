@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, Member, NodeId};
+use crate::{Fitness, Incarnation, Member, NodeId};
 
 /// The load of a node, as it reports it by gossip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,6 +145,8 @@ pub struct GossipReport {
     pub missing: u16,
     /// Whether it reaches the view register, and writes there for nodes that do not. None: its version does not say.
     pub register: Option<bool>,
+    /// Whether the node can do its work.
+    pub fitness: Fitness,
 }
 
 #[cfg(test)]

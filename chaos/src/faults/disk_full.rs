@@ -14,7 +14,7 @@ pub(super) const DISK_FULL: Fault = Fault {
 };
 
 /// Less than a page and a frame of the write-ahead log, so the store can write nothing.
-const FILE_BYTES_MAX: u64 = 4096;
+pub(super) const FILE_BYTES_MAX: u64 = 4096;
 
 /// Runs `meanwhile` while the disk is full.
 pub(super) fn during(

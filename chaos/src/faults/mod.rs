@@ -7,6 +7,7 @@ mod cut;
 mod directory;
 mod disk_full;
 mod drain;
+mod impaired;
 mod injection;
 mod isolate;
 mod join;
@@ -103,6 +104,10 @@ const BY_NAME: &[Fault] = &[
     outage::DISK_OUTAGE,
     outage::OUTAGE_CRASH,
     outage::OUTAGE_CRASH_ALL,
+    impaired::DISK_FULL,
+    impaired::NO_DESCRIPTORS,
+    impaired::NO_STORE,
+    impaired::STARVED,
     crash_all::CRASH_ALL,
     rotate::ROTATE,
     POISON,

@@ -67,7 +67,8 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
         let known = context.epoch.load(Ordering::Relaxed);
         let load = *shared.load.lock();
         let missing = shared.missing.load(Ordering::Relaxed);
-        gossip.publish(known, load, missing, shared.is_register_up.load(Ordering::Relaxed)).await;
+        let fitness = shared.meter.lock().fitness;
+        gossip.publish(known, load, missing, shared.is_register_up.load(Ordering::Relaxed), fitness).await;
         handle_received(gossip.reports().await, known, shared, context);
     }
 }
@@ -138,7 +139,9 @@ pub(super) async fn simulated_gossip(
         let (incarnation, link, version) = (me.incarnation, me.link, String::new());
         let missing = shared.missing.load(Ordering::Relaxed);
         let register = Some(shared.is_register_up.load(Ordering::Relaxed));
-        let mine = GossipReport { alive: true, incarnation, version, epoch, link, load, missing, register };
+        let fitness = shared.meter.lock().fitness;
+        let mine =
+            GossipReport { alive: true, incarnation, version, epoch, link, load, missing, register, fitness };
         handle_received(environment.gossip(mine).into_iter().collect(), epoch, &shared, &context);
     }
 }

@@ -16,7 +16,9 @@ impl MembershipDriver<'_> {
         if !self.ticks.is_multiple_of(TICKS_PER_REPORT) {
             return;
         }
-        if self.ticks_without_lease >= TICKS_WITHOUT_LEASE {
+        if self.ticks_without_lease >= TICKS_WITHOUT_LEASE
+            && self.resources.shared.health.lock().withdrawn_for.is_none()
+        {
             self.log_missing_majority();
         }
         for remote in self.context.remotes.load().values() {

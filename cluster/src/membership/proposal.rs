@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{DesiredState, Effect, Membership, RETRY_AFTER};
+use crate::health::Advice;
 use crate::{Identity, Incarnation, Member, NodeId, State, View};
 
 /// After this time without an answer, the register counts as unreachable.
@@ -84,14 +85,18 @@ impl Membership {
     /// The next view that this node wants, if it wants a change.
     fn next(&mut self, now: Duration, out: &mut Vec<Effect>) -> Option<View> {
         let me = self.me.incarnation;
+        let may_serve = self.advice == Advice::Serve;
         let Some(mine) = self.view.member_of(me) else {
             return if self.desired_state == DesiredState::Gone {
                 self.left = true;
                 None
             } else {
-                Some(self.view_with_self())
+                may_serve.then(|| self.view_with_self())
             };
         };
+        if let (DesiredState::Up, Advice::Withdraw(state)) = (self.desired_state, self.advice) {
+            return self.view.with_state(me, state);
+        }
         match (self.desired_state, mine.state) {
             (DesiredState::Gone, State::Joining | State::Up | State::Draining) => {
                 return self.view.with_state(me, State::Down);
@@ -99,11 +104,11 @@ impl Membership {
             (DesiredState::Draining, State::Joining | State::Up) => {
                 return self.view.with_state(me, State::Draining);
             }
-            (DesiredState::Up, State::Draining) => return self.view.with_state(me, State::Up),
-            (DesiredState::Up, State::Joining) if self.may_go_up() => {
+            (DesiredState::Up, State::Draining) if may_serve => return self.view.with_state(me, State::Up),
+            (DesiredState::Up, State::Joining) if may_serve && self.may_go_up() => {
                 return self.view.with_state(me, State::Up);
             }
-            (DesiredState::Up, State::Up) | (DesiredState::Draining, State::Draining)
+            (DesiredState::Up | DesiredState::Draining, State::Up | State::Draining)
                 if self.should_leave(mine.state, now) =>
             {
                 tracing::warn!(

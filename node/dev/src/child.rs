@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 /// A child process. Dropping it kills it.
 pub struct Process(Child);
@@ -45,6 +45,17 @@ impl Process {
     pub fn limit_files(&self, bytes_max: Option<u64>) -> anyhow::Result<()> {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
         prlimit(pid, Resource::Fsize, Rlimit { current: bytes_max, maximum: None })?;
+        Ok(())
+    }
+
+    /// Bounds the number of its file descriptors. `None`: the hard limit, which it has inherited.
+    pub fn limit_descriptors(&self, count_max: Option<u64>) -> anyhow::Result<()> {
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        prlimit(
+            Some(Pid::from_child(&self.0)),
+            Resource::Nofile,
+            Rlimit { current: count_max.or(maximum), maximum },
+        )?;
         Ok(())
     }
 

@@ -243,6 +243,16 @@ pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHeal
             let what = format!("{} is down. Its accounts and rooms have moved to other nodes.", member.node);
             let fix = "Start it again on its machine: systemctl start muster. Its log says why it ended. If it is permanently gone, \
                        remove it on the page Cluster, or with: muster node remove.";
+            let is_running = seen
+                .seen
+                .gossip
+                .as_ref()
+                .is_some_and(|it| it.alive && it.fitness > muster_cluster::Fitness::Normal);
+            let fix = if is_running {
+                "It has withdrawn, and its /ready names the cause. It returns after the repair."
+            } else {
+                fix
+            };
             warnings.push(warning(Severity::Error, what, fix));
         }
         let lacking = seen.seen.gossip.as_ref().map_or(0, |gossip| gossip.load.lacking);

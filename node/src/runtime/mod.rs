@@ -20,6 +20,7 @@ pub(crate) mod log;
 pub(crate) mod members_file;
 pub(crate) mod metrics;
 pub(crate) mod proxy_protocol;
+pub(crate) mod resources;
 pub(crate) mod retention;
 pub(crate) mod sealing;
 pub(crate) mod secrets;

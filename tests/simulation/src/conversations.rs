@@ -2,6 +2,7 @@
 
 mod added_kind;
 mod groups;
+mod impaired;
 mod limits;
 mod outages;
 mod pubsub;

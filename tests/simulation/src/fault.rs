@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_cluster::Fitness;
 use muster_proto::store::StoreError;
 use tokio::time::sleep;
 
@@ -37,6 +38,10 @@ pub enum Fault {
     DiskFull,
     /// The store does not answer this node.
     StoreCut(HostId),
+    /// A process runs for only 100 ms in each 600 ms.
+    Starve(HostId),
+    /// A process reports a lack of descriptors or disk space.
+    Exhaust(HostId, Fitness),
     /// The register loses its newest views.
     RollBack(usize),
     /// A node is stopped in order.
@@ -140,7 +145,7 @@ pub fn fault(nodes: usize, rng: &mut Rng) -> Fault {
         12 => Fault::CutOneWay(one, other),
         13..15 => Fault::Slow(one, other, rng.millis(20, 400)),
         15..17 => Fault::Drop(one, other),
-        // Only scenes use `StoreCut` and `KillAll`.
+        // Only scenes use `StoreCut`, `Starve`, `Exhaust` and `KillAll`.
         17 if one < other => Fault::DiskFull,
         17 => Fault::StoreAway,
         18 => Fault::RollBack(1 + rng.below(3)),
@@ -199,6 +204,8 @@ impl ScheduledFault {
                 for_a_time(self.lasts, |is_on| store.fail_writes(is_on.then(error))).await;
             }
             Fault::StoreCut(place) => for_a_time(self.lasts, |is_on| store.cut(place, is_on)).await,
+            Fault::Starve(place) => starve(nodes, place, self.lasts).await,
+            Fault::Exhaust(place, fitness) => exhaust(nodes, place, fitness, self.lasts).await,
             Fault::RollBack(most) => {
                 let lost = store.roll_back(most);
                 note!(history, "the register has lost {lost} views");
@@ -223,6 +230,22 @@ impl ScheduledFault {
 
 async fn cut(network: &Network, ways: &[(HostId, HostId)], lasts: Duration) {
     for_a_time(lasts, |is_on| ways.iter().for_each(|(from, to)| network.cut(*from, *to, is_on))).await;
+}
+
+async fn starve(nodes: &Nodes, place: HostId, lasts: Duration) {
+    for _ in 0..lasts.as_millis() / 600 {
+        for_a_time(Duration::from_millis(500), |is_on| nodes.pause(place, is_on)).await;
+        // The runner polls a continued node only when a timer fires.
+        for _ in 0..10 {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+async fn exhaust(nodes: &Nodes, place: HostId, fitness: Fitness, lasts: Duration) {
+    nodes.ask(place, |system| system.report_resources(fitness));
+    sleep(lasts).await;
+    nodes.ask(place, |system| system.report_resources(Fitness::Proven));
 }
 
 /// Switches a fault on, and off after this time.

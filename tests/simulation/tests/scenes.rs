@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_cluster::Limits;
+use muster_cluster::{Fitness, Limits};
 use muster_simulation::{Fault, ScheduledFault, Script, play_script};
 
 fn scene(nodes: usize, at: u64, lasts: u64, fault: Fault) {
@@ -332,4 +332,16 @@ fn acknowledged_messages_survive_the_death_of_all_nodes() {
     scene(3, 2_000, 1_000, Fault::KillAll);
     // The receiver's node cannot write, but the sender's node can.
     scenes(3, &[(1_000, 4_000, Fault::StoreCut(1)), (4_500, 1_000, Fault::KillAll)]);
+}
+
+#[test]
+fn a_node_that_is_impaired_for_a_long_time_withdraws_once_and_loses_nothing() {
+    for (seed, nodes) in (0..).zip([2, 3, 3, 5]) {
+        let calm = play(seed, nodes, &[]);
+        for (fault, views) in
+            [(Fault::StoreCut(1), 3), (Fault::Starve(1), 3), (Fault::Exhaust(1, Fitness::NoDisk), 2)]
+        {
+            assert_eq!(play(seed, nodes, &[(1_000, 45_000, fault.clone())]) - calm, views, "{fault:?}");
+        }
+    }
 }

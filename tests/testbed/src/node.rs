@@ -106,6 +106,14 @@ impl Node {
         self.process.as_ref().map_or(Ok(()), |process| process.limit_files(bytes_max))
     }
 
+    /// Bounds the number of file descriptors of its process. `None` removes the bound.
+    ///
+    /// # Errors
+    /// A system call fails.
+    pub fn limit_descriptors(&mut self, count_max: Option<u64>) -> anyhow::Result<()> {
+        self.process.as_ref().map_or(Ok(()), |process| process.limit_descriptors(count_max))
+    }
+
     /// From the next start on it runs the other build.
     pub fn change_build(&mut self) {
         if let Some(other) = &mut self.other {

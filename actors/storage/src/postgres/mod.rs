@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::Config;
+use super::remote::worker::Worker;
 use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
 pub(super) use scan::scan;
@@ -42,11 +43,15 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let connect = move || async move {
         schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
+        let mut workers: Vec<_> = (0..connections).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
+        // Each slot uses one connection, so a node must not start with only some of them.
+        for worker in &mut workers {
+            worker.probe().await.map_err(StartError::PostgresUnreachable)?;
+        }
         tokio::spawn(muster_cluster::critical::task(
             "store-maintenance",
             maintenance::repeat(server.clone()),
         ));
-        let workers: Vec<_> = (0..connections).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
         Ok::<_, StartError>((workers, true))
     };
     let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;

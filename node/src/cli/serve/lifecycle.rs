@@ -147,6 +147,7 @@ async fn start_tasks(
     logins::start(system, config);
     users::resume_operations(system.clone());
     crate::runtime::retention::start(system.clone());
+    crate::runtime::resources::watch(system.clone(), config.node.data.clone());
     system.maintain_lists();
     let loader = system.clone();
     shared.tasks.serve("sleeping-accounts", async move || loader.load_sleeping_accounts().await);

@@ -19,7 +19,7 @@ fn message(kind: &str, to: &str, number: usize) -> String {
 }
 
 /// The number of stanzas that the server has acknowledged, after it had time for all.
-async fn acknowledged(client: &mut Connection) -> usize {
+pub(super) async fn acknowledged(client: &mut Connection) -> usize {
     client.send("<r xmlns='urn:xmpp:sm:3'/>").await.unwrap();
     let elements = drain(client).await;
     elements.iter().rfind(|element| element.name == "a").unwrap().attr("h").unwrap().parse().unwrap()

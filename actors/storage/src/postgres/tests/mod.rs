@@ -58,6 +58,15 @@ fn postgres_holds_the_contract() {
 }
 
 #[test]
+fn a_store_opens_only_with_all_its_connections() {
+    let server = start_server();
+    contract::run(async {
+        let opened = super::open(&Config { connections: 51, ..config(&server) }).await;
+        assert!(matches!(opened, Err(StartError::PostgresUnreachable(_))));
+    });
+}
+
+#[test]
 fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
     let server = start_server();
     contract::run(async {

@@ -1,0 +1,110 @@
+//! Tests the threads of this node and its access to the store. The cluster decides from the result whether the node withdraws.
+
+use std::time::Duration;
+
+use muster_cluster::{Fitness, State};
+use muster_proto::archive::ARCHIVE;
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::write_queue::QueueState;
+use tokio::time::{Instant, timeout};
+
+use super::{System, TICK};
+use crate::storage::{Batch, Pending, Retry, Storage};
+use crate::tasks::Next;
+
+/// A node can take more work if all its threads and the store answer within this time.
+const PROVEN_WITHIN: Duration = Duration::from_millis(300);
+/// A node lacks the store if a probe takes this time.
+const LATE_AFTER: Duration = Duration::from_secs(1);
+/// Probes continue for this time after their cause, because an impairment can be intermittent.
+const PROBE_FOR: Duration = Duration::from_secs(3);
+/// The number of record owners in a probe. Their slots lie on different servers of a sharded store.
+const PROBE_OWNERS: usize = 16;
+
+/// Tests the store with one write at a time. A query would not do, because a store with a full disk answers it.
+#[derive(Default)]
+struct WriteProbe {
+    running: Option<(Instant, Pending<()>)>,
+    needed_at: Option<Instant>,
+}
+
+impl WriteProbe {
+    /// Removes entries that do not exist, from the main store and from that of archives. The store still writes the batch's number.
+    fn start(&mut self, storage: &dyn Storage) {
+        let owners = (0..PROBE_OWNERS).map(|number| format!("probe {number}"));
+        let writes =
+            owners.flat_map(|owner| [OFFLINE.remove(&owner, 1), ARCHIVE.remove(&owner, 1)]).collect();
+        let batch = Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::unfenced(writes) };
+        self.running = Some((Instant::now(), storage.write(batch)));
+    }
+
+    /// Waits briefly for the running write.
+    async fn result(&mut self) -> Fitness {
+        let Some((since, answer)) = &mut self.running else { return Fitness::Normal };
+        let (answer, took) = (timeout(PROVEN_WITHIN, answer).await, since.elapsed());
+        if answer.is_ok() {
+            self.running = None;
+        }
+        match answer {
+            _ if took >= LATE_AFTER => Fitness::NoStore,
+            Ok(Ok(())) if took < PROVEN_WITHIN => Fitness::Proven,
+            _ => Fitness::Normal,
+        }
+    }
+}
+
+impl System {
+    /// Reports the best fitness that the descriptors and the disk of this process permit.
+    pub fn report_resources(&self, fitness: Fitness) {
+        *self.context.lifecycle.resources.lock() = Some(fitness);
+    }
+
+    /// Reports twice a second. A thread that hangs stops the reports, which the cluster notices.
+    pub(super) fn report_fitness(&self) {
+        let (system, mut probe) = (self.clone(), WriteProbe::default());
+        self.tasks().every("fitness", TICK, async move || {
+            let is_alone = system.context.membership.is_alone();
+            let fitness = if is_alone { Fitness::Normal } else { system.measure_fitness(&mut probe).await };
+            system.cluster.report_fitness(fitness);
+            Ok(Next::Interval)
+        });
+    }
+
+    async fn measure_fitness(&self, probe: &mut WriteProbe) -> Fitness {
+        let (began, storage) = (Instant::now(), &*self.context.storage);
+        for executor in &self.context.executors {
+            executor.barrier().await;
+        }
+        if self.cluster.needs_write_probe() || storage.queue_state() != QueueState::Normal {
+            probe.needed_at = Some(Instant::now());
+        }
+        let is_needed = probe.needed_at.is_some_and(|at| at.elapsed() < PROBE_FOR);
+        if is_needed && probe.running.is_none() && self.cluster.status().register {
+            probe.start(storage);
+        }
+        let fitness = match probe.result().await {
+            _ if !storage.is_reachable() => Fitness::NoStore,
+            Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => Fitness::Normal,
+            fitness => fitness,
+        };
+        fitness.max(self.context.lifecycle.resources.lock().unwrap_or(Fitness::Proven))
+    }
+
+    /// Whether changes would lack their required second copy if an owner withdrew.
+    fn needs_all_owners(&self) -> bool {
+        let table = self.cluster.table();
+        self.context.repair.copies_min > 1
+            && table.view().voters().filter(|it| it.state == State::Up).count() <= 2
+    }
+
+    /// Why this node has no slots, if an impairment is the reason.
+    pub(super) fn why_withdrawn(&self) -> Option<&'static str> {
+        match self.cluster.withdrawn_for()? {
+            Fitness::Proven | Fitness::Normal => None,
+            Fitness::NoDisk => Some("withdrawn: this node could not write to node.data"),
+            Fitness::NoDescriptors => Some("withdrawn: this node ran out of file descriptors"),
+            Fitness::NoStore => Some("withdrawn: this node could not use the store, and other nodes could"),
+            Fitness::Slow => Some("withdrawn: this node was much slower than other nodes"),
+        }
+    }
+}

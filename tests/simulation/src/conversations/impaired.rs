@@ -1,0 +1,80 @@
+//! Conversations while one node is alive but cannot do its work.
+
+use muster_cluster::{Fitness, State};
+use muster_proto::archive::ARCHIVE;
+
+use super::outages::acknowledged;
+use super::*;
+use crate::fault::{Fault, ScheduledFault};
+use crate::rng::Rng;
+
+const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(10);
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// The epoch and the state of a node, as the first node sees them.
+fn view(scene: &FaultTargets, place: usize) -> (u64, State) {
+    let status = scene.nodes.status(0).unwrap();
+    (status.epoch, status.nodes[place].seen.member.state)
+}
+
+fn begin_for_a_minute(scene: &FaultTargets, fault: Fault) {
+    let act = ScheduledFault { at: Duration::ZERO, lasts: MINUTE, fault };
+    tokio::task::spawn_local(act.play(scene.clone(), Rng::new(0)));
+}
+
+#[test]
+fn an_impaired_node_withdraws_in_ten_seconds_and_its_peers_serve_all_accounts() {
+    for (place, fault, state) in [
+        (1, Fault::StoreCut(1), State::Down),
+        (2, Fault::StoreCut(2), State::Down),
+        (1, Fault::Starve(1), State::Down),
+        (2, Fault::Exhaust(2, Fitness::NoDisk), State::Draining),
+        (1, Fault::Exhaust(1, Fitness::NoDescriptors), State::Draining),
+    ] {
+        on_three_nodes(0, 8, 0, async move |scene, mut clients| {
+            clients[0].send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            wait_for(&mut clients[0], "<enabled").await;
+            let (epoch, _) = view(&scene, place);
+            begin_for_a_minute(&scene, fault.clone());
+            sleep(Duration::from_secs(1)).await;
+            for number in 1..8 {
+                clients[0].send(&burst(&format!("u{number}@{DOMAIN}/r"), "chat", 1)).await.unwrap();
+            }
+            sleep(WITHDRAWAL_TIME_MAX - Duration::from_secs(1)).await;
+            assert_eq!(view(&scene, place), (epoch + 1, state), "{fault:?}");
+            assert_eq!(acknowledged(&mut clients[0]).await, 7, "{fault:?}");
+            let why = scene.nodes.ask(place, |system| system.is_ready()).unwrap().unwrap_err();
+            assert!(why.starts_with("withdrawn"), "{fault:?}: {why}");
+            for number in 0..8 {
+                let mut client = Connection::open(&scene.network, 0, &format!("u{number}")).await.unwrap();
+                ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+            }
+            assert_eq!(view(&scene, place), (epoch + 1, state), "{fault:?}");
+            sleep(MINUTE).await;
+            assert!(scene.nodes.is_ready(place), "{fault:?}");
+            for number in 1..8 {
+                assert_eq!(scene.store.log(ARCHIVE.key(format!("u{number}@{DOMAIN}"))).await.len(), 1);
+            }
+        });
+    }
+}
+
+#[test]
+fn no_node_withdraws_if_most_are_impaired() {
+    for faults in [
+        vec![Fault::StoreAway],
+        vec![Fault::DiskFull],
+        vec![Fault::StoreCut(1), Fault::StoreCut(2)],
+        (0..3).map(Fault::Starve).collect(),
+    ] {
+        on_three_nodes(0, 1, 0, async move |scene, mut clients| {
+            let before = view(&scene, 0);
+            faults.iter().for_each(|fault| begin_for_a_minute(&scene, fault.clone()));
+            sleep(Duration::from_secs(1)).await;
+            // Only one node has a write that waits.
+            clients[0].send(&burst(&format!("u0@{DOMAIN}/r"), "chat", 1)).await.unwrap();
+            sleep(MINUTE * 3 / 2).await;
+            assert_eq!(view(&scene, 0), before, "{faults:?}");
+        });
+    }
+}
