@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jid::Jid;
-use muster_cluster::hash64;
+use muster_cluster::{hash64, simulation};
 use muster_proto::machine::{Arrival, SocketId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,16 @@ impl IdempotencyKey {
         self.number == 1
     }
 
+    /// The key of a message without a durable source. Only the node that has sent the message repeats it.
+    pub fn volatile() -> Self {
+        Self { source: simulation::random(), number: 0 }
+    }
+
+    /// Whether the key can come from [`IdempotencyKey::volatile`].
+    pub fn is_volatile(self) -> bool {
+        self.number == 0
+    }
+
     /// The key of an effect that this actor performs for the message.
     pub fn for_effect(self, actor: u64, name: u64) -> Self {
         Self { source: mix(self.source ^ actor, name), number: self.number }
@@ -66,6 +76,10 @@ pub struct DeliveryContext {
     pub replies: u32,
     /// Another node forwarded the input.
     pub is_forwarded: bool,
+    /// The input is an IQ request from a connection of the entity. The effects of the input do not inherit this.
+    pub is_request: bool,
+    /// A former owner has begun that request.
+    pub is_repeated: bool,
     /// The number of owners that died before they confirmed the input to this node.
     pub deaths: u8,
     /// Identifies the input in the crash log, while inputs are recorded.

@@ -3,7 +3,7 @@
 use jid::BareJid;
 use muster_proto::machine::{Input, Order, SessionRequest};
 use muster_proto::session::SmEvent;
-use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 
 use crate::poison::Fingerprint;
 use crate::sabotage;
@@ -70,6 +70,11 @@ pub(crate) fn is_relocation(input: &Input) -> bool {
 /// Whether the input is a message to all occupants of a room.
 pub fn is_groupchat(input: &Input) -> bool {
     stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
+}
+
+/// Whether the stanza is the result or the error of an IQ request.
+pub fn is_response(stanza: &Stanza) -> bool {
+    matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
 }
 
 /// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,

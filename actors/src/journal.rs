@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use jid::{BareJid, Jid};
 use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::{Facts, Stanza};
+use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub struct DeliveryJournal {
     sources: Vec<Source>,
     all_pending: VecDeque<PendingEffects>,
     last: u32,
+    /// The number of owners that have died with this entity.
+    failovers: u32,
     /// For tests of upgrades. The next version has one more field.
     #[cfg(feature = "next-version")]
     #[serde(default, with = "wire::Since::<{ wire::NEXT }>")]
@@ -98,6 +100,14 @@ pub struct JournalDelta {
     pub done: Vec<u32>,
 }
 
+/// The name under which a routed stanza is numbered. A response keeps its number if a repeated query finds more results.
+fn sequence_of(stanza: &Stanza) -> Option<&str> {
+    match stanza.kind {
+        Kind::Iq(IqType::Result | IqType::Error) => Some("/response"),
+        _ => stanza.to.as_ref().map(|to| to.as_str()),
+    }
+}
+
 impl Item {
     /// The persistent form of an effect. Queries and messages to sockets have none.
     fn of<M: Machine>(effect: &Effect<M>) -> Option<Self> {
@@ -110,10 +120,10 @@ impl Item {
         })
     }
 
-    /// The receiver of an effect, if it has one. Empty for many receivers.
+    /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
     pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<&str> {
         match effect {
-            Effect::Route(stanza) => stanza.to.as_ref().map(|to| to.as_str()),
+            Effect::Route(stanza) => sequence_of(stanza),
             Effect::Order(account, _) => Some(account.as_str()),
             Effect::Fanout { .. } => Some(""),
             Effect::Socket(..)
@@ -128,7 +138,7 @@ impl Item {
     /// The receiver, as [`Item::receiver_of`].
     pub fn receiver(&self) -> Option<&str> {
         match self {
-            Self::Route(stanza) => stanza.to.as_ref().map(|to| to.as_str()),
+            Self::Route(stanza) => sequence_of(stanza),
             Self::Order(account, _) => Some(account.as_str()),
             Self::Fanout(..) => Some(""),
             Self::Store(_) => None,
@@ -176,7 +186,13 @@ impl DeliveryJournal {
 
     /// The owner has died with the effects that are pending now.
     pub fn count_death(&mut self) {
+        self.failovers = self.failovers.saturating_add(1);
         self.all_pending.iter_mut().for_each(|pending| pending.deaths = pending.deaths.saturating_add(1));
+    }
+
+    /// The number of owners that have died with this entity.
+    pub fn failovers(&self) -> u32 {
+        self.failovers
     }
 
     /// The pending effects, in order.

@@ -23,7 +23,7 @@ use crate::write_queue::QueueState;
 
 pub use ask::{Answer, Ask, Read, ReplyTo};
 pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
-pub use socket::{Connect, Resumption, SocketId, ToSocket};
+pub use socket::{Connect, Resumption, SocketId, StanzaKey, ToSocket};
 pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 
 /// The environment of a step: time, random numbers and settings.
@@ -140,6 +140,8 @@ pub struct Out<M: Machine> {
     pub counted: bool,
     /// The machine has no replica, so the changes are not kept.
     pub is_unrecorded: bool,
+    /// A former owner has begun this request of a client, and has died before its answer.
+    pub is_repeated: bool,
     /// The effects, to be performed after the changes are committed.
     pub effects: Vec<Effect<M>>,
     /// An account or a room is over its budget.
@@ -215,6 +217,7 @@ impl<M: Machine> Default for Out<M> {
             changed: false,
             counted: false,
             is_unrecorded: false,
+            is_repeated: false,
             effects: Vec::new(),
             budget_excess: None,
             expired: None,

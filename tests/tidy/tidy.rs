@@ -218,6 +218,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     (
         "tests/simulation",
         &[
+            "muster-kit",
             "muster-metrics",
             "muster-proto",
             "muster-features",
@@ -232,7 +233,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("tests/kit", &["muster-xml", "muster-dev"], &[]),
     ("tests/testbed", &["muster-xml", "muster-dev"], &[]),
     ("tests/bench", &["muster-xml", "muster-store", "muster-dev", "muster-testbed"], &[]),
-    ("chaos", &["muster-testbed"], &[]),
+    ("chaos", &["muster-kit", "muster-testbed"], &[]),
 ];
 
 #[test]

@@ -18,6 +18,8 @@ use crate::overload::login_admission::LoginPermit;
 pub(super) struct LoginState {
     /// Ends the connection if the login takes too long.
     pub(super) timer: SpawnHandle,
+    /// The request for a session. The next owner gets it again.
+    pub(super) session_request: Option<Box<SessionRequest>>,
     /// The permit that limits concurrent logins.
     permit: Option<LoginPermit>,
     /// The revision of all credentials before the first look-up.

@@ -23,6 +23,7 @@ mod tls_info;
 mod tokens;
 mod unacked_events;
 mod verifiers;
+mod written_keys;
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
@@ -103,6 +104,8 @@ pub struct Socket {
     /// The number of events that the session has handled.
     events_handled: u64,
     unacked: UnackedEvents,
+    /// Set while a failover could repeat stanzas that were written without stream management.
+    written: Option<Box<written_keys::WrittenKeys>>,
     /// A gap in the messages of the session was noticed, and a repetition was requested.
     is_resend_requested: bool,
     /// A timer runs that asks the client for an acknowledgement.
@@ -170,6 +173,7 @@ impl Socket {
             events_sent: 0,
             events_handled: 0,
             unacked: UnackedEvents::default(),
+            written: None,
             is_resend_requested: false,
             is_ack_timer_set: false,
             has_received: false,
@@ -418,7 +422,7 @@ impl Handler<Envelope<SocketCall>> for Socket {
                 self.feed(Input::Timeout(Timeout::Idle), ctx);
                 self.wake();
             }
-            SocketCall::CheckIdle => {}
+            SocketCall::CheckIdle => self.expire_written(),
         }
     }
 }

@@ -13,13 +13,13 @@ use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
 use super::unacked_events::SessionEvent;
 use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
 use crate::federation::peer_metrics::ConnectionMetrics;
+use crate::input::is_response;
 use crate::mailbox::later;
 use crate::overload::read_gate::WaitReason;
 
 impl Socket {
     fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
         self.sid = NonZeroU64::new(sid);
-        self.unacked.answered();
         self.keep_verifier(sid);
         self.admission.release_permit();
         self.record_resource(jid);
@@ -68,6 +68,20 @@ impl Socket {
     }
 
     pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
+        let message = match message {
+            ToSocket::KeyedStanza(key, stanza) if self.record_written(key, &stanza) => {
+                return crate::metrics::muster_deliveries_duplicate_total().increment(1);
+            }
+            ToSocket::KeyedStanza(_, stanza) => ToSocket::Stanza(stanza),
+            message => message,
+        };
+        if let ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) = &message
+            && is_response(stanza)
+            && self.stream.is_client()
+            && let Some(account) = self.stream.account()
+        {
+            self.unacked.answered(account, stanza);
+        }
         if let Some(message) = self.hold_back(message, ctx) {
             self.handle_session_message(message, ctx);
         }
@@ -77,7 +91,7 @@ impl Socket {
         match message {
             // RFC 6120 §4.4: nothing follows the end of a stream.
             ToSocket::Stanza(_) | ToSocket::SmStanza(..) | ToSocket::Ack(_) if self.stream.is_closed() => {}
-            ToSocket::Stanza(stanza) => {
+            ToSocket::Stanza(stanza) | ToSocket::KeyedStanza(_, stanza) => {
                 tracing::trace!(
                     trace = stanza.trace.0,
                     socket = self.id.number,

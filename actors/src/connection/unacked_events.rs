@@ -13,7 +13,7 @@ use muster_proto::machine::{Input, SessionRequest, SocketId};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Session, SmEvent};
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::Socket;
@@ -67,8 +67,6 @@ pub(super) struct UnackedEvents {
     events: VecDeque<UnackedEvent>,
     /// The events up to this number wait for the store at the session. They do not count for the window.
     pub(super) received: u64,
-    /// The request for a session, until it is answered.
-    session_request: Option<Box<SessionRequest>>,
 }
 
 impl UnackedEvents {
@@ -94,10 +92,31 @@ impl UnackedEvents {
         self.events.push_back(UnackedEvent { number, bytes, deaths: 0, event });
     }
 
-    /// The session has answered the request.
-    pub(super) fn answered(&mut self) {
-        self.session_request = None;
+    /// Replaces the request that this response completes by an event without content, so that no owner answers it again.
+    pub(super) fn answered(&mut self, account: &BareJid, response: &Stanza) {
+        let mut events = self.events.iter_mut().map(|unacked| &mut unacked.event);
+        if let Some(event) =
+            events.find(|event| event.stanza().is_some_and(|it| completes(response, it, account)))
+        {
+            // No stored message has the id 0.
+            let empty = event.number().map_or(SmEvent::Written(0), |number| SmEvent::Answered(number, None));
+            *event = SessionEvent::SmEvent(empty);
+        }
     }
+}
+
+/// Whether a request of the account's client needs no repetition after this response.
+///
+/// Another entity may still need the repetition of a `set` for its other effects. Its second response has the same idempotency key.
+fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
+    let [to, from] =
+        [&request.to, &response.from].map(|jid| jid.as_ref().map_or(account.as_str(), |jid| jid.as_str()));
+    request.is_request()
+        && request.id == response.id
+        && to == from
+        && (request.kind == Kind::Iq(IqType::Get)
+            || to == account.as_str()
+            || to == account.domain().as_str())
 }
 
 impl Socket {
@@ -114,7 +133,7 @@ impl Socket {
     /// Requests a session.
     pub(super) fn request_session(&mut self, request: SessionRequest) {
         self.attached = true;
-        self.unacked.session_request = Some(Box::new(request));
+        self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);
     }
 
@@ -128,7 +147,8 @@ impl Socket {
     }
 
     fn send_session_request(&self, instead_of: Option<SocketId>) {
-        if let (Some(request), Some(account)) = (&self.unacked.session_request, self.stream.account()) {
+        let request = self.login.as_ref().and_then(|login| login.session_request.as_ref());
+        if let (Some(request), Some(account)) = (request, self.stream.account()) {
             let input = Input::Login { socket: self.id, request: SessionRequest::clone(request), instead_of };
             self.call_entity(account, input, DeliveryContext::default());
         }

@@ -133,19 +133,23 @@ impl<M: EntityKind> EntityActor<M> {
                 None => (sid << 1, u32::try_from(origin.1 & u64::from(u32::MAX)).unwrap_or_default()),
             };
             delivery.key = Some(IdempotencyKey::new(self.name_hash, kind, number));
+            delivery.is_request = input::stanza(&input).is_some_and(|stanza| stanza.is_request());
         }
-        // A repeated request is answered again, because the first answer may have been lost. After an outage of the
+        let is_finished = self.skip_finished_request(&input, origin.0, &delivery);
+        // An unfinished request is handled again, because its continuation was lost. After an outage of the
         // store, inputs can be older than the journal's records. The room knows whether it has got such a message.
         let is_handled_again = match delivery.key.is_some_and(|key| self.journal.is_below_window(key)) {
             true => input::is_groupchat(&input),
-            false => input::stanza(&input).is_some_and(|stanza| stanza.is_request()),
+            false => delivery.is_request && !is_finished,
         };
-        let is_known = delivery.key.is_some_and(|key| match number {
-            // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
-            // handled.
-            Some(_) => self.journal.contains(key),
-            None => self.journal.record(key, self.context.store_outage.journal_time(self.context.now())),
-        });
+        let is_known = is_finished
+            || delivery.key.is_some_and(|key| match number {
+                // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
+                // handled.
+                Some(_) => self.journal.contains(key),
+                None => self.journal.record(key, self.context.store_outage.journal_time(self.context.now())),
+            });
+        delivery.is_repeated = is_known;
         if is_known && let Some(newest) = self.journal.all_pending().next_back() {
             let repeated = &mut self.repeated.get_or_insert_default().0;
             // Inputs are acknowledged in order, so the first one holds back the others.

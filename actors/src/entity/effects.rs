@@ -7,7 +7,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
 use muster_cluster::{hash64, simulation};
-use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo};
+use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
@@ -15,6 +15,7 @@ use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
+use crate::input::is_response;
 use crate::journal::{Item, PendingEffects};
 use crate::key_derivation;
 use crate::overload::backpressure;
@@ -26,12 +27,16 @@ const PENDING_EFFECTS: u64 = u64::MAX;
 /// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
 /// the step is repeated.
 #[derive(Default)]
-struct EffectNumbering(Vec<(u64, u64)>);
+pub(super) struct EffectNumbering(Vec<(u64, u64)>);
 
 impl EffectNumbering {
     fn next(&mut self, delivery: &DeliveryContext, receiver: Option<&str>) -> u64 {
         let (Some(receiver), true) = (receiver, delivery.key.is_some()) else { return 0 };
-        let name = hash64(receiver.as_bytes());
+        self.count(hash64(receiver.as_bytes()))
+    }
+
+    /// The name plus the number of its earlier uses.
+    fn count(&mut self, name: u64) -> u64 {
         // A new occupant gets thousands of stanzas in a row, so the search begins at the end.
         let times = self.0.iter().rev().find(|(known, _)| *known == name).map_or(0, |(_, times)| times + 1);
         self.0.push((name, times));
@@ -131,7 +136,7 @@ impl<M: EntityKind> EntityActor<M> {
         while let Some(effect) = effects.next() {
             // A message to a socket needs no confirmation.
             if let Effect::Socket(socket, message) = effect {
-                self.context.send_to_socket(socket, message);
+                self.send_keyed(socket, message, &delivery, &mut names);
                 continue;
             }
             let effect_delivery = own.as_ref().unwrap_or(&delivery);
@@ -152,6 +157,33 @@ impl<M: EntityKind> EntityActor<M> {
         }
         own.into_iter().for_each(|own| own.completion.settle());
         delivery.completion.settle();
+    }
+
+    /// Sends a message to a socket. A stanza without a number gets a key, which is the same if another owner repeats the step.
+    pub(super) fn send_keyed(
+        &self,
+        socket: SocketId,
+        message: ToSocket,
+        delivery: &DeliveryContext,
+        names: &mut EffectNumbering,
+    ) {
+        let message = match (message, delivery.key) {
+            (ToSocket::Stanza(stanza), Some(key)) if !self.context.membership.is_alone() => {
+                let mut name = hash64([socket.node, socket.number].map(u64::to_be_bytes).as_flattened());
+                // A repeated step can write other stanzas as well. Those of another kind or sender shift no key.
+                if !(delivery.is_request && is_response(&stanza)) {
+                    name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
+                    name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
+                }
+                let IdempotencyKey { source, number } = key.for_effect(self.name_hash, names.count(name));
+                ToSocket::KeyedStanza(
+                    StanzaKey { source, number, failovers: self.journal.failovers() },
+                    stanza,
+                )
+            }
+            (message, _) => message,
+        };
+        self.context.send_to_socket(socket, message);
     }
 
     /// Checks again soon whether effects can be performed, and whether the entity can move.

@@ -6,6 +6,7 @@
 mod arrival;
 mod backpressure;
 mod client_inputs;
+mod client_requests;
 mod effects;
 mod handover;
 mod home;
@@ -375,7 +376,11 @@ impl<M: EntityKind> EntityActor<M> {
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
         let mut step = Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env() }, out };
+        step.out.is_repeated = delivery.is_repeated;
         let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
+        if stepped && delivery.is_request {
+            client_requests::replicate_side_effects(machine.as_mut(), &mut step);
+        }
         let Step { env: Env { now, .. }, mut out } = step;
         if !stepped {
             self.replica.require_snapshot(&context);
@@ -395,22 +400,16 @@ impl<M: EntityKind> EntityActor<M> {
             }
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
-        // After a refusal, an API client may send its message again with the same key.
-        let is_refusal = |effect: &_| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
-        if delivery.origin.is_none()
-            && let Some(key) =
-                delivery.key.take_if(|key| key.is_single() && out.effects.iter().any(is_refusal))
-        {
-            self.journal.forget(key);
-        }
+        forget_refused(&mut self.journal, &mut delivery, &out.effects, &context);
         let mut delta = JournalDelta::default();
         if out.changed && !context.membership.is_alone() {
-            if let Some(key) = delivery.key {
+            let seen = client_requests::journal_key(&delivery, &out.effects);
+            if let Some(key) = seen {
                 self.journal.record(key, context.store_outage.journal_time(now));
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
             let pending = self.journal.add_pending(&out.effects, now);
-            delta = JournalDelta { seen: delivery.key, pending, done: std::mem::take(&mut self.done) };
+            delta = JournalDelta { seen, pending, done: std::mem::take(&mut self.done) };
         }
         let pending = delta.pending.as_ref().map(|pending| pending.number);
         let state = (&self.address, machine.as_ref(), &self.journal);
@@ -462,6 +461,22 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         self.end_if_idle(ctx);
+    }
+}
+
+/// After a refusal, an API client may send its message again with the same key.
+fn forget_refused<M: EntityKind>(
+    journal: &mut DeliveryJournal,
+    delivery: &mut DeliveryContext,
+    effects: &[Effect<M>],
+    context: &Arc<NodeContext>,
+) {
+    let is_refusal =
+        |effect: &Effect<M>| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
+    if delivery.origin.is_none()
+        && let Some(key) = delivery.key.take_if(|key| key.is_single() && effects.iter().any(is_refusal))
+    {
+        journal.forget(key);
     }
 }
 

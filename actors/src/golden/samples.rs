@@ -368,6 +368,7 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::ReportWritten(7),
         ToSocket::SlowDown(8),
         ToSocket::Received(9),
+        ToSocket::KeyedStanza(machine::StanzaKey { source: 10, number: 11, failovers: 1 }, iq()),
     ]
 }
 

@@ -104,6 +104,10 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// All inputs of a connection up to the stanza of that number are safe.
     fn count(&mut self, _sid: u64, _number: u32, _step: &mut Step<'_, Self>) {}
 
+    /// Commits a change without content, so that the replica gets the key of the input and the effects of the step.
+    /// Only a kind whose connections can lack a queue of sent stanzas needs this.
+    fn record_input(&mut self, _step: &mut Step<'_, Self>) {}
+
     /// The time for which the confirmation of an entry from a backlog waits, so that slow clients can catch up.
     fn backlog_pause(&mut self, _env: &Env<'_>) -> Duration {
         Duration::ZERO

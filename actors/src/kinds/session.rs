@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, Step};
+use muster_proto::machine::{Env, Machine, Step};
 use muster_proto::options::Options;
-use muster_proto::session::Session;
+use muster_proto::session::{Change, Session};
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
@@ -53,6 +53,10 @@ impl EntityKind for Session {
 
     fn has_connection(&self, sid: u64) -> bool {
         self.resource(sid).is_some()
+    }
+
+    fn record_input(&mut self, step: &mut Step<'_, Self>) {
+        self.commit(Change::InputRecorded, step);
     }
 
     fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {

@@ -93,8 +93,8 @@ impl Handovers {
             None => ParkResult::Here(call),
             Some(arrival) if arrival.count() >= parked_max => ParkResult::Full(call),
             Some(arrival) => {
-                // The sender of a call with an idempotency key repeats it.
-                let is_repeatable = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some());
+                // The sender of a call with a durable idempotency key repeats it.
+                let is_repeatable = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some_and(|key| !key.is_volatile()));
                 let parked = Box::new((kind.id, address.clone(), call));
                 arrival.park(view_acks::current_source(), is_repeatable, parked);
                 ParkResult::Waits

@@ -43,8 +43,12 @@ impl NodeContext {
         to: u64,
         table: &Arc<RoutingTable>,
         routed: RoutedMessage,
-        delivery: DeliveryContext,
+        mut delivery: DeliveryContext,
     ) -> Result<(), DeliveryError> {
+        // A stanza from a timer or a task has no key yet, and this node may repeat it. A repeated request needs its response.
+        if delivery.key.is_none() && routed.stanza().is_some_and(|stanza| !stanza.is_request()) {
+            delivery.key = Some(IdempotencyKey::volatile());
+        }
         let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());
         let number = {
             let mut unconfirmed = self.deliveries.unconfirmed.lock();

@@ -1,8 +1,8 @@
-//! No session receives a message twice.
+//! No session receives a stanza twice.
 
 use std::collections::HashMap;
 
-use super::{Invariant, RunConditions};
+use super::{Invariant, RunConditions, recorded_violations};
 use crate::history::{History, Kind};
 
 pub(super) const NONE_RESUMED: Invariant = Invariant {
@@ -10,6 +10,19 @@ pub(super) const NONE_RESUMED: Invariant = Invariant {
     description: "within one session, however often it is resumed, no message comes twice",
     source: "XEP-0198 §5: only what was not acknowledged is sent again",
     check,
+};
+
+/// The name of the promise that the load `probes` checks.
+pub(crate) const NOTHING_TWICE: &str = "nothing-twice";
+
+pub(super) const NONE_OF_ANY_KIND: Invariant = Invariant {
+    name: NOTHING_TWICE,
+    description: "with or without stream management, no presence, push, notification, response or message comes twice",
+    source: "RFC 6120 §8.2.3; docs/faults.md",
+    check: |history, conditions| match conditions.has_only_single_faults && history.poison_deaths.is_empty() {
+        true => recorded_violations(history, NOTHING_TWICE),
+        false => Vec::new(),
+    },
 };
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {

@@ -26,6 +26,7 @@ mod writers;
 use std::time::Duration;
 
 pub(crate) use directory::DIRECTORY_LOGINS;
+pub(crate) use duplicates::NOTHING_TWICE;
 pub(crate) use refusals::POISON_CONTAINED;
 pub use sites::ALL as OF_SITES;
 pub(crate) use sites::{DELIVERED_ACROSS_SITES, ONE_HOME, RECOVERY, SITES_CONVERGE, STATE_KEPT};
@@ -59,6 +60,7 @@ pub struct Invariant {
 pub const ALL: &[Invariant] = &[
     acknowledged::KEPT,
     duplicates::NONE_RESUMED,
+    duplicates::NONE_OF_ANY_KIND,
     order::PER_PAIR,
     room_order::PER_ROOM,
     room_messages::REACH_ALL,

@@ -8,6 +8,7 @@ mod offline;
 mod pairs;
 mod phones;
 mod poison;
+mod probes;
 mod rooms;
 mod tokens;
 
@@ -102,7 +103,7 @@ impl Size {
 pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
 
 /// All kinds.
-pub const ALL: [Kind; 13] = [
+pub const ALL: [Kind; 14] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -145,6 +146,12 @@ pub const ALL: [Kind; 13] = [
         name: "churn",
         description: "clients that log in and leave, over and over",
         make: churn::make,
+        by_name: false,
+    },
+    Kind {
+        name: "probes",
+        description: "stanzas of all kinds, with and without stream management; not with sites",
+        make: probes::make,
         by_name: false,
     },
     Kind {

@@ -78,9 +78,22 @@ pub enum ToSocket {
     /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
     /// them and reads more.
     Received(u64),
+    /// Write this stanza, unless a former owner has sent it. The actor of an entity makes this message from [`Self::Stanza`].
+    KeyedStanza(StanzaKey, Stanza),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
+}
+
+/// Identifies a stanza that the next owner can derive again from a repeated input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StanzaKey {
+    /// A hash of the input's source and of the stanza's position among the effects.
+    pub source: u64,
+    /// The number of the input at its source.
+    pub number: u32,
+    /// The number of failovers that the sending entity has had. It distinguishes the owners.
+    pub failovers: u32,
 }
 
 /// The state with which a managed stream continues (XEP-0198 §5).

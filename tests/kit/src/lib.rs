@@ -3,6 +3,7 @@
 //! [`muster_dev`] has the launchers of databases and the proxy that delays and cuts, because `muster up` needs them too.
 
 pub mod client;
+pub mod duplicates;
 
 use std::fmt::Debug;
 use std::net::SocketAddr;

@@ -18,6 +18,8 @@ pub enum Invariant {
     NotRefused,
     /// A resumed session receives no stanza twice (XEP-0198 §5).
     NotDoubled,
+    /// A connection gets no stanza twice, and one response to a request at most, with or without stream management.
+    OncePerConnection,
     /// Stanzas from one sender to one receiver arrive in order (RFC 6120 §10.1).
     PairOrder,
     /// An acknowledged message is in the archives of its sender and its receiver, or of its room (XEP-0313).
@@ -69,7 +71,7 @@ impl Invariant {
     pub fn demand(self) -> FaultTolerance {
         match self {
             Self::OneWriter | Self::Stored => FaultTolerance::Always,
-            Self::NotDoubled | Self::OneOwner => FaultTolerance::SingleFault,
+            Self::NotDoubled | Self::OncePerConnection | Self::OneOwner => FaultTolerance::SingleFault,
             Self::Kept | Self::NotRefused => FaultTolerance::SingleFault,
             Self::SessionSurvives | Self::RoomSurvives => FaultTolerance::SingleFault,
             Self::PairOrder | Self::RoomOrder | Self::Archived => FaultTolerance::SingleFault,

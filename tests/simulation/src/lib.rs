@@ -18,6 +18,7 @@ mod nodes;
 mod oracle;
 mod parser;
 mod pipe;
+mod probes;
 mod rng;
 mod runner;
 pub mod sites;

@@ -88,6 +88,8 @@ pub struct Script {
     pub two_versions: bool,
     /// A component and the server of another domain exchange messages with the clients.
     pub external: bool,
+    /// The number of further clients that send stanzas of all kinds, and look only for duplicates.
+    pub probes: usize,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
 }
@@ -97,7 +99,8 @@ pub struct Script {
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
-    play_script(seed, Script { paired: seed % 4 == 3, ..Script::default() }, loud)
+    let probes = if seed % 5 == 1 { 4 } else { 0 };
+    play_script(seed, Script { paired: seed % 4 == 3, probes, ..Script::default() }, loud)
 }
 
 /// Runs the history of a seed with given parameters.
@@ -277,6 +280,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
     }
     start(&scene, roles.len(), script.slow, &mut rng).await;
+    crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
         awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));

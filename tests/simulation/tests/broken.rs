@@ -37,6 +37,18 @@ fn a_message_that_is_handled_twice_is_found() {
     is_caught(sabotage::DEDUP_OFF, &[Invariant::NotDoubled], 3_000, &Fault::Kill(0, false));
 }
 
+#[test]
+fn a_stanza_that_a_connection_gets_twice_is_found() {
+    sabotage::enable(sabotage::DEDUP_OFF);
+    let is_caught = |seed: u64| {
+        let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(3));
+        let acts = Some(vec![ScheduledFault { at, lasts, fault: Fault::Kill(0, false) }]);
+        let script = Script { nodes: Some(3), acts, probes: 8, ..Script::default() };
+        play_script(seed, script, false).violations.iter().any(|(it, _)| *it == Invariant::OncePerConnection)
+    };
+    assert!((0..SEEDS).any(is_caught));
+}
+
 /// The violation must concern a message to the component (`1000`) or to the other server (`1001`).
 #[test]
 fn a_message_that_reaches_an_external_domain_twice_is_found() {

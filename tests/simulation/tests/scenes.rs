@@ -46,6 +46,26 @@ fn a_killed_node_loses_no_session() {
     scene(3, 1_000, 3_000, Fault::Kill(1, false));
 }
 
+/// The next owner gets inputs that the former one has handled without any replication.
+#[test]
+fn a_client_that_stays_connected_gets_nothing_twice() {
+    for seed in 0..15 {
+        let node = seed % 3;
+        let faults = [
+            Fault::Kill(node, false),
+            Fault::Kill(node, true),
+            Fault::Pause(node),
+            Fault::Drain(node),
+            Fault::Join,
+        ];
+        let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(6));
+        let acts = Some(vec![ScheduledFault { at, lasts, fault: faults[seed / 3].clone() }]);
+        let outcome =
+            play_script(seed as u64, Script { nodes: Some(3), acts, probes: 8, ..Script::default() }, false);
+        assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+    }
+}
+
 /// The whole machine is gone, so the other nodes only notice its silence.
 #[test]
 fn a_silent_machine_loses_no_session() {

@@ -252,7 +252,7 @@ impl Machines {
 
     fn told(&mut self, number: usize, told: ToSocket) {
         match told {
-            ToSocket::Stanza(stanza) => {
+            ToSocket::Stanza(stanza) | ToSocket::KeyedStanza(_, stanza) => {
                 let Connection { stream, unread, .. } = &mut self.lines[number];
                 stream.write(&stanza, unread);
             }

@@ -1,0 +1,82 @@
+//! The keys of the stanzas that a connection has written without stream management.
+//!
+//! A session replicates nothing for such a stanza. After a failover the sender repeats its input, and the next owner derives the
+//! stanza again. Only the socket knows of the first copy, so it drops the second.
+
+use muster_proto::machine::StanzaKey;
+use muster_proto::stanza::Stanza;
+use tokio::time::Instant;
+
+use super::Socket;
+use crate::completion::IdempotencyKey;
+use crate::input::is_response;
+use crate::journal::{DeliveryJournal, JournalTime, SILENT_SECONDS};
+
+/// Two sets of keys, each with the limits of a journal.
+#[derive(Default)]
+pub(super) struct WrittenKeys {
+    all: DeliveryJournal,
+    /// The keys from dead owners. Only these count, because two continuations of one input can use the same key.
+    before_failover: DeliveryJournal,
+    /// The highest [`StanzaKey::failovers`] so far.
+    failovers: u32,
+    last_write: Option<Instant>,
+}
+
+impl WrittenKeys {
+    /// Records a key. Returns whether another owner has sent its stanza.
+    fn record(&mut self, key: StanzaKey, is_response: bool, time: JournalTime) -> bool {
+        let (failovers, key) = (key.failovers, IdempotencyKey { source: key.source, number: key.number });
+        if failovers > self.failovers {
+            (self.before_failover, self.failovers) = (self.all.clone(), failovers);
+        }
+        // The last stanzas of a dead owner can arrive after the first ones of its successor.
+        let is_late = failovers < self.failovers;
+        let others = if is_late { &self.all } else { &self.before_failover };
+        // Many responses can overtake a slow one.
+        let is_duplicate = others.contains(key) && !(is_response && others.is_below_window(key));
+        if is_late {
+            self.before_failover.record(key, time);
+        }
+        self.all.record(key, time);
+        is_duplicate
+    }
+}
+
+impl Socket {
+    /// Records a stanza for the client. Returns whether the client has got it before.
+    pub(super) fn record_written(&mut self, key: StanzaKey, stanza: &Stanza) -> bool {
+        let time = self.context.store_outage.journal_time(crate::clock::now());
+        let written = self.written.get_or_insert_default();
+        written.last_write = Some(Instant::now());
+        written.record(key, is_response(stanza), time)
+    }
+
+    /// Frees the keys when no sender can repeat their inputs any more.
+    pub(super) fn expire_written(&mut self) {
+        let last_write = self.written.as_ref().and_then(|written| written.last_write);
+        if last_write.is_some_and(|at| at.elapsed().as_secs() > SILENT_SECONDS)
+            && !self.context.store_outage.is_recent()
+        {
+            self.written = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stanza_that_another_owner_has_sent_is_a_duplicate() {
+        let (mut keys, time) =
+            (WrittenKeys::default(), JournalTime { now: Default::default(), keeps_sources: false });
+        let key = |failovers, number| StanzaKey { source: 1, number, failovers };
+        let mut record = |(failovers, number)| keys.record(key(failovers, number), false, time);
+        assert_eq!([(0, 1), (0, 100), (0, 100), (0, 2)].map(&mut record), [false; 4], "one owner");
+        assert_eq!([(1, 1), (1, 100), (1, 101), (1, 101)].map(&mut record), [true, true, false, false]);
+        assert_eq!([(0, 101), (0, 102), (1, 102)].map(&mut record), [true, false, true], "late stanzas");
+        assert_eq!([(2, 101), (2, 103)].map(&mut record), [true, false], "a second failover");
+        assert!(!keys.record(key(2, 3), true, time), "a slow response");
+    }
+}

@@ -1,0 +1,76 @@
+//! Clients that check [`Invariant::OncePerConnection`]. Every second one has stream management. None resumes its session.
+
+use std::convert::Infallible;
+use std::rc::Rc;
+
+use muster_actors::storage::Batch;
+use muster_kit::duplicates::DuplicateProbe;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::client::connection::{Connection, DOMAIN, DisconnectReason};
+use crate::fault::FaultTargets;
+use crate::invariant::Invariant;
+use crate::oracle::{Oracle, Phase};
+use crate::rng::Rng;
+use crate::runner;
+
+const SM: &str = "xmlns='urn:xmpp:sm:3'";
+
+fn account(number: usize) -> String {
+    format!("p{number}@{DOMAIN}")
+}
+
+/// Creates this number of accounts, and starts a client for each.
+pub(crate) async fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, count: usize, rng: &mut Rng) {
+    for number in 0..count {
+        scene.store.put(Batch::unfenced(vec![runner::account(&account(number))])).await;
+        let (scene, oracle, mut rng) = (scene.clone(), oracle.clone(), rng.fork());
+        tokio::task::spawn_local(async move {
+            while oracle.phase() == Phase::Talk {
+                let Err(why) = connect(&scene, &oracle, number, (number + 1) % count, &mut rng).await;
+                crate::note!(scene.history, "p{number} is disconnected: {}", why.0);
+                sleep(rng.millis(200, 800)).await;
+            }
+        });
+    }
+}
+
+/// Runs one session until its connection ends.
+async fn connect(
+    scene: &FaultTargets,
+    oracle: &Oracle,
+    number: usize,
+    peer: usize,
+    rng: &mut Rng,
+) -> Result<Infallible, DisconnectReason> {
+    let (node, name) = (scene.nodes.choose(rng), format!("s{}", rng.draw()));
+    let mut connection = Connection::open(&scene.network, node, &format!("p{number}")).await?;
+    let bind = format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{name}</resource></bind>");
+    connection.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await?;
+    connection.expect("iq").await?;
+    if number % 2 == 1 {
+        connection.send(&format!("<enable {SM}/>")).await?;
+        connection.expect("enabled").await?;
+    }
+    let address = format!("{}/{name}", account(number));
+    let mut probe = DuplicateProbe::new(name, address, account(peer), format!("probes@conference.{DOMAIN}"));
+    let mut received = 0;
+    loop {
+        if oracle.phase() == Phase::Talk {
+            connection.send(&probe.compose()).await?;
+        }
+        let next = Instant::now() + rng.millis(50, 250);
+        while let Ok(element) = timeout_at(next, connection.receive()).await {
+            let element = element?;
+            received += u32::from(element.is_stanza());
+            match probe.receive(&element.xml) {
+                Err(what) => oracle.fault(Invariant::OncePerConnection, &what),
+                Ok(Some(stanza)) => connection.send(&stanza).await?,
+                Ok(None) if element.name == "r" => {
+                    connection.send(&format!("<a {SM} h='{received}'/>")).await?
+                }
+                Ok(None) => {}
+            }
+        }
+    }
+}
