@@ -89,10 +89,10 @@ impl<M: EntityKind> EntityActor<M> {
             return true;
         }
         let sent = Outcome::Sent.key(key);
-        let Some(set) = stanza.filter(|it| it.kind == Kind::Iq(IqType::Set) && self.journal.contains(sent))
-        else {
+        let Input::Client { stanza: set, .. } = input else { return false };
+        if set.kind != Kind::Iq(IqType::Set) || !self.journal.contains(sent) {
             return false;
-        };
+        }
         let text = "The server has handled this request, but its response was lost in a failure.";
         if !self.journal.is_below_window(sent)
             && let Some(error) = set.error(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
