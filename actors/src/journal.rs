@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::{Effect, Machine, Order, Timestamp};
+use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::{Facts, Stanza};
+use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub struct DeliveryJournal {
     sources: Vec<Source>,
     all_pending: VecDeque<PendingEffects>,
     last: u32,
+    /// The number of owners that have died with this entity.
+    failovers: u32,
     /// For tests of upgrades. The next version has one more field.
     #[cfg(feature = "next-version")]
     #[serde(default, with = "wire::Since::<{ wire::NEXT }>")]
@@ -41,14 +43,14 @@ pub struct DeliveryJournal {
 /// The time at which a journal records an input.
 #[derive(Clone, Copy)]
 pub struct JournalTime {
-    /// The wall clock.
-    pub now: Timestamp,
+    /// The cluster time.
+    pub now: ClusterTime,
     /// Silent sources are not removed now.
     pub keeps_sources: bool,
 }
 
-impl From<Timestamp> for JournalTime {
-    fn from(now: Timestamp) -> Self {
+impl From<ClusterTime> for JournalTime {
+    fn from(now: ClusterTime) -> Self {
         Self { now, keeps_sources: false }
     }
 }
@@ -98,6 +100,14 @@ pub struct JournalDelta {
     pub done: Vec<u32>,
 }
 
+/// The name under which a routed stanza is numbered. A response keeps its number if a repeated query finds more results.
+fn sequence_of(stanza: &Stanza) -> Option<&str> {
+    match stanza.kind {
+        Kind::Iq(IqType::Result | IqType::Error) => Some("/response"),
+        _ => stanza.to.as_ref().map(|to| to.as_str()),
+    }
+}
+
 impl Item {
     /// The persistent form of an effect. Queries and messages to sockets have none.
     fn of<M: Machine>(effect: &Effect<M>) -> Option<Self> {
@@ -110,10 +120,10 @@ impl Item {
         })
     }
 
-    /// The receiver of an effect, if it has one. Empty for many receivers.
+    /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
     pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<&str> {
         match effect {
-            Effect::Route(stanza) => stanza.to.as_ref().map(|to| to.as_str()),
+            Effect::Route(stanza) => sequence_of(stanza),
             Effect::Order(account, _) => Some(account.as_str()),
             Effect::Fanout { .. } => Some(""),
             Effect::Socket(..)
@@ -128,7 +138,7 @@ impl Item {
     /// The receiver, as [`Item::receiver_of`].
     pub fn receiver(&self) -> Option<&str> {
         match self {
-            Self::Route(stanza) => stanza.to.as_ref().map(|to| to.as_str()),
+            Self::Route(stanza) => sequence_of(stanza),
             Self::Order(account, _) => Some(account.as_str()),
             Self::Fanout(..) => Some(""),
             Self::Store(_) => None,
@@ -150,7 +160,7 @@ impl DeliveryJournal {
     pub fn add_pending<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
-        now: Timestamp,
+        now: ClusterTime,
     ) -> Option<PendingEffects> {
         let items: Vec<Item> = effects.iter().filter_map(Item::of).collect();
         if !items.iter().any(Item::is_worth_keeping) {
@@ -176,7 +186,13 @@ impl DeliveryJournal {
 
     /// The owner has died with the effects that are pending now.
     pub fn count_death(&mut self) {
+        self.failovers = self.failovers.saturating_add(1);
         self.all_pending.iter_mut().for_each(|pending| pending.deaths = pending.deaths.saturating_add(1));
+    }
+
+    /// The number of owners that have died with this entity.
+    pub fn failovers(&self) -> u32 {
+        self.failovers
     }
 
     /// The pending effects, in order.
@@ -308,7 +324,7 @@ mod tests {
 
     use super::*;
 
-    const NOW: Timestamp = Timestamp(1_700_000_000_000);
+    const NOW: ClusterTime = ClusterTime(1_700_000_000_000);
 
     fn key(source: u64, number: u32) -> IdempotencyKey {
         IdempotencyKey { source, number }
@@ -348,10 +364,10 @@ mod tests {
     fn only_silent_sources_are_forgotten() {
         let mut journal = DeliveryJournal::default();
         for source in 0..100 {
-            journal.record(key(source, 1), Timestamp(NOW.0 + source * 20_000));
+            journal.record(key(source, 1), ClusterTime(NOW.0 + source * 20_000));
         }
         assert!(journal.sources.len() < 80);
-        assert!((70..100).all(|source| journal.record(key(source, 1), Timestamp(NOW.0 + 2_000_000))));
+        assert!((70..100).all(|source| journal.record(key(source, 1), ClusterTime(NOW.0 + 2_000_000))));
         for source in 0..5_000 {
             journal.record(key(source, 1), NOW);
         }

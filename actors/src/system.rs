@@ -10,6 +10,7 @@ mod leaving;
 mod lists;
 mod members;
 pub(crate) mod queued_messages;
+mod reload;
 mod requests;
 mod restart;
 pub(crate) mod sites;
@@ -249,6 +250,7 @@ impl System {
         tasks.serve("join", async move || system.join().await);
         follow_settings(&self.context);
         self.report_fitness();
+        reload::start(&self.context);
         self
     }
 

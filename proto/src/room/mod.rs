@@ -34,7 +34,6 @@ pub(crate) mod quota;
 mod register;
 mod relay;
 mod removal;
-mod sealed_sender;
 mod settings;
 mod shared_groups;
 mod site_repair;
@@ -52,14 +51,13 @@ pub use creation::payload;
 pub(crate) use leave::room_lost_presence;
 pub use persist::{AFFILIATIONS, Listing, MEMBERSHIPS, MOVED_ROOM, ROOM, ROOM_OCCUPANTS, ROOMS};
 pub use quota::PERSISTENT_ROOMS;
-pub use sealed_sender::SealedSender;
 
 use crate::authorization::Requester;
 use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
-use crate::machine::{Env, LostAddresses, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, LostAddresses, Machine, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Stanza};
 use crate::store::{Query, Reply, StoreError};
@@ -88,7 +86,7 @@ pub struct Room {
     /// The state of features.
     pub features: States,
     /// When a locked room is unlocked automatically. `None` while the creator fills in the configuration form.
-    opens_at: Option<Timestamp>,
+    opens_at: Option<ClusterTime>,
     invitations: Invitations,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
@@ -125,6 +123,8 @@ pub enum Input {
     AddressesLost(LostAddresses),
     /// The last node of the cluster stops, or the domain has become inactive.
     Shutdown,
+    /// The room will be loaded from the store again, so all occupants must leave.
+    Reload,
     /// The node has read a change of the shared groups that grant the room.
     GroupsChanged,
     /// A step of the repair after a cut from another site.
@@ -168,7 +168,7 @@ pub enum Change {
     /// The state of a feature changed.
     Feature(FeatureChange),
     /// When the locked room is unlocked automatically; `None`: it waits for its configuration.
-    OpensAt(Option<Timestamp>),
+    OpensAt(Option<ClusterTime>),
     /// An occupant invited a user.
     Invited(Invitation),
     /// An invitation was declined, or could not be delivered.
@@ -243,7 +243,8 @@ impl Machine for Room {
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, step),
             Input::Repair(repair) => self.repair(repair, step),
             Input::CheckArchive => self.check_archive(step),
-            Input::Shutdown => self.remove_external_users(step),
+            Input::Shutdown => self.shut_down(false, step),
+            Input::Reload => self.shut_down(true, step),
         }
         #[cfg(feature = "next-version")]
         crate::next::room(self, step);
@@ -297,7 +298,7 @@ impl Machine for Room {
         self.notice_groups(step);
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
         own.into_iter().flatten().chain(self.features.next_timer()).min()
     }

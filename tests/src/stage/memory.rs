@@ -144,7 +144,8 @@ impl Machines {
         let Self { world, features, lines } = self;
         let mut effects = vec![];
         let env = Env {
-            now: world.now,
+            now: world.clocks().now,
+            date: world.now,
             random: 7,
             options: &world.options,
             features,
@@ -251,7 +252,7 @@ impl Machines {
 
     fn told(&mut self, number: usize, told: ToSocket) {
         match told {
-            ToSocket::Stanza(stanza) => {
+            ToSocket::Stanza(stanza) | ToSocket::KeyedStanza(_, stanza) => {
                 let Connection { stream, unread, .. } = &mut self.lines[number];
                 stream.write(&stanza, unread);
             }

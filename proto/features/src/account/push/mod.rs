@@ -4,23 +4,27 @@
 //! account. A device without a session, without a connection or with an inactive client is notified at once. Any other device is
 //! notified unless it confirms the stanza in time. Programs get the event `push_needed` by the same rule.
 
+mod encrypted;
+mod filters;
 mod outbox;
 mod registrations;
 mod unconfirmed;
 
-use jid::{FullJid, Jid};
+use jid::{BareJid, FullJid, Jid};
 use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
 use muster_proto::events::{self, EventKind};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
-use muster_proto::ns;
+use muster_proto::machine::Env;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
+use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{blocking, client_state};
+use encrypted::Preview;
 use outbox::Budget;
 
 const DAY_MILLIS: u64 = 86_400_000;
@@ -59,17 +63,23 @@ pub enum Reason {
 pub struct Alert {
     kind: AlertKind,
     from: Option<Jid>,
-    /// The user for whom a room has sent the stanza.
+    /// The user for whom a service has sent the stanza.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     author: Option<Jid>,
     id: Option<String>,
     /// The number of stanzas that the user should see; 0 if the app only has to update its display.
     count: u32,
+    /// Present only if a registration has a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    preview: Option<Preview>,
+    /// The numbers of the registrations whose filters exclude the stanza.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    muted: Vec<u64>,
 }
 
 impl Alert {
     /// Describes a stanza for this account. `None`: the stanza needs no notification.
-    pub fn of(stanza: &Stanza, session: &Session) -> Option<Self> {
+    pub fn of(stanza: &Stanza, session: &Session, env: &Env<'_>) -> Option<Self> {
         let class = classify(stanza);
         let count = match class.wake(session) {
             Wake::No => return None,
@@ -85,8 +95,13 @@ impl Alert {
             _ => AlertKind::Message,
         };
         let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
-        let author = blocking::named_authors(stanza).pop();
-        Some(Self { kind, from: stanza.from.clone(), author, id, count })
+        let author = author::all(stanza, env.options).pop();
+        let all = registrations::all(session);
+        let muted: Vec<_> =
+            all.iter().filter(|it| it.filters.mutes(stanza, &session.address)).map(|it| it.number).collect();
+        let is_shown = all.iter().any(|it| it.encryption.is_some() && !muted.contains(&it.number));
+        let preview = is_shown.then(|| Preview::of(stanza, env.now));
+        Some(Self { kind, from: stanza.from.clone(), author, id, count, preview, muted })
             .filter(|alert| !alert.is_blocked(session))
     }
 
@@ -110,6 +125,7 @@ impl Feature for Push {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &[ns::PUSH]);
+        hooks.announce(AddressKind::Account, encrypted::FEATURES);
         hooks.state::<registrations::Registrations>();
         hooks.state::<outbox::Outbox>();
         hooks.state::<unconfirmed::Unconfirmed>();
@@ -148,7 +164,12 @@ fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
             let recipients: Vec<_> = cx.session.available().map(|client| client.sid).collect();
             on_stanza(cx, request, &recipients);
         }
-        (Event::Sent(_), Some(sid)) => unconfirmed::on_client_stanza(cx, sid),
+        (Event::Sent(stanza), Some(sid)) => {
+            unconfirmed::on_client_stanza(cx, sid);
+            if stanza.facts.contains(Facts::CALL) {
+                outbox::on_call_answered(cx, stanza);
+            }
+        }
         (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => on_client_active(cx, sid),
         (Event::Detached | Event::Closed, Some(sid)) => notify_client(cx, sid, None),
         (Event::Revoked(revocation), _) => revoke(cx, revocation),
@@ -178,9 +199,14 @@ pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) ->
     own.map(|known| known.number).collect()
 }
 
+/// Whether the app with this registration has asked for each message of a room.
+pub(super) fn wants_all(session: &Session, number: u64, room: &BareJid) -> bool {
+    registrations::find(session, number).is_some_and(|known| known.filters.wants_all(room))
+}
+
 /// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
-    let Some(alert) = Alert::of(stanza, cx.session) else { return };
+    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else { return };
     emit_push_needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
     let budget = Budget { sender: Relation::Room, is_call: alert.is_call() };
     for number in registrations_of(cx.session, jid, number) {
@@ -218,7 +244,7 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     if recipients.is_empty() && !is_for_all {
         return;
     }
-    let Some(alert) = Alert::of(stanza, cx.session) else { return };
+    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else { return };
     let session = &*cx.session;
     let budget = Budget { sender: session.relation(stanza.from.as_ref()), is_call: alert.is_call() };
     // A client that does not take a stored message counts as absent.
