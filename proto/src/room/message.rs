@@ -9,6 +9,7 @@ use super::broadcast::deliver;
 use super::errors::{malformed, no_occupant, no_room, not_inside};
 use super::join::nickname;
 use super::{Change, Room, Subject};
+use crate::classify::classify;
 use crate::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::machine::{Env, Machine, Step};
 use crate::ns;
@@ -57,10 +58,23 @@ impl Room {
     }
 
     fn message_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
+        self.private_failure(stanza).into_iter().for_each(|error| step.route(error));
         match stanza.from.clone().map(FullJid::try_from) {
             Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, step),
             _ => self.invitation_bounced(stanza, step),
         }
+    }
+
+    /// The error for the author of a private message that this server could not deliver to the only client of an occupant.
+    /// It has no detail, which could identify that occupant.
+    fn private_failure(&self, bounce: &Stanza) -> Option<Stanza> {
+        let is_private =
+            bounce.facts.contains(Facts::AUTHOR | Facts::MUC_USER) && classify(bounce).is_bounce();
+        let receiver = self.sender(bounce).filter(|occupant| is_private && occupant.sessions.len() == 1)?;
+        let author = Jid::stored(bounce.child("author", ns::AUTHOR)?.attr("jid")?).ok()?;
+        let mut message = Stanza::message(MessageType::Chat).with_from(author).with_to(receiver.jid.clone());
+        message.id = bounce.id.clone();
+        message.with(&el("x", ns::MUC_USER)).error(Condition::RecipientUnavailable)
     }
 
     fn groupchat(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {

@@ -21,16 +21,22 @@ fn the_error_for_an_expired_message_waits_for_its_sender() {
         Layout { configure: |_, options| options.links.backlog_seconds_max = 20, ..Layout::default() };
     simulate(layout, async |world| {
         let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "juliet").await);
+        let hall = room("hall");
+        romeo.enter(&hall, "R").await;
+        sleep(seconds(2)).await;
+        juliet.enter(&hall, "J").await;
         world.cut_off(PADUA);
         sleep(seconds(20)).await;
         romeo.chat(juliet.bare(), "letter");
+        romeo.chat(&format!("{hall}/J"), "whisper");
         romeo.acknowledged().await;
         drop(romeo);
         sleep(seconds(40)).await;
-        assert_eq!(archived(&world, VERONA, ARCHIVE.key(account("romeo")), ERROR).await, 1);
+        assert_eq!(archived(&world, VERONA, ARCHIVE.key(account("romeo")), ERROR).await, 2);
         let phone = world.connect(VERONA, 0, "romeo", "phone").await.unwrap();
         phone.send("<presence/>");
         phone.expect_all(&[ERROR, "id='letter'", "remote-server-timeout"]).await;
+        assert!(!phone.expect_all(&[ERROR, "id='whisper'"]).await.has("juliet"));
     });
 }
 
