@@ -3,6 +3,7 @@
 mod added_kind;
 mod groups;
 mod guests;
+mod impaired;
 mod limits;
 mod outages;
 mod pubsub;

@@ -17,6 +17,8 @@ use super::server::Server;
 use super::session::{PostgresSession, started};
 use super::{plan, queries, register, search, writes};
 
+/// The time limit for the first connection. Several attempts can go to a silent host.
+const FIRST_CONNECT_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 const LATE: &str = "PostgreSQL has not answered in time";
 const REPLACED: &str = "another server has taken over";
 
@@ -113,6 +115,12 @@ impl StoreWorker {
     /// A worker that connects when it is first used.
     pub(super) fn new(server: Arc<Server>, recent: Arc<RecentWrites>) -> Self {
         Self { server, recent, session: None }
+    }
+
+    /// Opens the connection now.
+    pub(super) async fn connect(&mut self) -> Result<(), String> {
+        self.session = Some(self.take_session(Instant::now() + FIRST_CONNECT_TIME_MAX).await?);
+        Ok(())
     }
 
     fn is_current(&self, session: &PostgresSession) -> bool {
