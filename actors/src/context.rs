@@ -8,7 +8,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Encoded, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::{GroupId, Totals};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Connect, Env, SocketId, ToSocket};
+use muster_proto::machine::{Clocks, ClusterTime, Connect, Env, SocketId, ToSocket};
 use muster_proto::options::Options;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Condition;
@@ -214,6 +214,11 @@ impl NodeContext {
     pub fn now(&self) -> ClusterTime {
         let time = self.cluster().map_or_else(muster_cluster::clock::now, Cluster::time);
         ClusterTime(time.as_secs() * 1_000 + u64::from(time.subsec_millis()))
+    }
+
+    /// The cluster time and the date.
+    pub fn clocks(&self) -> Clocks {
+        Clocks { now: self.now(), date: now() }
     }
 
     /// Time, randomness and settings for one step of a machine.

@@ -53,7 +53,7 @@ pub use accounts::{
     AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, StoredAccounts, TokenVerifier,
 };
 pub use assembly::KindSpec;
-pub use clock::now;
+pub use clock::{local_clocks, now};
 pub use connection::AcceptedStream;
 pub use connection::certificate_selection::select_certificates;
 pub use connection::dialer::Federation;

@@ -182,6 +182,7 @@ impl System {
         context.quarantine.open(&setup.data);
         context.quarantine.refresh(storage.as_ref(), crate::clock::now()).await;
         tasks::follow_quarantine(&context);
+        tasks::follow_wall_clock(&context);
         if let Some(federation) = setup.federation {
             // The context is new: nothing is set yet.
             let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));

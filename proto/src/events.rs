@@ -90,7 +90,7 @@ fn write<M: Machine>(
     if wanting.is_empty() {
         return;
     }
-    let mut event = json!({ "event": kind, "address": address.as_str(), "at": id / 1_000 });
+    let mut event = json!({ "event": kind, "address": address.as_str(), "at": step.date.0 });
     if let (Value::Object(event), Value::Object(details)) = (&mut event, details()) {
         event.extend(details);
     }

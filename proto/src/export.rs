@@ -137,7 +137,7 @@ pub fn waiting(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
 /// A message of the archive.
 pub fn archived(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
     let message = codecs::element(&archive::ARCHIVE, account, id, xml);
-    line(&archive::result(None, id, message), "urn:xmpp:pie:0#mam")
+    line(&archive::result(account.as_str(), id, message), "urn:xmpp:pie:0#mam")
 }
 
 fn line(element: &Element, inherited: &str) -> Vec<u8> {

@@ -2,6 +2,7 @@
 
 use jid::Jid;
 
+use crate::archive::RetentionClock;
 use crate::domains::{DomainRef, Domains};
 use crate::groups::LiveGroups;
 use crate::options::HostKind;
@@ -19,6 +20,8 @@ pub struct Registries {
     pub runtime_settings: LiveSettings,
     /// The other sites and the homes of addresses.
     pub sites: Sites,
+    /// The date by which old messages and events are deleted.
+    pub retention_clock: RetentionClock,
 }
 
 impl Registries {

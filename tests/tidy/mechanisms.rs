@@ -25,6 +25,22 @@ const SINGLE_SWAPS: &[&str] = &[
     "node/src/admin/totp.rs",
 ];
 
+/// The code that reads the system's date directly: for certificates, files, reports and comparisons of clocks.
+const DATE_READERS: &[&str] = &[
+    "cluster/src/simulation.rs",
+    "actors/storage/src/clock.rs",
+    "node/dev/",
+    "node/directory/ldap/",
+    "node/src/admin/doctor/",
+    "node/src/admin/member_events.rs",
+    "node/src/admin/traffic.rs",
+    "node/src/runtime/acme/",
+    "node/src/runtime/certificates/",
+    "node/src/runtime/credentials/",
+    "node/src/runtime/file_store/",
+    "node/src/runtime/metrics.rs",
+];
+
 /// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
 const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tables.
@@ -70,6 +86,20 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("&mut Out<", &["actors/src/entity/"], "`Step`"),
     ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
     ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
+    // Clocks.
+    ("SystemTime::now", DATE_READERS, "`Instant` for a duration, or `muster_actors::now` for a date"),
+    (
+        "wall_clock()",
+        &[
+            "cluster/src/simulation.rs",
+            "cluster/src/node_id.rs",
+            "actors/src/clock.rs",
+            "actors/src/mailbox.rs",
+        ],
+        "`muster_cluster::clock::now`",
+    ),
+    ("from_millis(env.date", &["proto/src/session/daily_quota.rs"], "`Env::now` for a rate limit"),
+    ("from_millis(step.date", &["proto/src/session/daily_quota.rs"], "`Env::now` for a rate limit"),
     // Small tools.
     ("counter!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
     ("gauge!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
@@ -136,6 +166,18 @@ fn each_job_has_one_mechanism() {
         println!("{:3} files contain {word}", users.len());
         let others = users.iter().filter(|(name, _)| !places.iter().any(|place| name.starts_with(place)));
         faults.extend(others.map(|(name, _)| format!("{name}: {word}: use {mechanism}")));
+    }
+    assert_none(faults);
+}
+
+#[test]
+fn only_clocks_converts_between_dates_and_cluster_times() {
+    let mut faults = vec![];
+    for (name, text) in server_sources() {
+        for env in ["env", "step", "cx.step"] {
+            let casts = [format!("Timestamp({env}.now"), format!("ClusterTime({env}.date")];
+            faults.extend(casts.iter().filter(|it| text.contains(*it)).map(|it| format!("{name}: {it}")));
+        }
     }
     assert_none(faults);
 }

@@ -15,7 +15,7 @@ use muster_proto::accounts::{
     AccountEnvironment, AccountError, Change, Message, Operation, Outcome, Selection, within_quota,
 };
 use muster_proto::audit;
-use muster_proto::machine::{Read, Timestamp};
+use muster_proto::machine::{Clocks, Read};
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
@@ -25,7 +25,7 @@ use muster_proto::upload::FileLocation;
 
 use crate::accounts::AccountProviders;
 use crate::accounts::removal_hooks::FileDeleter;
-use crate::clock::now;
+use crate::clock::local_clocks;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::other_sites::{NameChange, NodeEvent};
@@ -119,8 +119,11 @@ impl AccountEnvironment for AccountService {
         }
     }
 
-    fn now(&self) -> Timestamp {
-        now()
+    fn clocks(&self) -> Clocks {
+        match &self.process {
+            Process::Node(context) => context.clocks(),
+            Process::CommandLine(_) => local_clocks(),
+        }
     }
 
     fn random(&self) -> u64 {

@@ -212,7 +212,7 @@ impl LoginTable {
             is_queued = entry.uncopied_since.is_some();
             entry.uncopied_since = Some(entry.uncopied_since.map_or(new.at, |since| since.min(new.at)));
             let is_repeated =
-                |old: &&mut LoginRecord| old.at + REPETITION_MILLIS > new.at && old.is_like(&new);
+                |old: &&mut LoginRecord| old.at.abs_diff(new.at) < REPETITION_MILLIS && old.is_like(&new);
             match entry.records.iter_mut().rfind(is_repeated) {
                 Some(old) => {
                     (old.at, old.count) = (new.at, old.count.saturating_add(new.count));

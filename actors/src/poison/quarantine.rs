@@ -138,7 +138,10 @@ impl Quarantine {
             }
         }
         counts.retain(|_, count| *count >= CRASHES_MAX);
-        self.is_active.store(now < deaths.recording_until || !counts.is_empty(), Ordering::Relaxed);
+        self.is_active.store(
+            deaths.recording_until.is_pending(now, RETENTION_MS) || !counts.is_empty(),
+            Ordering::Relaxed,
+        );
         self.refused.store(Arc::new(counts.into_keys().collect()));
     }
 

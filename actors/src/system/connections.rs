@@ -98,7 +98,7 @@ impl System {
     where
         ExternalDomain<P>: EntityKind,
     {
-        let clocks = self.context().env().clocks();
+        let clocks = self.context().clocks();
         let (report, found) = collect(move |domain: &ExternalDomain<P>| PeerStatus::of(domain, clocks));
         self.context().inspect(|address| range.contains(address.as_str()), report);
         peers.extend(found.await);

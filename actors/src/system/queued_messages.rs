@@ -18,7 +18,7 @@ impl System {
     /// once, which takes about a microsecond for each. A busy session is left out.
     pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
-        let clocks = self.context().env().clocks();
+        let clocks = self.context().clocks();
         // The channel closes when the last session has answered.
         self.context().inspect(
             |_| true,

@@ -52,6 +52,14 @@ impl System {
     }
 }
 
+pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
+    let node = context.clone();
+    context.tasks.every("wall-clock", std::time::Duration::from_secs(1), async move || {
+        node.options.retention_clock.observe(node.clocks());
+        Ok(Next::Interval)
+    });
+}
+
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     let node = context.clone();
     let mut epoch = 0;

@@ -142,7 +142,7 @@ impl Archives {
                 }
                 Shape::Log => {
                     let write = |id: u64, xml: &[u8]| {
-                        let time = datetime::stamp(archive::time_of(id));
+                        let time = datetime::stamp(archive::imported::date_of(id, xml, account.as_str()));
                         let line =
                             json!({"kind": kind, "id": id.to_string(), "time": time, "value": to_json(xml)});
                         Ok(writeln!(out, "{line}")?)

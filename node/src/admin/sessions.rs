@@ -191,8 +191,12 @@ impl SessionStore {
         let (session, validity) = match stored {
             Ok(session) => (session, Validity::Confirmed),
             Err(StoreError::Unavailable(_)) => {
-                let cached =
-                    self.cache.lock().get(&id).cloned().filter(|(_, used)| now.0 < used.0 + CACHE_MILLIS);
+                let cached = self
+                    .cache
+                    .lock()
+                    .get(&id)
+                    .cloned()
+                    .filter(|(_, used)| now.0.abs_diff(used.0) < CACHE_MILLIS);
                 (cached.map(|(session, _)| session), Validity::Cached)
             }
             Err(error) => return Err(error),

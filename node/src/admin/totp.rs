@@ -8,6 +8,7 @@ use data_encoding::BASE32_NOPAD;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::records::DASHBOARD_SESSIONS;
+use muster_proto::machine::{Clocks, ClusterTime};
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
 use muster_proto::store::{Store, StoreError, Write, table};
@@ -28,12 +29,15 @@ const STEP_SECONDS: u64 = 30;
 /// The wrong codes for one account: five at once, and then one in five minutes.
 const FAILURES: Rate = Rate { tokens: 5, period: Duration::from_secs(25 * 60) };
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Record {
     secret: [u8; 20],
     /// The time step of the last accepted code. `None`: the enrolment is not complete.
     used_step: Option<u64>,
     failures: TokenBucket,
+    /// The time of the last attempt. It only limits how often a wrong clock resets `failures`.
+    #[serde(default)]
+    tried_at: ClusterTime,
 }
 
 /// The result of a login with the right password.
@@ -55,13 +59,13 @@ pub(crate) fn sealing_key(options: &Options) -> SealingKey {
     SealingKey::new(options, "totp")
 }
 
-/// Checks the code of a user who has given the right password. `now` is the time since 1970.
+/// Checks the code of a user who has given the right password.
 pub(crate) async fn check(
     storage: &dyn Storage,
     sealing: &SealingKey,
     account: &BareJid,
     code: Option<&str>,
-    now: Duration,
+    clocks: Clocks,
 ) -> Result<Outcome, StoreError> {
     let read = || TOTP.get(account).read(storage);
     let unseal = |sealed: &[u8]| {
@@ -77,14 +81,14 @@ pub(crate) async fn check(
     let (outcome, record) = match (old.as_deref().map(unseal).transpose()?, code) {
         (Some(record), None) if record.used_step.is_some() => return Ok(Outcome::CodeMissing),
         (Some(mut record), Some(code)) => {
-            if !record.failures.take(1, &FAILURES, now) {
+            if !record.admit(clocks) {
                 return Ok(Outcome::RateLimited);
             }
-            (record.redeem(code, now), record)
+            (record.redeem(code, Duration::from_millis(clocks.date.0)), record)
         }
         // Each enrolment has a new secret, because another holder of the password may have seen the last one.
         _ => {
-            let record = Record { secret: rand::random(), used_step: None, failures: TokenBucket::default() };
+            let record = Record { secret: rand::random(), ..Record::default() };
             (Outcome::Enrol(BASE32_NOPAD.encode(&record.secret)), record)
         }
     };
@@ -103,6 +107,17 @@ pub(crate) async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
 }
 
 impl Record {
+    /// Counts an attempt, unless the rate limit refuses it. Attempts with dates in the future count for one time step.
+    fn admit(&mut self, Clocks { now, date }: Clocks) -> bool {
+        let (date, step) = (Duration::from_millis(date.0), Duration::from_secs(STEP_SECONDS));
+        let is_ahead = self.failures.full_at() > date + FAILURES.period + step;
+        if is_ahead && Duration::from_millis(now.0.abs_diff(self.tried_at.0)) >= step {
+            self.failures = TokenBucket::default();
+        }
+        self.tried_at = now;
+        self.failures.take(1, &FAILURES, date)
+    }
+
     fn redeem(&mut self, code: &str, now: Duration) -> Outcome {
         let (current, code) = (now.as_secs() / STEP_SECONDS, code.replace(' ', "").parse().ok());
         let fits = |step: &u64| Some(*step) > self.used_step && Some(code_at(&self.secret, *step)) == code;
@@ -122,16 +137,23 @@ fn code_at(secret: &[u8], step: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use muster_proto::machine::Timestamp;
+
     use super::*;
+
+    #[test]
+    fn an_attempt_under_a_wrong_clock_does_not_lock_the_account() {
+        let mut record = Record::default();
+        let attempts = [(0, 86_400_000), (1_000, 1_000), (31_000, 31_000)];
+        let admitted =
+            attempts.map(|(now, date)| record.admit(Clocks { now: ClusterTime(now), date: Timestamp(date) }));
+        assert_eq!(admitted, [true, false, true]);
+    }
 
     #[test]
     fn a_code_of_the_rfc_works_once_and_only_near_its_time() {
         for (seconds, is_accepted) in [(49, false), (79, true), (109, true), (139, true), (169, false)] {
-            let mut record = Record {
-                secret: *b"12345678901234567890",
-                used_step: None,
-                failures: TokenBucket::default(),
-            };
+            let mut record = Record { secret: *b"12345678901234567890", ..Record::default() };
             let now = Duration::from_secs(1_111_111_000 + seconds);
             assert_eq!(record.redeem("081 804", now) == Outcome::Accepted, is_accepted, "{seconds}");
             assert_eq!(record.redeem("081804", now), Outcome::Wrong);

@@ -40,11 +40,13 @@ impl Revocation {
         self.device.as_ref().zip(resource).is_none_or(|(device, name)| tokens::is_device(name, device))
     }
 
-    /// Whether this session ends.
-    pub fn ends(&self, client: &Resource) -> bool {
+    /// Whether this session ends. A session that began after `date` has its number from a wrong clock, and ends too.
+    pub fn ends(&self, client: &Resource, date: Timestamp) -> bool {
         self.covers(Some(client.jid.resource().as_str()))
             && self.except != Some(client.sid)
-            && self.until.is_none_or(|until| client.sid / 1_000 <= until.0)
+            && self.until.is_none_or(|until| {
+                client.sid / 1_000 <= until.0 || crate::archive::is_ahead(client.sid, date)
+            })
     }
 
     /// The write that removes the record.

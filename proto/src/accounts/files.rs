@@ -68,13 +68,13 @@ pub(super) async fn discard(host: &impl AccountEnvironment, account: &BareJid) -
 
 /// Deletes the queued files that are due. The first failure ends the call, and that file stays in the queue.
 pub(super) async fn delete_due(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let (start, mut pages) = (host.now().0, DISCARDED_FILES.pages(domain, PAGE_SIZE));
+    let (start, mut pages) = (host.clocks(), DISCARDED_FILES.pages(domain, PAGE_SIZE));
     let has_bucket = host.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some());
     while let Some(names) = pages.next_names(host).await? {
         for name in names {
             let (due, path) = name.split_once(' ').unwrap_or_default();
             let due: u64 = due.parse().unwrap_or_default();
-            if due > start || host.now().0 > start + WORK_TIME_MAX {
+            if due > start.date.0 || host.clocks().now.0 > start.now.0 + WORK_TIME_MAX {
                 return Ok(());
             }
             if let Some(location) = FileLocation::from_path(path)

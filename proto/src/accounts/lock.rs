@@ -1,12 +1,14 @@
 //! Locks in the store. They serialise operations on one name across nodes and processes.
+//!
+//! A lock holds while either clock says so. The cluster time excludes nodes with a wrong date. The date excludes the command line.
 
 use super::{AccountEnvironment, AccountError, RETRY_DELAY};
-use crate::machine::Timestamp;
+use crate::machine::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 use crate::store::{Key, Write, table};
 
 table! {
-    /// The lock of a name: its expiry and a random number.
-    pub LOCK: Document<(Timestamp, u64)> = "lock", Codec::JSON,
+    /// The lock of a name: its expiry by both clocks, and a random number.
+    pub LOCK: Document<(Timestamp, ClusterTime, u64)> = "lock", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
@@ -18,7 +20,7 @@ const ATTEMPTS_MAX: usize = 100;
 /// A held lock.
 pub(crate) struct Lock {
     key: Key,
-    expires: Timestamp,
+    expires: ClusterTime,
 }
 
 impl Lock {
@@ -35,13 +37,18 @@ impl Lock {
 
     /// Takes the lock of this name without waiting.
     pub(crate) async fn try_take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
-        let mut expires = host.now();
-        let take = |holder: Option<&(Timestamp, u64)>| {
-            if holder.is_some_and(|(expires, _)| *expires > host.now()) {
+        let mut expires = ClusterTime::default();
+        let take = |holder: Option<&(Timestamp, ClusterTime, u64)>| {
+            let Clocks { now, date } = host.clocks();
+            // A later time belongs to an earlier run of the cluster.
+            let pending = now.0 + 1..=now.0 + LIFETIME + SKEW_MILLIS_MAX;
+            if holder
+                .is_some_and(|(until, time, _)| until.is_pending(date, LIFETIME) || pending.contains(&time.0))
+            {
                 return Err(AccountError::Busy);
             }
-            expires = Timestamp(host.now().0 + LIFETIME);
-            Ok(Some((expires, host.random())))
+            expires = ClusterTime(now.0 + LIFETIME);
+            Ok(Some((Timestamp(date.0 + LIFETIME), expires, host.random())))
         };
         LOCK.update(host, name, take).await?;
         Ok(Self { key: LOCK.key(name), expires })
@@ -49,12 +56,12 @@ impl Lock {
 
     /// Fails after half of the lifetime, so that a step that begins now ends before the lock expires.
     pub(crate) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
-        (host.now().0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
+        (host.clocks().now.0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
     }
 
     /// Releases the lock, unless the lock has expired and can have another holder.
     pub(crate) async fn release(self, host: &impl AccountEnvironment) {
-        if host.now() < self.expires
+        if host.clocks().now < self.expires
             && let Err(error) = host.write(vec![Write::Remove(self.key)]).await
         {
             tracing::warn!(%error, "a lock was not released; it expires within a minute");

@@ -39,7 +39,7 @@ pub use self::removal::{
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
-use crate::machine::{Order, Timestamp, store_error};
+use crate::machine::{Clocks, Order, Timestamp, store_error};
 use crate::options::Options;
 use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Credentials;
@@ -57,8 +57,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub trait AccountEnvironment: Store {
     /// The settings.
     fn options(&self) -> &Options;
-    /// The current time.
-    fn now(&self) -> Timestamp;
+    /// The date and the cluster time. The command line has the monotonic clock of its machine instead.
+    fn clocks(&self) -> Clocks;
+    /// The date.
+    fn now(&self) -> Timestamp {
+        self.clocks().date
+    }
     /// New random bits.
     fn random(&self) -> u64;
     /// Waits for this time.

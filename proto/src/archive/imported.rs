@@ -52,3 +52,9 @@ pub fn identify(id: u64, message: Option<&mut Element>, archive: &str) -> (Strin
     }
     (known, time.unwrap_or(time_of(id)))
 }
+
+/// The date of the entry `id`. Only an entry that may carry a date is parsed.
+pub fn date_of(id: u64, xml: &[u8], archive: &str) -> Timestamp {
+    let mut message = memchr::memmem::find(xml, b" stamp=").and_then(|_| crate::xml::parse(xml));
+    identify(id, message.as_mut(), archive).1
+}

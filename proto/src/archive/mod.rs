@@ -2,7 +2,10 @@
 //!
 //! An archive is a log in the store. The owner of the account or room assigns the ids: strictly increasing microseconds
 //! since 1970. So an id contains the time, and the order of ids is the order of delivery.
+//!
+//! After a clock was set back, new ids are ahead of the date. Such entries carry their dates: see [`dated`].
 
+mod clock;
 mod full_text;
 pub mod imported;
 mod metadata;
@@ -12,16 +15,19 @@ mod search;
 pub mod sweep;
 mod with;
 
+use std::borrow::Cow;
+
 use jid::{BareJid, Jid};
 use minidom::Element;
 pub use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, Step, Timestamp};
+use crate::machine::{Env, Machine, SKEW_MILLIS_MAX, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Log, Select, StoreError};
 
+pub use clock::RetentionClock;
 pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
@@ -62,6 +68,9 @@ pub trait Archiving: Machine {
 
     /// The owner of the archive.
     fn archive_owner(&self) -> &BareJid;
+
+    /// The id of the newest entry, or zero.
+    fn newest_id(&self) -> u64;
 
     /// Sends a result to the requester: a client of the account, or a user who can read the room.
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>);
@@ -106,7 +115,21 @@ fn is_possible_id(id: u64, now: Timestamp) -> bool {
     (YEAR_2020..next_id(0, now) + DAY).contains(&id)
 }
 
-/// When the entry of this id was archived.
+/// Whether the time of an id lies in the future, because a clock is or was wrong.
+pub(crate) fn is_ahead(id: u64, date: Timestamp) -> bool {
+    time_of(id).0 > date.0 + SKEW_MILLIS_MAX
+}
+
+/// The entry for a new message. It carries its date if its id does not tell that date.
+pub fn dated<'a>(message: &'a Stanza, archive: &BareJid, id: u64, date: Timestamp) -> Cow<'a, Stanza> {
+    let mut entry = Cow::Borrowed(message);
+    if is_ahead(id, date) {
+        imported::mark(entry.to_mut(), archive, id, &id.to_string(), date);
+    }
+    entry
+}
+
+/// When the entry of this id was archived, unless the entry carries a date: see [`imported::date_of`].
 pub fn time_of(id: u64) -> Timestamp {
     Timestamp(id / 1_000)
 }

@@ -33,6 +33,10 @@ impl Archiving for Room {
         &self.address
     }
 
+    fn newest_id(&self) -> u64 {
+        self.newest_message_id()
+    }
+
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
         step.route(result);
     }
@@ -75,6 +79,10 @@ impl Archiving for Session {
 
     fn archive_owner(&self) -> &BareJid {
         &self.address
+    }
+
+    fn newest_id(&self) -> u64 {
+        self.last_archive_id
     }
 
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {

@@ -151,7 +151,7 @@ pub(crate) fn check_limits<M: Archiving>(machine: &mut M, step: &mut Step<'_, M>
     if !limits.is_any() || std::mem::replace(machine.retention_check_running(), true) {
         return;
     }
-    let oldest = limits.oldest(next_id(0, step.date));
+    let oldest = limits.oldest(next_id(0, step.options.retention_clock.date(step.clocks())));
     let archive = M::log().key(machine.archive_owner());
     step.query(ARCHIVE_SIZE.get(&archive.owner), move |machine, size, step| match size {
         Ok(size) => {

@@ -1,13 +1,14 @@
 //! Queries of an archive (XEP-0313 §4): filters, pages (XEP-0059), and their results.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use jid::Jid;
 use minidom::Element;
 
 use super::with::{is_author, is_with};
-use super::{Archiving, HISTORY, conversation, full_text, imported, is_possible_id, time_of};
+use super::{Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Step, Timestamp, store_error};
@@ -48,6 +49,8 @@ pub struct ArchiveQuery {
     after: Option<u64>,
     /// Only entries with lower ids.
     before: Option<u64>,
+    /// Only entries with these dates, in milliseconds. Set while the ids of the archive are ahead of their dates.
+    dates: Option<Range<u64>>,
     /// Ids that this server has not assigned. An import may have brought them.
     old_ids: Vec<(IdUse, String)>,
     /// Ids that must exist.
@@ -131,6 +134,7 @@ impl ArchiveQuery {
             words: None,
             after: None,
             before: None,
+            dates: None,
             old_ids: vec![],
             required_ids: vec![],
             ids: vec![],
@@ -145,7 +149,7 @@ impl ArchiveQuery {
             count: 0,
         };
         if let Some(form) = Form::inside(&query)? {
-            search.filter(&form, env)?;
+            search.filter(&form, machine.newest_id(), env)?;
         }
         if let Some(set) = query.get_child("set", ns::RSM) {
             search.page(set, env)?;
@@ -154,13 +158,14 @@ impl ArchiveQuery {
         Ok(search)
     }
 
-    fn filter(&mut self, form: &Form, env: &Env<'_>) -> Result<(), StanzaError> {
+    fn filter(&mut self, form: &Form, newest_id: u64, env: &Env<'_>) -> Result<(), StanzaError> {
         if form.form_type().is_some_and(|form_type| form_type != ns::MAM) {
             return Err(invalid_value("FORM_TYPE", form.form_type().unwrap_or_default()));
         }
         let time = |field: &Field| {
             datetime::parse(field.first()).ok_or_else(|| invalid_value(&field.var, field.first()))
         };
+        let (mut start, mut end) = (None, None);
         for field in form.fields.iter().filter(|field| !field.is_empty()) {
             match field.var.as_str() {
                 "FORM_TYPE" => {}
@@ -168,11 +173,11 @@ impl ArchiveQuery {
                 FULL_TEXT if env.options.archive_search => {
                     self.words = Some(full_text::search(field.first())?.into())
                 }
-                "start" => self.after(time(field)?.0.saturating_mul(1_000).saturating_sub(1)),
+                "start" => start = Some(time(field)?.0),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
                 "end" => {
                     let rest = if field.first().contains('.') { 1 } else { 1_000 };
-                    self.before(time(field)?.0.saturating_add(rest).saturating_mul(1_000));
+                    end = Some(time(field)?.0.saturating_add(rest));
                 }
                 "after-id" => self.read_id(IdUse::After, field.first(), env)?,
                 "before-id" => self.read_id(IdUse::Before, field.first(), env)?,
@@ -188,6 +193,15 @@ impl ArchiveQuery {
                     return Err(StanzaError::from(Condition::FeatureNotImplemented).text(text));
                 }
             }
+        }
+        // Without an end, only the ids decide. So a client that continues from a wrong date misses nothing.
+        if let Some(start) = start {
+            self.after(start.saturating_mul(1_000).saturating_sub(1));
+        }
+        match end {
+            Some(end) if is_ahead(newest_id, env.date) => self.dates = Some(start.unwrap_or(0)..end),
+            Some(end) => self.before(end.saturating_mul(1_000)),
+            None => {}
         }
         Ok(())
     }
@@ -327,7 +341,7 @@ impl ArchiveQuery {
 
     /// Whether entries have to be examined one by one.
     fn has_content_filter(&self) -> bool {
-        self.with.is_some() || self.words.is_some()
+        self.with.is_some() || self.words.is_some() || self.dates.is_some()
     }
 
     /// The archived message as the requester may see it.
@@ -343,7 +357,12 @@ impl ArchiveQuery {
             true => self.visible(id, xml, machine, env).is_some_and(|message| is_author(&message, with)),
             false => is_with(xml, with, &self.key),
         };
-        self.with.as_ref().is_none_or(is_with) && self.words.as_ref().is_none_or(|words| words.matches(xml))
+        self.with.as_ref().is_none_or(is_with)
+            && self.words.as_ref().is_none_or(|words| words.matches(xml))
+            && self
+                .dates
+                .as_ref()
+                .is_none_or(|it| it.contains(&imported::date_of(id, xml, &self.key.owner).0))
     }
 
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
@@ -469,8 +488,9 @@ impl ArchiveQuery {
 }
 
 /// An archived message with its id and its time.
-pub(crate) fn result(queryid: Option<&str>, id: u64, message: Option<Element>) -> Element {
-    result_at(queryid, &id.to_string(), time_of(id), message)
+pub(crate) fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
+    let (_, at) = imported::identify(id, message.as_mut(), archive);
+    result_at(None, &id.to_string(), at, message)
 }
 
 fn result_at(queryid: Option<&str>, id: &str, at: Timestamp, message: Option<Element>) -> Element {

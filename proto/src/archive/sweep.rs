@@ -127,7 +127,8 @@ async fn state_if_due(
     log: Log<crate::Stanza>,
     owner: &BareJid,
 ) -> Result<Option<(u64, StoredSize)>, StoreError> {
-    let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
+    let date = host.options().retention_clock.date(host.clocks());
+    let (limits, now) = (Limits::of(host.options()), next_id(0, date));
     let end = async |newest| {
         let size = log.size(owner, Page { limit: 1, newest, ..Page::default() }).read(host).await?;
         Ok::<_, StoreError>((size.entries > 0).then_some(size.first))

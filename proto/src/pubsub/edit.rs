@@ -13,7 +13,7 @@ use super::rights::error;
 use super::{PUBSUB, content_field, last, removal, watch};
 use crate::codecs::to_xml;
 use crate::hooks::{Cx, NodeChange, NodeHooks};
-use crate::machine::{Step, Timestamp, store_error};
+use crate::machine::{SKEW_MILLIS_MAX, Step, Timestamp, store_error};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 
@@ -56,9 +56,10 @@ fn add_items(
 ) -> Vec<Write> {
     let mut writes = vec![];
     let first = node.items.last().map_or(0, |item| item.at + 1).max(now);
+    let date = (first > now + SKEW_MILLIS_MAX).then_some(now);
     for (at, (id, payload)) in (first..).zip(published) {
         let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
-        change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: by.clone() });
+        change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, date, by: by.clone() });
         change.last = String::from_utf8(bytes.clone()).ok();
         writes.push(PUBSUB.raw().set(owner, &content_field(&change.node, &id), &bytes));
     }

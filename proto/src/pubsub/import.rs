@@ -89,7 +89,7 @@ impl ImportedNode {
         for ImportedItem { id, at, by, payload } in &self.items {
             let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
             let at = change.added.last().map_or(*at, |before| (before.at + 1).max(*at));
-            change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: by.clone() });
+            change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, date: None, by: by.clone() });
             let is_kept = keeps_last && bytes.len() <= LAST_BYTES_MAX;
             change.last = is_kept.then(|| String::from_utf8_lossy(&bytes).into_owned());
             writes.push(PUBSUB.raw().set(owner, &content_field(name, id), &bytes));

@@ -296,7 +296,8 @@ fn event<C: NodeContainer>(session: &C, name: &str, node: &Node, item: &Item, pa
     let payload =
         node.config.payloads.then(|| parse_payload(session.key_owner(), name, &item.id, payload)).flatten();
     let publisher = node.config.publisher(item.by.as_ref(), session.address());
-    let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(Timestamp(item.at)));
+    let delay =
+        el("delay", ns::DELAY).with("stamp", datetime::stamp(Timestamp(item.date.unwrap_or(item.at))));
     notify::message(session, &node.config, &notify::item(name, Some(&item.id), publisher, payload))
         .with(&delay)
 }

@@ -139,6 +139,9 @@ pub struct Item {
     pub bytes: usize,
     /// When it was published, in milliseconds since 1970. Later items have greater numbers.
     pub at: u64,
+    /// The date of publication, if a wrong clock has moved `at` into the future.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date: Option<u64>,
     /// The publisher, if it was not the account itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<BareJid>,
@@ -474,8 +477,9 @@ impl Node {
     /// The items that have not expired.
     pub fn current(&self, now: u64) -> &[Item] {
         let expires = self.config.expires;
-        let is_old = |item: &Item| expires > 0 && item.at.saturating_add(expires * 1_000) <= now;
-        &self.items[self.items.partition_point(is_old)..]
+        let is_old =
+            |item: &&Item| expires > 0 && item.date.unwrap_or(item.at).saturating_add(expires * 1_000) <= now;
+        &self.items[self.items.iter().take_while(is_old).count()..]
     }
 
     /// The last item, if it has not expired.

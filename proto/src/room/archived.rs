@@ -13,10 +13,10 @@ use super::{Change, Room, Subject};
 use crate::archive::HISTORY;
 use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Step, store_error};
+use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 use crate::store::Page;
 use crate::xml::writer;
-use crate::{archive, ns};
 
 /// The start tag of the element with the real author.
 const AUTHOR_TAG: &[u8] = b"<x xmlns='http://jabber.org/protocol/muc#user'>";
@@ -132,8 +132,8 @@ impl Room {
             self.subject.message.iter().flat_map(Stanza::children).filter(|it| it.is("stanza-id", ns::SID));
         let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
         for (id, stanza) in messages {
-            if self.history.get(id).is_some() {
-                self.commit(Change::Replaced(HistoryEntry { id, at: archive::time_of(id), stanza }), step);
+            if let Some(at) = self.history.get(id).map(|entry| entry.at) {
+                self.commit(Change::Replaced(HistoryEntry { id, at, stanza }), step);
             }
             if subject_id == Some(id) {
                 self.commit(Change::Subject(Subject::default()), step);

@@ -11,7 +11,7 @@ use super::anonymity::hide_stamps;
 use super::archived::{Entries, remove_author};
 use super::message::changes_subject;
 use super::{Change, Room};
-use crate::archive::{self, HISTORY, Preference};
+use crate::archive::{self, HISTORY, Preference, imported};
 use crate::classify::classify;
 use crate::machine::{Machine, Step, Timestamp};
 use crate::stanza::Stanza;
@@ -51,6 +51,12 @@ impl HistoryEntry {
     fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
         let mut stanza = self.stanza.clone();
         remove_author(&mut stanza);
+        if self.at != archive::time_of(self.id) {
+            // The date inside the entry is not for clients.
+            let mut message = stanza.to_element();
+            imported::identify(self.id, Some(&mut message), room.as_str());
+            stanza.set_children(message.children());
+        }
         if is_anonymous {
             hide_stamps(&mut stanza);
         }
@@ -85,7 +91,7 @@ impl History {
         let mut history = Self { last_id: entries.last().map_or(0, |(id, _)| *id), ..Self::default() };
         let read = |(id, xml): (u64, Vec<u8>)| {
             let stanza = codecs::stanza(&HISTORY, room, id, &xml)?;
-            Some(HistoryEntry { id, at: archive::time_of(id), stanza })
+            Some(HistoryEntry { id, at: imported::date_of(id, &xml, room), stanza })
         };
         history.messages = entries.into_iter().filter_map(read).collect();
         history
@@ -119,7 +125,7 @@ impl History {
             wanted.chars_max.is_none_or(|max| chars <= max && max > 0)
         };
         let recent = |entry: &&HistoryEntry| wanted.since.is_none_or(|since| entry.at >= since);
-        let mut chosen: Vec<_> = messages.take(stanzas_max).take_while(recent).take_while(fits).collect();
+        let mut chosen: Vec<_> = messages.take(stanzas_max).filter(recent).take_while(fits).collect();
         chosen.reverse();
         chosen
     }
@@ -193,12 +199,13 @@ impl Room {
         if !self.is_archivable(message) {
             return;
         }
-        let message = &self.with_author(message);
+        let message = &self.with_author(&archive::dated(message, &self.address, id, step.date));
         if self.config.persistent {
             step.persist(vec![HISTORY.append(&self.address, id, message)]);
             archive::enforce_limits(self, self.history.last_id(), id, step);
         }
-        let entry = HistoryEntry { id, at: archive::time_of(id), stanza: message.clone() };
+        let at = if archive::is_ahead(id, step.date) { step.date } else { archive::time_of(id) };
+        let entry = HistoryEntry { id, at, stanza: message.clone() };
         self.commit(Change::MessageAdded(entry), step);
         self.trim(step);
     }

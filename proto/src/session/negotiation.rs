@@ -55,7 +55,8 @@ impl Session {
         let ends = oldest.map(|oldest| (oldest, self.last_archive_id));
         // An archive that could not be read is not reported as empty.
         let is_known = ends.is_some() || self.last_archive_id == 0;
-        let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::metadata_element(ends)));
+        let mut bound =
+            el("bound", ns::BIND2).children_of(is_known.then(|| archive::metadata_element(ends, step.date)));
         let requests = xml::parse(requests.as_bytes());
         for request in requests.iter().flat_map(Element::children) {
             let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);

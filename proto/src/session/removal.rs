@@ -105,7 +105,7 @@ impl Session {
     fn end_revoked(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
         for sid in self.sids() {
-            if self.resource(sid).is_some_and(|client| revocation.ends(client)) {
+            if self.resource(sid).is_some_and(|client| revocation.ends(client, step.date)) {
                 self.refuse_deferred(sid, step);
                 self.end(sid, reason.clone(), step);
             }

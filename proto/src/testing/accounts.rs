@@ -12,7 +12,7 @@ use super::store::MemoryStore;
 use super::{Event, World};
 use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
 use crate::groups::{self, Affected, GroupId};
-use crate::machine::{Input, Timestamp};
+use crate::machine::{Clocks, Input};
 use crate::options::Options;
 use crate::room;
 use crate::sasl::Credentials;
@@ -112,8 +112,8 @@ impl AccountEnvironment for TestHost<'_> {
         &self.options
     }
 
-    fn now(&self) -> Timestamp {
-        self.world.borrow().now
+    fn clocks(&self) -> Clocks {
+        self.world.borrow().clocks()
     }
 
     fn random(&self) -> u64 {

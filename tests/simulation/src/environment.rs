@@ -1,6 +1,6 @@
 //! The environment of a node: its clocks, random numbers, links and gossip.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -26,16 +26,24 @@ const BEAT_TIME_MAX: Duration = Duration::from_millis(1_500);
 thread_local! {
     /// The time that the wall clocks of this history have skipped.
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The errors of single wall clocks, in seconds.
+    static ERRORS: RefCell<BTreeMap<HostId, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Advances all wall clocks. Running timers keep their delays; a new owner of an entity sets its timer by the new time.
+/// Advances all wall clocks. Stored data ages, and timers keep their delays.
 pub fn skip(time: Duration) {
     SKIPPED.set(SKIPPED.get() + time);
+}
+
+/// Sets the wall clock of a machine wrong by this number of seconds. Zero corrects the clock.
+pub fn set_clock_error(place: HostId, seconds: i64) {
+    ERRORS.with_borrow_mut(|errors| errors.insert(place, seconds));
 }
 
 /// Resets the wall clocks for a new history on this thread.
 pub fn begin() {
     SKIPPED.set(Duration::ZERO);
+    ERRORS.with_borrow_mut(BTreeMap::clear);
 }
 
 /// An inaccurate clock.
@@ -146,7 +154,11 @@ impl Environment for NodeEnvironment {
     }
 
     fn wall_clock(&self) -> Duration {
-        Duration::from_secs(DAY) + SKIPPED.get() + self.clock.ahead + self.clock.now()
+        let error = ERRORS.with_borrow(|errors| errors.get(&self.place).copied().unwrap_or(0));
+        Duration::from_secs(DAY.saturating_add_signed(error))
+            + SKIPPED.get()
+            + self.clock.ahead
+            + self.clock.now()
     }
 
     fn random(&self) -> u64 {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_proto::store::StoreError;
 use tokio::time::sleep;
 
+use crate::environment::set_clock_error;
 use crate::history::History;
 use crate::network::{HostId, Network, OUTSIDE};
 use crate::nodes::Nodes;
@@ -43,6 +44,8 @@ pub enum Fault {
     Drain(HostId),
     /// All nodes are restarted in order, one after the other.
     Roll,
+    /// The wall clock of a node is wrong by this number of seconds.
+    WrongClock(HostId, i64),
     /// A node joins.
     Join,
 }
@@ -81,6 +84,8 @@ impl Fault {
 /// Whether all promises hold under these faults: a single fault, also during a planned operation. If one of two nodes
 /// is stopped, the other holds the only replica until it is back, so another fault can lose data.
 pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
+    // A wrong clock weakens no promise.
+    let acts = Vec::from_iter(acts.iter().filter(|act| !matches!(act.fault, Fault::WrongClock(..))));
     let wanted = acts.iter().filter(|act| act.fault.is_wanted()).count();
     let is_alone = nodes == 2 && acts.iter().any(|act| matches!(act.fault, Fault::Drain(_) | Fault::Roll));
     // Of two nodes without a link, one leaves the cluster.
@@ -215,6 +220,9 @@ impl ScheduledFault {
                     start(nodes, place);
                     wait_ready(nodes, place).await;
                 }
+            }
+            Fault::WrongClock(place, seconds) => {
+                for_a_time(self.lasts, |is_on| set_clock_error(place, seconds * i64::from(is_on))).await;
             }
             Fault::Join => nodes.start(nodes.add()),
         }

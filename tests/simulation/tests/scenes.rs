@@ -46,6 +46,17 @@ fn a_killed_node_loses_no_session() {
     scene(3, 1_000, 3_000, Fault::Kill(1, false));
 }
 
+/// Deadlines and idempotency keys move between nodes whose dates differ.
+#[test]
+fn a_wrong_clock_and_its_correction_cost_no_session_and_no_message() {
+    for seconds in [-300, 7_200] {
+        let wrong = |place| (500, 6_000, Fault::WrongClock(place, seconds));
+        scenes_of(0..2, 3, &[0, 1, 2].map(wrong));
+        scenes_of(0..3, 3, &[wrong(0), (2_000, 3_000, Fault::Kill(1, false))]);
+        scenes_of(0..3, 3, &[wrong(0), (2_000, 6_000, Fault::Kill(0, false))]);
+    }
+}
+
 /// The whole machine is gone, so the other nodes only notice its silence.
 #[test]
 fn a_silent_machine_loses_no_session() {

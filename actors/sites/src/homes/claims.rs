@@ -8,7 +8,7 @@ use jid::BareJid;
 use muster_actors::other_sites::{Residence, SiteError};
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::{now, sabotage};
-use muster_cluster::simulation;
+use muster_cluster::clock;
 use muster_proto::accounts::{self, AccountError, Outcome};
 use muster_proto::room::ROOM;
 use muster_proto::site::homes::decisions::{self, Grant};
@@ -187,7 +187,7 @@ impl Homes {
         if registrar == table.me {
             return self.answer_claim(claim, registrar).await;
         }
-        if !creates && !self.lookups.lock().take(1, &LOOKUP_RATE, simulation::wall_clock()) {
+        if !creates && !self.lookups.lock().take(1, &LOOKUP_RATE, clock::now()) {
             return Err(HomeError::busy("Too many requests name rooms that this site does not know."));
         }
         let answer = self.sites.ask(registrar, claim).await;

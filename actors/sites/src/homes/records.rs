@@ -156,7 +156,7 @@ impl Homes {
         for _ in 0..ATTEMPTS_MAX {
             let wanted = if nonce == Some(found.decision.nonce) { None } else { decide(&found) };
             let Some(decision) = wanted else { return self.publish(address, found).await };
-            if found.decision.removing_until > now() {
+            if found.decision.removing_until.is_pending(now(), super::upkeep::REMOVAL_TIME_MAX) {
                 tokio::time::sleep(POLL).await;
             } else {
                 let decision = Decision { nonce: simulation::random(), ..decision };

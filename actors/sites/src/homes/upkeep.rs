@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const CHECKS_PER_PAGE: usize = 256;
 const CHECKS_AT_ONCE: usize = 16;
 /// The time in milliseconds that a node has to remove a decision.
-const REMOVAL_TIME_MAX: u64 = 60_000;
+pub(super) const REMOVAL_TIME_MAX: u64 = 60_000;
 
 /// All sites have confirmed this removal long ago, so they forget its record.
 #[derive(Serialize, Deserialize)]

@@ -147,13 +147,13 @@ impl<N: Node> Pass<'_, N> {
 
     /// The time at which a step that begins now must stop.
     pub(crate) fn deadline(&self) -> u64 {
-        self.host.now().0 + STEP_TIME_MAX
+        self.host.clocks().now.0 + STEP_TIME_MAX
     }
 
     /// Whether a step may continue. Otherwise the report notes that work remains.
     pub(crate) fn has_time(&mut self, deadline: u64) -> Result<bool, Error> {
         self.node.is_responsible().then_some(()).ok_or(Error::NotResponsible)?;
-        let has_time = self.host.now().0 < deadline;
+        let has_time = self.host.clocks().now.0 < deadline;
         self.report.is_behind |= !has_time;
         Ok(has_time)
     }

@@ -102,8 +102,9 @@ impl Target {
         }
         let seen = target.read_lock().await?;
         let expiry = seen.as_deref().and_then(|json| serde_json::from_slice::<(u64, u64)>(json).ok());
-        let expiry = expiry.map_or(0, |(expiry, _)| expiry.min(now().0 + LOCK_LIFETIME));
-        while now().0 < expiry {
+        let millis = expiry.map_or(0, |(expiry, _)| expiry.saturating_sub(now().0).min(LOCK_LIFETIME));
+        let began = std::time::Instant::now();
+        while began.elapsed().as_millis() < u128::from(millis) {
             sleep(INTERVAL / 4).await;
             if target.read_lock().await? != seen {
                 return Err(other_import());

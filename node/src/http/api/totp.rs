@@ -1,11 +1,10 @@
 //! The second factor in the API: the request for a code at login, and the reset.
 
-use std::time::Duration;
-
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
+use muster_actors::System;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
-use muster_actors::{System, now};
+use muster_proto::accounts::AccountEnvironment;
 use muster_proto::site::SiteId;
 use muster_proto::{audit, uri};
 use serde::{Deserialize, Serialize};
@@ -35,8 +34,7 @@ pub(super) async fn require(
     site: Option<SiteId>,
 ) -> Result<(), ApiError> {
     let (account, key) = (attempt.account, totp::sealing_key(system.options()));
-    let outcome =
-        totp::check(&*system.storage(), &key, account, code, Duration::from_millis(now().0)).await?;
+    let outcome = totp::check(&*system.storage(), &key, account, code, system.accounts().clocks()).await?;
     if code.is_some() {
         let (peer, right) = (attempt.address, outcome == Outcome::Accepted);
         audit!(system.options(), site, "one-time code", who = %account, %peer, right, "second factor for the dashboard");

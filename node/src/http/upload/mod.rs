@@ -132,9 +132,12 @@ impl RunningListeners {
 }
 
 fn sweep(tasks: &Tasks, directory: FileDirectory) {
+    let clock = muster_proto::archive::RetentionClock::default();
     tasks.every("upload-expiry", SWEEP_EVERY, async move || {
-        let directory = directory.clone();
-        actix_rt::task::spawn_blocking(move || directory.sweep(muster_actors::now())).await?;
+        let clocks = muster_actors::local_clocks();
+        clock.observe(clocks);
+        let (directory, date) = (directory.clone(), clock.date(clocks));
+        actix_rt::task::spawn_blocking(move || directory.sweep(date)).await?;
         Ok(Next::Interval)
     });
 }

@@ -64,7 +64,7 @@ impl Renewal<'_> {
             self.status.handled_request = request.id;
             return if self.status == before { Ok(()) } else { self.save().await };
         }
-        if !is_requested && now() < self.status.next_attempt && !self.has_dns_changed(state).await {
+        if !is_requested && self.status.is_in_backoff(now()) && !self.has_dns_changed(state).await {
             return Ok(());
         }
         (self.status.names, self.status.account) = (self.names.clone(), account);

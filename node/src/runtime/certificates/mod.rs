@@ -148,7 +148,7 @@ impl Certificates {
         let (mut logged, mut logged_at) = (Vec::new(), now());
         tasks.every("certificate-report", REPORT_EVERY, async move || {
             self.record_metrics();
-            if now() > logged_at + LOG_AGAIN_AFTER {
+            if now().abs_diff(logged_at) > LOG_AGAIN_AFTER {
                 (logged, logged_at) = (Vec::new(), now());
             }
             let problems = self.problems();

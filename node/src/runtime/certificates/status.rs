@@ -32,6 +32,8 @@ pub(crate) struct RenewalStatus {
     pub(crate) error: Option<String>,
     /// The names that the authority has refused in the last attempt, with its reasons.
     pub(crate) refused: BTreeMap<String, String>,
+    /// The time of the last failure.
+    pub(crate) failed_at: u64,
     /// The time of the next attempt after a failure.
     pub(crate) next_attempt: u64,
     /// The id of the last request of an administrator that was handled.
@@ -65,6 +67,8 @@ impl RenewalStatus {
 
     /// Counts the failure in `error` and `refused`, and sets the time of the next attempt.
     pub(crate) fn record_failure(&mut self, now: u64, delay_max: u64) {
+        self.failed_at = now;
+        self.failed_validations.retain(|at| *at <= now + HOUR);
         let (first, longest) = match self.refused.is_empty() {
             true => (ERROR_DELAY, HOUR),
             false => (VALIDATION_DELAY, VALIDATION_DELAY_MAX),
@@ -77,6 +81,11 @@ impl RenewalStatus {
         let delay = (first << self.failures.min(16)).min(longest).min(delay_max.max(ERROR_DELAY));
         self.failures = self.failures.saturating_add(1);
         self.next_attempt = (now + delay).max(self.rate_limited_until());
+    }
+
+    /// Whether the next attempt must wait. A failure that lies far in the future comes from a wrong clock, and delays nothing.
+    pub(crate) fn is_in_backoff(&self, now: u64) -> bool {
+        now < self.next_attempt && self.failed_at <= now + HOUR
     }
 
     /// The time before which the authority would refuse another validation.

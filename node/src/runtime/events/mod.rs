@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
+use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Next, Singleton};
-use muster_actors::{System, now};
+use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
 use muster_proto::store::{FieldRange, StoreError};
@@ -208,6 +209,7 @@ async fn read(
     fields: &[String],
     retries: &RetrySchedule,
 ) -> Result<Vec<Event>, StoreError> {
+    let date = system.options().retention_clock.date(system.accounts().clocks());
     let mut events = vec![];
     for field in fields {
         let Some((address, at)) = parse_field(field).filter(|(address, _)| !retries.is_in_backoff(address))
@@ -215,7 +217,7 @@ async fn read(
             continue;
         };
         if let Some(json) = EVENTS.get(queue, field).read(&*system.storage()).await? {
-            let is_expired = now().0.saturating_sub(at.0) > AGE_MAX;
+            let is_expired = date.0.saturating_sub(at.0) > AGE_MAX;
             events.push(Event { field: field.clone(), address: address.to_owned(), is_expired, json });
         }
     }

@@ -183,7 +183,8 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     let last = cx.session.last_archive_id;
-    let write = ARCHIVE.append(&cx.session.address, id, message);
+    let entry = archive::dated(message, &cx.session.address, id, cx.step.date);
+    let write = ARCHIVE.append(&cx.session.address, id, &*entry);
     cx.commit(Change::Archived(id));
     cx.delivery.archive_id = Some(id);
     cx.step.persist(vec![write]);

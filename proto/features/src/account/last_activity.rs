@@ -102,7 +102,7 @@ fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Unavailable(presence) = event else { return };
     if cx.session.available().next().is_none() {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
-        let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
+        let log_in = cx.sid.map_or(0, |sid| bound_at(sid).min(cx.step.date).0 / 1_000);
         let logout = LastLogout { at: cx.step.date.0 / 1_000, status: status.unwrap_or_default(), log_in };
         cx.persist::<LastLogout>(&logout);
     }

@@ -71,7 +71,7 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let domain = cx.session.address.domain().as_str().to_owned();
     let received = cx.session.features.get::<ReceivedNotices>().cloned().unwrap_or_default();
     let settings = cx.step.options.runtime_settings.for_domain(&domain);
-    let motd = settings.motd.as_ref().filter(|notice| notice.since > received.motd);
+    let motd = settings.motd.as_ref().filter(|notice| notice.since != received.motd);
     if motd.is_none() && !received.is_new || cx.session.anonymous {
         return;
     }

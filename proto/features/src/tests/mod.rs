@@ -1,6 +1,7 @@
 //! Tests of the list of features, and conversations with the state machines while all features are present.
 
 mod accounts;
+mod clocks;
 mod export;
 mod golden;
 mod groups;

@@ -50,7 +50,7 @@ impl World {
 
     /// Lets two days pass on the wall clocks, in steps of four hours, while this time passes for timers.
     ///
-    /// Each step waits for `are_connected`, because a session without a connection expires in it.
+    /// Each step waits for `are_connected`.
     pub async fn pass_two_days(&self, time: Duration, are_connected: impl Fn() -> bool) {
         for _ in 0..12 {
             sleep(time / 12).await;

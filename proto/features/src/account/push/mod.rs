@@ -300,7 +300,7 @@ fn on_client_active(cx: &mut Cx<'_, '_>, sid: u64) {
 
 fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
     registrations::revoke(cx, revocation);
-    let revoked = cx.session.resources.iter().filter(|client| revocation.ends(client));
+    let revoked = cx.session.resources.iter().filter(|client| revocation.ends(client, cx.step.date));
     for sid in revoked.map(|client| client.sid).collect::<Vec<_>>() {
         unconfirmed::take(cx, sid);
     }

@@ -189,7 +189,7 @@ pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: u64) {
 /// Removes the registrations of devices that have lost their access.
 pub(super) fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
     let is_revoked = |known: &&Registration| match known.client(cx.session) {
-        Some(client) => revocation.ends(client),
+        Some(client) => revocation.ends(client, cx.step.date),
         None => revocation.covers(known.resource.as_deref()),
     };
     let numbers = all(cx.session).iter().filter(is_revoked).map(|known| known.number).collect();

@@ -1,0 +1,115 @@
+//! A wrong wall clock changes no limit and no timer, and no date that is written after its correction.
+
+use muster_proto::accounts::{AccountError, with_lock};
+use muster_proto::datetime::stamp;
+use muster_proto::ns;
+use muster_proto::testing::accounts::finish;
+
+use crate::testing::{Client, World, new_world};
+
+const DAY: i64 = 86_400;
+const JULIET: &str = "juliet@capulet.lit";
+const ROOM: &str = "hall@conference.capulet.lit";
+
+/// Sends a stanza, and returns all that the client gets for it.
+fn ask(world: &mut World, client: Client, xml: &str) -> String {
+    world.hears(client);
+    world.says(client, xml);
+    world.hears_xml(client).concat()
+}
+
+fn message(to: &str, body: &str) -> String {
+    let kind = if to == ROOM { "groupchat" } else { "chat" };
+    format!("<message to='{to}' type='{kind}'><body>{body}</body></message>")
+}
+
+fn query(archive: &str, form: &str) -> String {
+    format!("<iq id='q' type='set' to='{archive}'><query xmlns='{}'>{form}</query></iq>", ns::MAM)
+}
+
+#[test]
+fn a_step_changes_neither_rate_limits_nor_the_time_to_resume() {
+    for seconds in [-300, -DAY, DAY] {
+        let mut world = new_world();
+        let (romeo, juliet) = (world.enter("romeo@montague.lit/a"), world.enter("juliet@capulet.lit/a"));
+        world.enables(juliet, true, None);
+        world.leaves(juliet);
+        world.says(romeo, &message(JULIET, "one"));
+        world.step_clock(seconds);
+        assert_eq!(ask(&mut world, romeo, &message(JULIET, "two")), "");
+        for (wait, sessions) in [(599, 1), (62, 0)] {
+            world.wait(wait);
+            assert_eq!(world.session(JULIET).map_or(0, |it| it.resources.len()), sessions, "{seconds}");
+        }
+    }
+}
+
+#[test]
+fn messages_after_a_correction_keep_their_order_and_have_the_right_date() {
+    let mut world = new_world();
+    let (juliet, date) = (world.enter("juliet@capulet.lit/a"), stamp(world.now));
+    let join = format!("<presence to='{ROOM}/Juliet'><x xmlns='{}'/></presence>", ns::MUC);
+    world.says(juliet, &join);
+    let form = "<x xmlns='jabber:x:data' type='submit'>";
+    let owner = format!("<query xmlns='{}'>{form}</x></query>", ns::MUC_OWNER);
+    world.says(juliet, &format!("<iq id='c' type='set' to='{ROOM}'>{owner}</iq>"));
+    let until_now = format!("{form}<field var='end'><value>{date}</value></field></x>");
+    for archive in [JULIET, ROOM] {
+        for (seconds, body) in [(400 * DAY, "one"), (-400 * DAY, "two")] {
+            world.step_clock(seconds);
+            world.says(juliet, &message(archive, body));
+        }
+        let all = ask(&mut world, juliet, &query(archive, ""));
+        assert_eq!(all.split_once(">one<").unwrap().1.matches(&date).count(), 1, "{all}");
+        let past = ask(&mut world, juliet, &query(archive, &until_now));
+        assert!(past.contains(">two<") && !past.contains(">one<"), "{past}");
+    }
+    let history = ask(&mut world, juliet, &join);
+    assert_eq!(history.matches(&date).count(), 1, "{history}");
+}
+
+#[test]
+fn an_item_after_a_correction_has_the_right_date() {
+    let mut world = new_world();
+    let juliet = world.enter("juliet@capulet.lit/a");
+    let request =
+        |xml: &str| format!("<iq id='p' type='set'><pubsub xmlns='{}'>{xml}</pubsub></iq>", ns::PUBSUB);
+    for seconds in [DAY, -DAY] {
+        world.step_clock(seconds);
+        world.says(juliet, &request("<publish node='n'><item><a xmlns='urn:a'/></item></publish>"));
+    }
+    let last = ask(&mut world, juliet, &request("<subscribe node='n' jid='juliet@capulet.lit/a'/>"));
+    assert!(last.contains(&stamp(world.now)), "{last}");
+}
+
+#[test]
+fn retention_follows_a_jump_forward_after_a_day() {
+    let mut world = new_world();
+    world.options.archive_days_max = 30;
+    let juliet = world.enter("juliet@capulet.lit/a");
+    world.options.retention_clock.observe(world.clocks());
+    world.says(juliet, &message(JULIET, "old"));
+    world.step_clock(400 * DAY);
+    for is_kept in [true, false] {
+        world.options.retention_clock.observe(world.clocks());
+        world.says(juliet, &message(JULIET, "new"));
+        assert_eq!(ask(&mut world, juliet, &query(JULIET, "")).contains(">old<"), is_kept);
+        world.wait(DAY.unsigned_abs());
+    }
+}
+
+#[test]
+fn the_lock_of_a_dead_holder_lasts_one_minute_on_any_clock() {
+    for seconds in [-DAY, DAY] {
+        let mut world = new_world();
+        {
+            let (host, mut cx) = (world.host(), std::task::Context::from_waker(std::task::Waker::noop()));
+            let mut holder = Box::pin(with_lock(&host, "name", std::future::pending::<()>()));
+            (0..20).for_each(|_| assert!(holder.as_mut().poll(&mut cx).is_pending()));
+        }
+        world.step_clock(seconds);
+        assert!(matches!(finish(with_lock(&world.host(), "name", async {})), Err(AccountError::Busy)));
+        world.wait(60);
+        assert!(finish(with_lock(&world.host(), "name", async {})).is_ok());
+    }
+}
