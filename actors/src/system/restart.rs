@@ -1,5 +1,6 @@
 //! The stop and the start of a whole cluster: rooms tell their external occupants, and accounts check their rooms.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -15,7 +16,9 @@ use tokio::time::{sleep, timeout};
 use super::System;
 use crate::call::Call;
 use crate::completion::DeliveryContext;
+use crate::context::NodeContext;
 use crate::kinds::EntityKind;
+use crate::router::entity_requests::until_safe;
 
 /// The time that other servers and components have to confirm the last presences of rooms.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(5);
@@ -28,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(5);
 
 impl System {
     /// If this is the last node, rooms remove the occupants of other servers and components, and tell them why. Waits until
-    /// these have confirmed it.
+    /// these have confirmed it. Stanzas that still wait for a connection then return as errors.
     pub(super) async fn announce_shutdown(&self) {
         let told = async {
             if !self.is_last() || self.external_occupants().await == 0 {
@@ -45,6 +48,16 @@ impl System {
         };
         if timeout(CONFIRM_TIME_MAX, told).await.is_err() {
             tracing::warn!("some servers have not confirmed that their users are no longer in the rooms");
+        }
+        let refused = until_safe(|done| {
+            let shutdown =
+                |_: &BareJid| Some(Call::Input(Input::Shutdown, DeliveryContext::new(done.clone(), None)));
+            self.context.kinds.of::<RemoteDomain>().call_each(shutdown);
+            self.context.kinds.of::<Component>().call_each(shutdown);
+            done.settle();
+        });
+        if self.is_last() && !matches!(timeout(CONFIRM_TIME_MAX, refused).await, Ok(Ok(()))) {
+            tracing::warn!("some errors for messages to other servers or components may not be stored");
         }
     }
 
@@ -82,12 +95,16 @@ impl System {
                 };
                 let Some(accounts) = page else { break };
                 for account in accounts {
-                    // An account ignores an answer that it has not asked for.
-                    let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
-                    self.context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
+                    load_account(&self.context, account);
                 }
                 sleep(STEP).await;
             }
         }
     }
+}
+
+/// Starts the entity of an account. An account ignores an answer that it has not asked for.
+pub(super) fn load_account(context: &Arc<NodeContext>, account: BareJid) {
+    let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
+    context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
 }

@@ -29,11 +29,18 @@ impl Room {
             self.set_affiliation(&user, None, step);
         }
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
+        self.forget_lost(&user, step);
         self.close_invitations_of(&user, step);
         if references::is_local(&user, step.options) {
             self.stop_counting_for(&user, step);
             step.persist(vec![references::confirmation(&user, &self.address)]);
         }
+    }
+
+    /// The references of a temporary room, which has no stored tables.
+    pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
+        let users = self.affiliations.keys().filter(|_| !self.config.persistent);
+        users.map(|user| (user.clone(), references::AFFILIATION.to_owned())).chain(self.features.references())
     }
 
     /// Updates the index by which a removal finds this room, before a change is applied.

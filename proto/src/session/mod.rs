@@ -2,6 +2,7 @@
 
 mod apply;
 mod backlog;
+pub mod bounces;
 pub(crate) mod budget;
 mod client;
 pub(crate) mod daily_quota;
@@ -27,6 +28,7 @@ pub mod strangers;
 pub mod stream_management;
 mod subscribing;
 pub mod subscription;
+pub mod subscription_repair;
 mod transient;
 mod unacked;
 mod unloaded;

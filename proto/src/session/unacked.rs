@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use super::delivery::carbon_original;
 use super::{Change, Session};
 use crate::machine::{Env, Machine, Step, ToSocket};
-use crate::room::SealedSender;
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::with_delay;
 use crate::sm_queue::{self, SmQueue, UnackedStanza};
@@ -46,15 +45,14 @@ impl Session {
             return;
         }
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
-        let shown = SealedSender::removed_from(&stanza);
         let copy_group = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
             copy_group.into_iter().for_each(|copy_group| copy_group.read = true);
             let (socket, bytes) = (resource.socket, stanza.bytes());
-            step.socket(socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
+            step.socket(socket, ToSocket::Stanza(stanza));
             return self.count_backlog(sid, socket, bytes, step);
         };
-        managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, step);
+        managed.send(&stanza, resource.socket, step);
         let copy_group = copy_group.map_or(0, |copy_group| {
             copy_group.queued = true;
             copy_group.number
@@ -161,7 +159,7 @@ impl Session {
                     None => continue,
                 },
             };
-            match stanza.kind {
+            match self.delivery_kind(&stanza, step) {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
                     let stanza =
@@ -171,7 +169,7 @@ impl Session {
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {
                     step.refuse(&stanza, Condition::ServiceUnavailable);
                 }
-                // Answers and notifications without a receiver need no error, also if they come from a room that the
+                // Other answers and notifications without a receiver need no error, also if they come from a room that the
                 // client has left.
                 Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => {}
             }
@@ -180,7 +178,7 @@ impl Session {
 
     /// Delivers the message as if it had just arrived for the account.
     fn redeliver_message(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
-        match decide_delivery(stanza.kind, self.exists, None, &self.resources) {
+        match decide_delivery(self.delivery_kind(&stanza, step), self.exists, None, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
                 self.with_shared_delivery(step, |session, step| {
                     session.deliver_to_sessions(sids, &stanza, step)

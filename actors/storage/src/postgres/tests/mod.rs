@@ -1,6 +1,7 @@
 //! The store against real PostgreSQL servers: the contract, restarts, and failover to a standby.
 
 mod concurrency;
+mod failover;
 mod tables;
 
 use std::sync::Arc;
@@ -55,6 +56,15 @@ async fn until_reachable(store: &Arc<dyn Backend>) {
 fn postgres_holds_the_contract() {
     let server = start_server();
     contract::run(async { contract::backend_holds(open(&config(&server)).await).await });
+}
+
+#[test]
+fn a_store_opens_only_with_all_its_connections() {
+    let server = start_server();
+    contract::run(async {
+        let opened = super::open(&Config { connections: 51, ..config(&server) }).await;
+        assert!(matches!(opened, Err(StartError::PostgresUnreachable(_))));
+    });
 }
 
 #[test]
