@@ -106,6 +106,11 @@ long-moving: $(if $(MUSTER),,quick) ## Two Gajims with OMEMO move from Prosody t
 	$(call need,command -v prosody && ls /usr/lib/postgresql/*/bin/initdb,prosody postgresql,prosody postgresql)
 	xvfb-run --auto-servernum python3 -B tests/interop/moving.py $(or $(MUSTER),$(QUICK))
 
+.PHONY: long-odd-stanzas
+long-odd-stanzas: $(if $(MUSTER),,quick) ## Send odd stanzas to Prosody and Muster, and list each difference with its reason
+	$(call need,command -v prosody && command -v python3 && command -v openssl,prosody python3 openssl,prosody)
+	python3 -B tests/interop/odd_stanzas.py $(or $(MUSTER),$(QUICK))
+
 .PHONY: long-export
 long-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the output of `muster export`
 	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd,prosody ejabberd)

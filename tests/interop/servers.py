@@ -61,8 +61,8 @@ class Servers:
         until(f"the node of {config} is ready", is_ready)
         return node
 
-    def prosody(self, data, port, accounts=()):
-        """Starts Prosody on this data directory, after it has registered the accounts."""
+    def prosody(self, data, port, accounts=(), more=""):
+        """Starts Prosody on this data directory, after it has registered the accounts. `more` follows the global settings."""
         config = self.dir / "prosody.cfg.lua"
         config.write_text(f"""
             run_as_root = true
@@ -76,6 +76,7 @@ class Servers:
             archive_expires_after = "never"
             interfaces = {{ "127.0.0.1" }}
             c2s_ports = {{ {port} }}
+            {more}
             VirtualHost "{DOMAIN}"
             ssl = {{ certificate = "{self.certificate}"; key = "{self.key}" }}
         """)

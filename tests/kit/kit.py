@@ -3,6 +3,7 @@ import asyncio
 import atexit
 import base64
 import contextlib
+import hashlib
 import json
 import os
 import re
@@ -236,6 +237,13 @@ class Stream:
         end = self.expect(pattern).end()
         answer, self.received = self.received[:end], self.received[end:]
         return answer
+
+    def handshake(self, name, secret):
+        """Logs in as a component (XEP-0114)."""
+        self.send(f"<stream:stream xmlns='jabber:component:accept' xmlns:stream='http://etherx.jabber.org/streams' to='{name}'>")
+        stream_id = self.expect("<stream:stream [^>]*id='([^']+)'")[1]
+        self.send(f'<handshake>{hashlib.sha1((stream_id + secret).encode()).hexdigest()}</handshake>')
+        self.expect('<handshake')
 
     def log_in(self, name, domain, password, certificate=None):
         """Logs in with PLAIN and binds a resource. With the file of a trusted certificate, it starts TLS first."""

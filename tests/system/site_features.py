@@ -5,7 +5,6 @@ Romeo's home is Verona, the primary site, and Juliet's is Mantua. Padua is a ser
 
 Usage: site_features.py MUSTER
 """
-import hashlib
 import html
 import json
 import os
@@ -75,10 +74,7 @@ class Component(Stream):
 
     def __init__(self, node, name):
         super().__init__(node.ports['component'])
-        self.send(f"<stream:stream xmlns='jabber:component:accept' xmlns:stream='http://etherx.jabber.org/streams' to='{name}'>")
-        stream_id = self.expect('''<stream:stream [^>]*id=['"]([^'"]+)''')[1]
-        self.send(f'<handshake>{hashlib.sha1((stream_id + SECRET).encode()).hexdigest()}</handshake>')
-        self.expect('<handshake')
+        self.handshake(name, SECRET)
 
     def answer(self, pattern, payload=''):
         """Answers the first request whose XML matches."""
