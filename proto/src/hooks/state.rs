@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::machine::Timestamp;
+use crate::machine::ClusterTime;
 use crate::store::catalogue::Damaged;
 use crate::store::{Query, Select, StoreError, Write};
 
@@ -37,13 +37,23 @@ pub trait State:
     /// The effect of a damaged value of this state on the load of its owner. `Skip` suits a state whose loss grants nothing.
     const DAMAGED: Damaged = Damaged::Fail;
 
+    /// Whether a load ignores a stored value. A room that becomes persistent stores all its states, so each state of a room
+    /// with a [`ClusterTime`] needs this.
+    const IS_TRANSIENT: bool = false;
+
     /// Applies a change. No other code changes the state.
     fn apply(&mut self, change: Self::Change);
 
     /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), or of the same event of a room. An
     /// account with such a time stays in memory.
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         None
+    }
+
+    /// The accounts to which the state gives a right, each with its reason in [`crate::accounts::references`].
+    /// The new home of a moved address builds that index from them.
+    fn references(&self) -> Vec<(BareJid, String)> {
+        Vec::new()
     }
 
     /// Builds the state from fields that the feature itself writes to
@@ -154,12 +164,20 @@ impl States {
     }
 
     /// The earliest timer of all states.
-    pub(crate) fn next_timer(&self) -> Option<Timestamp> {
+    pub(crate) fn next_timer(&self) -> Option<ClusterTime> {
         let known = self.0.iter().filter_map(|entry| match entry {
             Entry::Known(state) => state.next_timer(),
             Entry::Unknown(..) => None,
         });
         known.min()
+    }
+
+    /// See [`State::references`].
+    pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
+        self.0.iter().flat_map(|entry| match entry {
+            Entry::Known(state) => state.references(),
+            Entry::Unknown(..) => Vec::new(),
+        })
     }
 
     /// Whether applying this change would modify the state.
@@ -223,6 +241,7 @@ impl States {
             Some((name, json))
         };
         *self = Self::collect(&fields.into_iter().filter_map(text).collect::<Vec<_>>());
+        self.0.retain(|entry| kind(entry.name()).is_none_or(|kind| !kind.is_transient));
         self.0.extract_if(.., |entry| entry.is_damaged()).for_each(|entry| report(entry.name()));
         result
     }
@@ -323,12 +342,13 @@ trait AnyState: Debug + Send + Sync {
     fn name(&self) -> &'static str;
     fn as_any(&self) -> &dyn Any;
     fn to_json(&self) -> String;
+    fn references(&self) -> Vec<(BareJid, String)>;
     /// Applies the decoded change if there is one, and otherwise its JSON.
     fn apply_change(&mut self, json: &str, decoded: Decoded);
     fn is_default(&self) -> bool;
     fn boxed(&self) -> Box<dyn AnyState>;
     fn equals(&self, other: &dyn AnyState) -> bool;
-    fn next_timer(&self) -> Option<Timestamp>;
+    fn next_timer(&self) -> Option<ClusterTime>;
 }
 
 impl<S: State> AnyState for S {
@@ -338,6 +358,10 @@ impl<S: State> AnyState for S {
 
     fn as_any(&self) -> &dyn Any {
         self
+    }
+
+    fn references(&self) -> Vec<(BareJid, String)> {
+        State::references(self)
     }
 
     fn to_json(&self) -> String {
@@ -363,7 +387,7 @@ impl<S: State> AnyState for S {
         other.as_any().downcast_ref() == Some(self)
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    fn next_timer(&self) -> Option<ClusterTime> {
         State::next_timer(self)
     }
 }
@@ -392,6 +416,7 @@ pub(crate) struct StateKind {
     decode: fn(&str) -> Option<Decoded>,
     from_fields: FromFields,
     damaged: Damaged,
+    is_transient: bool,
 }
 
 impl StateKind {
@@ -403,6 +428,7 @@ impl StateKind {
             decode: |json| Some(Decoded(Some(Box::new(serde_json::from_str::<S::Change>(json).ok()?)))),
             from_fields: |fields| Some(Box::new(S::from_fields(fields)?)),
             damaged: S::DAMAGED,
+            is_transient: S::IS_TRANSIENT,
         }
     }
 }
