@@ -102,7 +102,7 @@ pub struct NodeContext {
     /// The work outside this crate that the removal of an account needs.
     pub(crate) removal_hooks: RemovalHooks,
     cluster: OnceLock<Cluster<NodeMessage>>,
-    log_jids: bool,
+    pub(crate) log_jids: bool,
 }
 
 /// The stages of the start and the end of a node.

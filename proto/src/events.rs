@@ -119,7 +119,7 @@ fn message(stanza: &Stanza) -> Value {
         "to": stanza.to.as_ref().map(Jid::as_str),
         "id": stanza.id,
         "body": stanza.child_text("body"),
-        "xml": String::from_utf8_lossy(&stanza.to_xml()),
+        "xml": String::from_utf8_lossy(&stanza.without_internal().to_xml()),
     })
 }
 

@@ -145,10 +145,12 @@ def message(sender, to, body, size=0):
 async def forgeries(port, files, victim):
     to = victim.boundjid.domain
     assert await Link.prove(port, files, to, "wrong") is None, "a wrong key is accepted"
-    for sender in (f"nurse@good.{EVIL}", f"romeo@{to}", to):
-        link = await Link.prove(port, files, to)
+    link = await Link.prove(port, files, to)
+    for sender in (f"nurse@good.{EVIL}", f"romeo@{to}", to, f"a b@{EVIL}"):
         link.write(message(sender, victim.boundjid, "Forged"))
-        assert await link.is_ended(), f"{sender} speaks"
+    link.write(f"<db:result from='{EVIL}' to='{to}'>right</db:result>")
+    assert await link.until("<db:result"), "a wrong sender ends the stream"
+    link.writer.close()
     # Names whose servers never answer, on one stream.
     link = await Link.open(port, files, to)
     for number in range(200):

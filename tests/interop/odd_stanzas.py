@@ -11,11 +11,10 @@ import sys
 from pathlib import Path
 
 from kit import PASSWORD, Node, Stream, free_port, listens, until
-from odd_stanzas_corpus import ANN, BEN, CORPUS, GATEWAY, MUC, ROOM, ROOMS
+from odd_stanzas_corpus import ANN, BEN, CORPUS, GATEWAY, MUC, PING, ROOM, ROOMS
 from servers import DOMAIN, Servers
 
 SECRET = "a secret of at least thirty-two bytes"
-PING = "<ping xmlns='urn:xmpp:ping'/>"
 
 
 class Peers:
@@ -36,7 +35,6 @@ class Peers:
             stream.log_in(name, DOMAIN, PASSWORD, self.certificate)
             stream.exchange(f"<presence/><presence to='{ROOM}/{name}'><x xmlns='{MUC}'/></presence>", "<subject")
             self.ask(address, ROOM, "set", f"<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'/></query>")
-        return stream
 
     def ask(self, sender, to, kind="get", payload=PING):
         self.pings += 1
@@ -65,7 +63,7 @@ class Peers:
             self.ask(sender, DOMAIN)
         except (RuntimeError, ConnectionError):
             stream.socket.close()
-            until(f"{sender} connects again", lambda: self.connect(sender))
+            until(f"{sender} connects again", lambda: self.connect(sender) or True)
             return "the stream ends"
         self.wait_for_effects(sender, xml, tag)
         seen = [(re.split("[@.]", address)[0], summary(stream.received, tag)) for address, stream in self.streams.items()]
@@ -121,3 +119,4 @@ def compare(prosody, muster):
 if __name__ == "__main__":
     with Servers(sys.argv[1]) as servers, contextlib.chdir(servers.dir):
         compare(start_prosody(servers), start_muster())
+        until("the log names a refused address", lambda: f"John Doe@{GATEWAY}" in Path("muster.log").read_text())

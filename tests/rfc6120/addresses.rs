@@ -29,7 +29,7 @@ on_every_stage! {
         gather(HALL, &[(&juliet, "Juliet")]);
         enter_room(&romeo, &format!("{HALL}/🐎"));
         juliet.hears(&format!("<presence from='{HALL}/🐎'>{{any}}</presence>"));
-        for nick in ["mia🔫", "דוד 1", "ﬁsh", "Henry Ⅳ", "x²", "👩🏽‍💻 🏴󠁧󠁢󠁳󠁣󠁴󠁿", "محمد‌رضا"] {
+        for nick in [" The joker", "mia🔫", "דוד 1", "ﬁsh", "Henry Ⅳ", "x²", "👩🏽‍💻 🏴󠁧󠁢󠁳󠁣󠁴󠁿", "محمد‌رضا"] {
             romeo.says(&format!("<presence to='{HALL}/{nick}'/>"));
             juliet.hears("<presence type='unavailable' _='{any}'>{any}</presence>");
             juliet.hears(&format!("<presence from='{HALL}/{nick}'>{{any}}</presence>"));
@@ -43,11 +43,19 @@ on_every_stage! {
         let juliet = stage.enter("juliet@capulet.lit/balcony");
         let romeo = stage.enter("romeo@montague.lit/orchard");
         gather(HALL, &[(&juliet, "Juliet C"), (&romeo, "Romeo")]);
-        for nick in ["juliet c", "ＪＵＬＩＥＴ C", "Juliet  C", "Juliet C ", "Jul\u{200D}iet C\u{FE0F}"] {
+        for nick in ["juliet c", "ＪＵＬＩＥＴ C", "Juliet  C", " Juliet C ", "Jul\u{200D}iet C\u{FE0F}"] {
             romeo.says(&format!("<presence to='{HALL}/{nick}'/>"));
             romeo.hears(&format!("<presence from='{HALL}/{nick}' type='error'>{{error cancel conflict}}</presence>"));
         }
         juliet.hears_nothing_more_in(HALL);
+    }
+
+    fn no_room_and_no_occupant_gets_an_address_that_only_other_networks_allow(stage: &mut Stage) {
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        for to in ["☃@conference.capulet.lit/Romeo", "hall@conference.capulet.lit/\u{F8FF}"] {
+            romeo.says(&format!("<presence to='{to}'>{MUC}</presence>"));
+            romeo.hears(&format!("<presence from='{to}' type='error' _='{{any}}'>{{error modify jid-malformed}}</presence>"));
+        }
     }
 
     fn a_room_has_one_address(stage: &mut Stage) {

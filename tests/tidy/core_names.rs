@@ -69,9 +69,7 @@ fn namespaces(features: &str) -> Vec<String> {
     let (mut found, mut cited) = (Vec::new(), None);
     for line in std::fs::read_to_string(root().join("proto/xml/src/ns.rs")).unwrap().lines() {
         match line.strip_prefix("pub const ").and_then(|rest| rest.split_once(':')) {
-            Some((name, _))
-                if cited.is_some_and(|it| xeps.contains(&it)) && !line.contains("urn:muster:") =>
-            {
+            Some((name, _)) if cited.is_some_and(|it| xeps.contains(&it)) && !line.contains("muster:") => {
                 found.push(name.to_owned());
             }
             None if line.contains("XEP-") || line.contains("RFC ") => cited = xep(line),

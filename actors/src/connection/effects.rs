@@ -99,20 +99,12 @@ impl Socket {
                 }
                 self.send_event(SessionEvent::SmEvent(event));
             }
-            Effect::TooLarge { kind, bytes, reason } => self.report_over_limit(kind.name(), bytes, &reason),
+            Effect::TooLarge { stanza, bytes, reason } => self.report_over_limit(&stanza, bytes, &reason),
+            Effect::Refused { stanza, invalid, reason } => {
+                self.log_refusal(&stanza, invalid.as_deref(), &reason)
+            }
             Effect::Relay(effect) => self.perform_relay(effect, ctx),
             Effect::Close(ending) => self.on_stream_closed(&ending, ctx),
-        }
-    }
-
-    /// Reports a skipped stanza. Small ones are logged at debug level, because a peer could fill the log with them.
-    fn report_over_limit(&self, kind: &str, bytes: usize, reason: &str) {
-        crate::metrics::muster_stanzas_over_limit_total("in").increment(1);
-        let (jid, stream) = (self.redacted_jid(), self.stream.id());
-        if bytes > self.context.env().options.limits.stanza_bytes_max {
-            tracing::info!(peer = %self.peer(), jid, kind, bytes, %stream, "a stanza over limits.stanza_bytes_max was refused");
-        } else {
-            tracing::debug!(peer = %self.peer(), jid, kind, bytes, reason, %stream, "a stanza over a limit was refused");
         }
     }
 
@@ -160,7 +152,7 @@ impl Socket {
     }
 
     /// The account for a log line, if one has logged in.
-    fn redacted_jid(&self) -> Option<String> {
+    pub(super) fn redacted_jid(&self) -> Option<String> {
         self.stream.account().map(|account| self.context.redacted(account).to_string())
     }
 

@@ -15,6 +15,7 @@ pub mod listener;
 mod login;
 mod login_history;
 mod reading;
+mod refusals;
 pub mod registry;
 pub(crate) mod relay;
 mod session_messages;

@@ -90,5 +90,5 @@ fn xmpp_addr(value: &[u8]) -> Option<BareJid> {
     if any.tag() != Tag::Utf8String {
         (_, any) = Any::from_der(any.data).ok()?;
     }
-    std::str::from_utf8(any.data).ok().and_then(|text| BareJid::new(text).ok())
+    std::str::from_utf8(any.data).ok().and_then(|text| BareJid::strict(text).ok())
 }

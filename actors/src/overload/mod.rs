@@ -26,6 +26,7 @@ use std::sync::{Arc, Weak};
 
 use muster_cluster::map::HashMap;
 use muster_proto::options::Limits;
+use muster_proto::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 
 use crate::executor::Executor;
@@ -44,6 +45,8 @@ pub struct Overload {
     pub rate_limits: RateLimits,
     /// Limits for concurrent logins.
     pub login_admission: Arc<LoginAdmission>,
+    /// Limits the log lines about refused stanzas: first those of components and servers, then those of clients.
+    pub(crate) refusal_lines: [Mutex<TokenBucket>; 2],
     /// The memory of the entities of each domain that has a quota.
     memory_by_domain: Mutex<HashMap<String, Weak<DomainBytes>>>,
 }
@@ -68,6 +71,7 @@ impl Overload {
             pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
             rate_limits: RateLimits::new(limits.clone(), executors.len()),
             login_admission: LoginAdmission::new(limits.logins_at_once_max, WAITING_MAX),
+            refusal_lines: Default::default(),
             memory_by_domain: Mutex::default(),
         }
     }

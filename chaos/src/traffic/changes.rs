@@ -14,7 +14,7 @@ const ENTRIES: usize = 4;
 /// The pause between the answer to a change and the next change.
 const EVERY: Duration = Duration::from_millis(500);
 /// The node in which clients publish.
-const NODE: &str = "urn:muster:chaos:numbers";
+const NODE: &str = "urn:example:chaos:numbers";
 
 /// The kind of data that clients change.
 struct DataKind {
@@ -84,7 +84,7 @@ fn published_item(domain: &str, change: &Change) -> (String, Option<String>) {
         field("pubsub#max_items", "10"),
         field("pubsub#access_model", "whitelist"),
     ];
-    let payload = format!("<number xmlns='urn:muster:chaos'>{}</number>", change.number);
+    let payload = format!("<number xmlns='urn:example:chaos'>{}</number>", change.number);
     let publish = format!("<publish node='{node}'><item id='{}'>{payload}</item></publish>", change.contact);
     let options = format!(
         "<publish-options><x xmlns='jabber:x:data' type='submit'>{}</x></publish-options>",

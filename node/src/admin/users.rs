@@ -293,7 +293,7 @@ impl Users {
 
     fn account(&self, text: &str) -> Result<BareJid, UserError> {
         let jid =
-            BareJid::new(text).map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
+            BareJid::strict(text).map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
         if jid.node().is_none() {
             return Err(UserError::Jid(text.to_owned(), String::new()));
         }

@@ -58,7 +58,7 @@ impl Admin {
         }
         for (key, list) in [("admins", &self.admins), ("viewers", &self.viewers)] {
             for (index, account) in list.iter().enumerate() {
-                if !BareJid::new(account).is_ok_and(|jid| jid.node().is_some()) {
+                if !BareJid::strict(account).is_ok_and(|jid| jid.node().is_some()) {
                     let message = format!("{account:?} is not the address of an account");
                     errors.at(
                         &format!("admin.{key}.{index}"),

@@ -176,7 +176,7 @@ pub(super) fn check_one(
 fn admins(domain: &Domain, path: &str, errors: &mut ConfigErrors) -> Vec<BareJid> {
     let mut admins = Vec::new();
     for admin in &domain.admins {
-        match BareJid::new(admin) {
+        match BareJid::strict(admin) {
             Ok(jid) if jid.node().is_some() => admins.push(jid),
             _ => errors.at(
                 &format!("{path}.admins"),

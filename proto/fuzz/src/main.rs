@@ -9,9 +9,9 @@ use std::alloc::System;
 
 use cap::Cap;
 use muster_xml::limits::Limits;
+use muster_xml::reader::{Event, NONZA_BYTES_MAX, Reader};
 use muster_xml::stanza::{Condition, Stanza};
 use muster_xml::stream::Profile;
-use muster_xml::reader::{Event, NONZA_BYTES_MAX, Reader};
 use muster_xml::{self as xml, Element};
 
 #[global_allocator]
@@ -77,7 +77,7 @@ fn stream(bytes: &[u8], peer: Option<Profile>, read_bytes: usize) {
             match event {
                 None => continue,
                 Some(Event::Stanza(stanza)) => accepted(&stanza, size),
-                Some(Event::Bad(stanza, _) | Event::TooLarge(stanza, ..)) => refused(&stanza, size),
+                Some(Event::Bad(stanza, _) | Event::Skipped(stanza, ..)) => refused(&stanza, size),
                 Some(Event::Nonza(element)) => rewrite(&element, size),
                 Some(Event::Header(_) | Event::End) => {}
             }

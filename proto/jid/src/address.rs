@@ -31,16 +31,31 @@ pub struct Jid {
 pub struct Part<'a>(&'a str);
 
 impl Jid {
-    /// Parses and normalises an address (RFC 7622 §3).
+    /// Parses and normalises an address of any server (RFC 7622 §3).
     ///
     /// # Errors
     /// The text is not an address.
     pub fn new(text: &str) -> Result<Self, Error> {
         let (local, domain, resource) = split(text);
-        let local = local.map(localpart::prepare).transpose()?;
+        let local = local.map(localpart::prepare_foreign).transpose()?;
         let domain = domainpart::prepare(domain)?;
-        let resource = resource.map(resourcepart::prepare).transpose()?;
+        let resource = resource.map(resourcepart::prepare_foreign).transpose()?;
         Self::join(local.as_deref(), &domain, resource.as_deref())
+    }
+
+    /// Checks that this server could issue the address: to an account, a client, a room or an occupant.
+    ///
+    /// # Errors
+    /// A part has characters that only foreign addresses may have.
+    pub fn check_strict(&self) -> Result<(), Error> {
+        if self.text.is_ascii() {
+            return Ok(());
+        }
+        self.node().map(|name| localpart::prepare(name.0)).transpose()?;
+        match self.resource().map(|resource| resourcepart::opaque(resource.0)).transpose()? {
+            Some(resource) if resource.is_empty() => Err(Error::Empty(JidPart::Resource)),
+            _ => Ok(()),
+        }
     }
 
     /// Reads an address that this server has prepared before: from the store, or from another node. So addresses stay
@@ -223,7 +238,16 @@ impl AsRef<str> for BareJid {
 }
 
 impl BareJid {
-    /// The address of an account or a room. The name and the domain are normalised separately, so neither can contain a
+    /// Parses and normalises the address of a local account or room.
+    ///
+    /// # Errors
+    /// The text is not a bare address, or fails [`Jid::check_strict`].
+    pub fn strict(text: &str) -> Result<Self, Error> {
+        let address = Self::new(text)?;
+        address.check_strict().map(|()| address)
+    }
+
+    /// The address of a local account or room. The name and the domain are normalised separately, so neither can contain a
     /// separator.
     ///
     /// # Errors
@@ -245,7 +269,7 @@ impl BareJid {
     /// # Errors
     /// The resource is not valid.
     pub fn with_resource_str(&self, resource: &str) -> Result<FullJid, Error> {
-        let resource = resourcepart::prepare(resource)?;
+        let resource = resourcepart::opaque(resource)?;
         let local = self.node().map(Part::as_str);
         Jid::join(local, self.domain().as_str(), Some(&resource)).map(FullJid)
     }

@@ -14,9 +14,6 @@ pub enum Error {
     /// A character that is not allowed there.
     #[error("{0} cannot contain {named}", named = DisplayedChar(*.1))]
     Character(JidPart, char),
-    /// A resource starts with a space (RFC 7622 §3.5, example 18).
-    #[error("the name after the / starts with a space")]
-    LeadingSpace,
     /// The localpart breaks the Bidi Rule (RFC 5893 §2).
     #[error("the name before the @ mixes left-to-right and right-to-left writing")]
     Direction,

@@ -11,10 +11,30 @@ use icu_properties::props::{BidiClass, GeneralCategory, Script};
 use crate::error::{Error, JidPart};
 use crate::unicode::{self, NFC, NFKC};
 
-/// Prepares a localpart. The caller checks its length.
+/// Prepares a localpart of any server. It can have symbols, as in RFC 6122, and both directions of writing.
+pub(crate) fn prepare_foreign(text: &str) -> Result<Cow<'_, str>, Error> {
+    if is_prepared_ascii(text) {
+        return Ok(text.into());
+    }
+    let prepared = map(text);
+    let is_allowed = |c: char| match c {
+        c if c.is_ascii() => is_allowed_ascii(c as u8),
+        // This character is a sign of damaged text.
+        char::REPLACEMENT_CHARACTER => false,
+        c => unicode::is_printable(c),
+    };
+    let refused = prepared.chars().find(|c| !is_allowed(*c));
+    refused.map_or(Ok(prepared), |c| Err(Error::Character(JidPart::Local, c)))
+}
+
+fn is_prepared_ascii(text: &str) -> bool {
+    text.bytes().all(|byte| is_allowed_ascii(byte) && !byte.is_ascii_uppercase())
+}
+
+/// Prepares a localpart of this server. The caller checks its length.
 pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
     let refuse = |c| Error::Character(JidPart::Local, c);
-    if text.bytes().all(|byte| is_allowed_ascii(byte) && !byte.is_ascii_uppercase()) {
+    if is_prepared_ascii(text) {
         return Ok(text.into());
     }
     let prepared = map(text);

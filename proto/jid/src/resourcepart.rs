@@ -2,24 +2,29 @@
 //!
 //! Strict PRECIS refuses emoji with joiners or selectors, many Persian names, and all characters that are newer than
 //! the server. This module accepts them unchanged. It removes invisible characters without effect, which often come
-//! with copied text.
+//! with copied text. A space at the start is valid (RFC 7622, erratum 4560).
 
 use std::borrow::Cow;
 
 use crate::error::{Error, JidPart};
 use crate::unicode::{self, NFC};
 
-/// Prepares a resourcepart; its length is left to the caller.
-pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
-    let prepared = opaque(text)?;
-    if prepared.starts_with(' ') { Err(Error::LeadingSpace) } else { Ok(prepared) }
+/// Prepares a resourcepart of any server. The caller checks its length.
+pub(crate) fn prepare_foreign(text: &str) -> Result<Cow<'_, str>, Error> {
+    let prepared = prepare(text, unicode::is_printable)?;
+    // Users of other networks choose invisible nicknames.
+    Ok(if prepared.is_empty() { text.into() } else { prepared })
 }
 
 /// Prepares free text, such as a resource or a password.
 ///
 /// # Errors The text contains a control character or another character that is not text.
 pub fn opaque(text: &str) -> Result<Cow<'_, str>, Error> {
-    let is_unchanged = |c| c == ' ' || unicode::is_visible(c) || unicode::shapes_neighbours(c);
+    prepare(text, unicode::is_visible)
+}
+
+fn prepare(text: &str, is_allowed: fn(char) -> bool) -> Result<Cow<'_, str>, Error> {
+    let is_unchanged = |c| c == ' ' || is_allowed(c) || unicode::shapes_neighbours(c);
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         || text.chars().all(is_unchanged) && NFC.is_normalized(text)
     {

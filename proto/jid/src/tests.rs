@@ -5,6 +5,7 @@ use super::*;
 #[track_caller]
 fn kept(text: &str) {
     assert_eq!(Jid::new(text).map(|jid| jid.to_string()).as_deref(), Ok(text));
+    assert_eq!(Jid::new(text).unwrap().check_strict(), Ok(()));
 }
 
 #[track_caller]
@@ -15,7 +16,7 @@ fn mapped(text: &str, to: &str) {
 
 #[track_caller]
 fn refused(text: &str, why: Error) {
-    assert_eq!(Jid::new(text), Err(why), "{text:?}");
+    assert_eq!(Jid::new(text).and_then(|jid| jid.check_strict()), Err(why), "{text:?}");
 }
 
 const fn bad(kind: JidPart, c: char) -> Error {
@@ -47,7 +48,7 @@ fn the_examples_of_the_specification_hold() {
     // Table 2.
     refused("\"juliet\"@example.com", bad(JidPart::Local, '"'));
     refused("foo bar@example.com", bad(JidPart::Local, ' '));
-    refused("juliet@example.com/ foo", Error::LeadingSpace);
+    kept("juliet@example.com/ foo"); // Erratum 4560.
     refused("@example.com/", Error::Empty(JidPart::Local));
     refused("henryⅣ@example.com", bad(JidPart::Local, 'ⅳ'));
     refused("♚@example.com", bad(JidPart::Local, '♚'));
@@ -86,7 +87,7 @@ fn resources_and_nicknames_are_kept_as_people_write_them() {
     mapped("a@b/\u{2068}Mia\u{2069}\u{FEFF}\u{200B}\u{AD}", "a@b/Mia");
     refused("a@b/\u{7}", bad(JidPart::Resource, '\u{7}'));
     refused("a@b/\u{E000}", bad(JidPart::Resource, '\u{E000}'));
-    refused("a@b/\u{A0}x", Error::LeadingSpace);
+    mapped("a@b/\u{A0}x", "a@b/ x");
     refused("a@b/\u{3164}", Error::Empty(JidPart::Resource));
     refused(&format!("a@b/{}", "é".repeat(512)), Error::Long(JidPart::Resource));
 }
@@ -109,6 +110,22 @@ fn names_of_accounts_have_one_form() {
     refused("٣۳@example.com", bad(JidPart::Local, '٣'));
     refused("aliعلی@example.com", Error::Direction);
     refused("12علی@example.com", Error::Direction);
+}
+
+#[test]
+fn foreign_addresses_are_read_everywhere_and_never_issued() {
+    for text in ["#☃%irc@b", "🎉@b", "x²@b", "#שלום%irc@b", "a@b/\u{F8FF}", "a@b/\u{6DD}", "a@b/\u{3164}"]
+    {
+        let jid = Jid::new(text).unwrap();
+        assert_eq!(untrusted(|| Jid::stored(text)).as_ref(), Ok(&jid));
+        assert!(jid.check_strict().is_err(), "{text:?}");
+    }
+    assert_eq!(Jid::new("Snow☃@b").unwrap().as_str(), "snow☃@b");
+    assert!(BareJid::of("☃", "b").is_err() && BareJid::strict("☃@b").is_err());
+    for text in ["☃ a@b", "☃＠a@b", "☃＇@b", "\u{FFFF}@b", "\u{85}@b", "a@b/\u{2028}", "a@b/\u{378}"]
+    {
+        assert!(Jid::new(text).is_err(), "{text:?}");
+    }
 }
 
 #[test]
@@ -176,6 +193,9 @@ proptest! {
         if let Ok(jid) = Jid::new(&text) {
             prop_assert_eq!(&Jid::new(jid.as_str()).unwrap(), &jid);
             prop_assert_eq!(&Jid::stored(jid.as_str()).unwrap(), &jid);
+            if jid.check_strict().is_err() {
+                return Ok(());
+            }
             let parts = (jid.node().map(Part::as_str), jid.resource().map(Part::as_str));
             let bare = match parts.0 {
                 Some(name) => BareJid::of(name, jid.domain().as_str()).unwrap(),
@@ -218,7 +238,7 @@ fn stored_records_remain_readable() {
 
 #[test]
 fn errors_are_for_people() {
-    let why = |text: &str| Jid::new(text).unwrap_err().to_string();
+    let why = |text: &str| BareJid::strict(text).unwrap_err().to_string();
     assert_eq!(why("foo bar@example.com"), "the name before the @ cannot contain spaces");
     assert_eq!(why("x²@example.com"), "the name before the @ cannot contain ²");
     assert_eq!(why("a@b/\u{7}"), "the name after the / cannot contain the character U+0007");

@@ -48,3 +48,11 @@ pub(crate) fn is_visible(c: char) -> bool {
     !is_ignorable(c)
         && (visible.contains(category(c)) || CodePointSetData::new::<ExtendedPictographic>().contains(c))
 }
+
+/// Visible characters, private-use characters and visible format characters, such as the Arabic end of a verse.
+///
+/// Unassigned characters do not count. Their normal form can change, and a stored ban would then count as damaged.
+pub(crate) fn is_printable(c: char) -> bool {
+    is_visible(c)
+        || !is_ignorable(c) && matches!(category(c), GeneralCategory::PrivateUse | GeneralCategory::Format)
+}

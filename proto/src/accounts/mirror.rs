@@ -131,6 +131,7 @@ pub fn check_unreserved(host: &impl AccountEnvironment, address: &BareJid) -> Ou
 
 /// Creates the account, unless it exists by now.
 async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &External) -> Outcome {
+    address.check_strict().map_err(|_| AccountError::Unknown)?;
     let lock = Lock::take(host, address.as_str()).await?;
     let created = async {
         if read(host, address).await?.is_some() {

@@ -25,7 +25,7 @@ pub fn retired_address(address: &BareJid, previous: &Credentials) -> Option<Bare
     // A name with right-to-left characters cannot have a Latin suffix (RFC 5893).
     [name.as_str(), ""]
         .iter()
-        .find_map(|name| BareJid::new(&format!("{name}~former-{hash}@{}", address.domain())).ok())
+        .find_map(|name| BareJid::strict(&format!("{name}~former-{hash}@{}", address.domain())).ok())
 }
 
 /// Moves the account to its retired address and closes it, if it still belongs to this id.

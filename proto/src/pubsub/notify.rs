@@ -246,7 +246,7 @@ impl Notifications {
             }
         };
         send(&self.contacts, for_interested);
-        send(&self.unfiltered, |event| for_interested(event).with(&el(UNFILTERED, ns::INTERESTS)));
+        send(&self.unfiltered, |event| for_interested(event).with(&el(UNFILTERED, ns::UNFILTERED)));
         send(&self.subscribers, for_subscriber);
     }
 }

@@ -295,6 +295,7 @@ impl Room {
 
 /// The nickname in an occupant JID. It must contain visible characters.
 pub(super) fn nickname(jid: &FullJid) -> Result<Nickname, StanzaError> {
+    jid.check_strict()?;
     let nick = Nickname::new(jid.resource().as_str());
     if nick.is_empty() { Err(no_nickname()) } else { Ok(nick) }
 }

@@ -45,10 +45,7 @@ impl Session {
 
     /// Initial presence and its updates (§4.2, §4.4).
     fn broadcast_available(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
-        let Some(priority) = priority(&stanza) else {
-            let text = "The priority of a client is a number from -128 to 127.";
-            return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
-        };
+        let priority = priority(&stanza);
         let is_initial = self.resource(sid).is_some_and(|resource| !resource.is_available());
         self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), step);
         let contacts = self.presence_subscribers(step);
@@ -251,14 +248,8 @@ fn fanout(stanza: &Stanza, to: Vec<Jid>, step: &mut Step<'_, Session>) {
     }
 }
 
-/// The priority of a presence: 0 if absent or empty, `None` if it is not a number from -128 to 127 (§4.7.2.3).
-fn priority(presence: &Stanza) -> Option<i8> {
-    if presence.inner.is_empty() {
-        return Some(0);
-    }
-    match presence.child_text("priority") {
-        None => Some(0),
-        Some(text) if text.trim().is_empty() => Some(0),
-        Some(text) => text.trim().parse().ok(),
-    }
+/// The priority of a presence (§4.7.2.3): the nearest valid number, or 0. A refusal would leave the client offline.
+fn priority(presence: &Stanza) -> i8 {
+    let number: i64 = presence.child_text("priority").and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    i8::try_from(number).unwrap_or(if number < 0 { i8::MIN } else { i8::MAX })
 }

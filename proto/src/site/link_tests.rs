@@ -251,3 +251,13 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| store.select(it));
     assert_eq!((read(partition), read(Partition(3))), ([Some(cursor), None], [None, None]));
 }
+
+#[test]
+fn an_entry_can_have_the_address_of_another_network() {
+    for address in ["#☃%irc@b", "a@b/ The joker", "a@b/\u{F8FF}"] {
+        assert!(
+            message_with("from", address).is_some() && message_with("to", address).is_some(),
+            "{address}"
+        );
+    }
+}

@@ -136,12 +136,10 @@ impl Stream {
     /// Ends the stream of a client that names another account as sender (RFC 6120 §4.9.3.9). A wrong resource is no error, because
     /// the server overrides `from` (§8.1.2.1). Clients send such a resource when they resume a session after a restart.
     pub(super) fn check_from(&self, jid: &FullJid, stanza: &Stanza) -> Result<(), StreamError> {
-        match &stanza.from {
-            Some(from) if !self.is_client() => match from.domain() == jid.domain() {
-                true => Ok(()),
-                false => Err(StreamCondition::InvalidFrom.into()),
-            },
-            Some(from) if from.node() != jid.node() || from.domain() != jid.domain() => {
+        match stanza.from.as_ref().filter(|_| self.is_client()) {
+            Some(from)
+                if from.node().is_some() && from.node() != jid.node() || from.domain() != jid.domain() =>
+            {
                 Err(StreamCondition::InvalidFrom.into())
             }
             _ => Ok(()),

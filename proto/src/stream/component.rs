@@ -84,22 +84,19 @@ impl Stream {
         State::Open(resumption.jid)
     }
 
-    /// Handles a stanza from another server or a component.
+    /// Handles a stanza from another server or a component, after the check of its addresses.
     pub(super) fn remote_stanza(
         &mut self,
         jid: FullJid,
         mut stanza: Stanza,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        match self.profile {
-            Profile::Server => self.check_server_stanza(&jid, &stanza, step)?,
-            Profile::Component | Profile::Client => self.check_from(&jid, &stanza)?,
-        }
         stanza.from.get_or_insert_with(|| jid.to_domain().into());
         if self.take_ping_reply(&stanza, step) || self.take_keepalive_answer(&stanza) {
             // The answer to a ping is not routed.
         } else if stanza.to.is_none() {
-            self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, step);
+            let error = Condition::BadRequest.text("This stanza has no `to`.");
+            return self.log_and_refuse(jid, stanza, error, None, step);
         } else {
             self.forward(stanza, step);
         }

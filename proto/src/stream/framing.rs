@@ -30,8 +30,9 @@ impl Framing {
     /// The byte after each element that a stream writes with [`Framing::Elements`]. XML cannot contain it.
     pub const ELEMENT_END: u8 = 0;
 
-    /// Writes a stanza.
+    /// Writes a stanza without its internal elements.
     pub fn stanza(self, stanza: &Stanza, out: &mut Vec<u8>) {
+        let stanza = stanza.without_internal();
         match self {
             Self::Document => stanza.write(out),
             Self::WebSocket | Self::Elements => self.enclose(out, |step| stanza.write_whole(step)),

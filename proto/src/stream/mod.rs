@@ -18,6 +18,7 @@ mod messages;
 mod nonce;
 mod oversize;
 mod pings;
+mod refusals;
 mod register;
 pub mod relay;
 pub mod server;
@@ -46,7 +47,7 @@ use crate::sasl::upgrade::NewKeys;
 use crate::sasl::verifier::{Verifier, VerifierQuery};
 use crate::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
 use crate::session::SmEvent;
-use crate::stanza::{Condition, Kind, Stanza, StanzaError};
+use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::StoreError;
 use crate::xml::reader::Reader;
 
@@ -201,11 +202,20 @@ pub enum Effect {
     SmEvent(SmEvent),
     /// The other side sent a stanza that exceeds a limit, and gets an error: for the log.
     TooLarge {
-        /// The kind of the stanza.
-        kind: Kind,
+        /// The head of the stanza.
+        stanza: Stanza,
         /// Its size.
         bytes: usize,
         /// The exceeded limit.
+        reason: String,
+    },
+    /// The other side sent a stanza with a wrong address or malformed content, and gets an error: for the log.
+    Refused {
+        /// The stanza, as far as it could be read.
+        stanza: Stanza,
+        /// The text of `from` or `to` that is not an address. It can be as long as a stanza.
+        invalid: Option<String>,
+        /// The fault.
         reason: String,
     },
     /// The client is connected to one site, and its account has its home at another.

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use jid::{FullJid, Jid};
+use jid::FullJid;
 use minidom::Element;
 
 use super::framing::StreamStep;
-use super::{Profile, State, Stream, StreamError, WriteOutcome};
+use super::{Effect, Profile, State, Stream, StreamCondition, StreamError, WriteOutcome};
 use crate::machine::Env;
 use crate::ns;
 use crate::sm_queue::is_ahead;
@@ -48,7 +48,7 @@ impl Egress {
         let is_requested = self.profile == Profile::Component && stanza.kind == Kind::Iq(IqType::Result);
         let limits = if is_requested { self.limits.of_any_size() } else { self.limits };
         let start = bytes.len();
-        stanza.write(bytes);
+        stanza.without_internal().write(bytes);
         limits.check(&bytes[start..]).inspect_err(|_| bytes.truncate(start))
     }
 
@@ -84,42 +84,26 @@ impl Stream {
         }
     }
 
-    /// The other side sent a stanza over a limit. The reader has skipped its content.
-    pub(super) fn too_large(
+    /// The other side sent a stanza over a limit or with malformed XML. The reader has skipped its `bytes` bytes.
+    pub(super) fn handle_skipped(
         &mut self,
         jid: FullJid,
         stanza: Stanza,
-        excess: &StreamError,
+        bytes: usize,
+        fault: &StreamError,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let error = refusal("The server", excess);
-        match (stanza.is_answer(), self.is_client()) {
-            (true, true) => self.handle_client_stanza(jid, failed_answer(&stanza, &error), step),
-            (true, false) if stanza.to.is_some() => {
-                self.remote_stanza(jid, failed_answer(&stanza, &error), step)
-            }
-            _ => self.refuse_stanza(jid, stanza, error, step),
+        let (mut error, reason) = (refusal("The server", fault), fault.text.clone().unwrap_or_default());
+        if fault.condition == StreamCondition::PolicyViolation {
+            step.push(Effect::TooLarge { stanza: stanza.clone(), bytes, reason });
+        } else {
+            error.condition = Condition::BadRequest;
+            step.push(Effect::Refused { stanza: stanza.clone(), invalid: None, reason });
         }
-    }
-
-    /// Answers a stanza of the other side with an error.
-    pub(super) fn refuse_stanza(
-        &mut self,
-        jid: FullJid,
-        mut stanza: Stanza,
-        error: StanzaError,
-        step: &mut StreamStep<'_>,
-    ) -> Result<State, StreamError> {
-        self.check_from(&jid, &stanza)?;
-        let is_server = self.profile == Profile::Server;
-        if is_server && stanza.to.is_none() {
-            // The other server would end its stream for an error without a valid sender (RFC 6120 §4.9.3.7).
-            stanza = without_content(&stanza);
-            stanza.to = self.domain.as_deref().and_then(|domain| Jid::stored(domain).ok());
+        match stanza.is_answer() && (self.is_client() || stanza.to.is_some()) {
+            true => self.handle_stanza(jid, failed_answer(&stanza, &error), step),
+            false => self.refuse_stanza(jid, stanza, error, step),
         }
-        let is_addressed = !is_server || self.check_server_stanza(&jid, &stanza, step).is_ok();
-        self.answer(stanza.error(error).filter(|_| is_addressed), &jid, step);
-        Ok(State::Open(jid))
     }
 }
 
@@ -141,7 +125,7 @@ fn refusal(subject: &str, excess: &StreamError) -> StanzaError {
     Condition::PolicyViolation.text(format!("{subject} does not accept this content: {reason}."))
 }
 
-fn without_content(stanza: &Stanza) -> Stanza {
+pub(super) fn without_content(stanza: &Stanza) -> Stanza {
     let mut head = stanza.clone();
     head.set_children([]);
     head.lang = None;

@@ -249,20 +249,18 @@ impl Stream {
         match (state, event) {
             (state, Event::Header(header)) => self.handle_header(state, header, step),
             (_, Event::End) => Ok(step.end(CloseReason::Closed)),
-            (State::Open(jid), Event::Stanza(stanza)) if self.is_client() => {
-                self.handle_client_stanza(jid, stanza, step)
+            (State::Open(jid), Event::Stanza(stanza)) => self.handle_stanza(jid, stanza, step),
+            (State::Open(jid), Event::Malformed(stanza, error, to)) => {
+                self.log_and_refuse(jid, stanza, error, to, step)
             }
-            (State::Open(jid), Event::Stanza(stanza)) => self.remote_stanza(jid, stanza, step),
-            (State::Open(jid), Event::Malformed(stanza, error)) => {
-                self.refuse_stanza(jid, stanza, error, step)
+            (State::Open(jid), Event::InvalidSender(stanza, from)) => {
+                self.refuse_sender(jid, stanza, from, step)
             }
-            (State::Open(jid), Event::TooLarge(stanza, bytes, excess)) => {
-                let reason = excess.text.clone().unwrap_or_default();
-                step.push(Effect::TooLarge { kind: stanza.kind, bytes, reason });
-                self.too_large(jid, stanza, &excess, step)
+            (State::Open(jid), Event::Skipped(stanza, bytes, fault)) => {
+                self.handle_skipped(jid, stanza, bytes, &fault, step)
             }
             (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, step),
-            (State::Unbound, Event::Malformed(stanza, error)) if super::bound::is_bind(&stanza) => {
+            (State::Unbound, Event::Malformed(stanza, error, _)) if super::bound::is_bind(&stanza) => {
                 step.answer_error(&stanza, error);
                 Ok(State::Unbound)
             }
@@ -273,7 +271,7 @@ impl Stream {
                 self.buffer_before_handshake(domain, &stanza, step)
             }
             // RFC 6120 §4.9.3.12: only after login and bind.
-            (_, Event::Stanza(_) | Event::Malformed(..) | Event::TooLarge(..)) => {
+            (_, Event::Stanza(_) | Event::Malformed(..) | Event::InvalidSender(..) | Event::Skipped(..)) => {
                 Err(StreamCondition::NotAuthorized.into())
             }
             (state, Event::Nonza(element)) => self.nonza(state, &element, step),

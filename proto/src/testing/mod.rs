@@ -188,6 +188,8 @@ impl World {
 
     /// The same for a parsed stanza.
     pub fn says_stanza(&mut self, client: Client, stanza: Stanza) {
+        // A stream removes internal elements. Requests keep them here, to test that machines check their senders too.
+        let stanza = if stanza.is_request() { stanza } else { stanza.without_internal().into_owned() };
         let socket = &mut self.sockets[client.0];
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
             panic!("{client:?} is not bound");
@@ -201,13 +203,15 @@ impl World {
         self.run_event(Event::Session(account, input));
     }
 
-    /// The stanzas that the client has received since the last call.
+    /// The stanzas that the client has received since the last call, as a stream writes them.
     pub fn hears(&mut self, client: Client) -> Vec<Stanza> {
         let is_stanza =
             |message: &mut ToSocket| matches!(message, ToSocket::Stanza(_) | ToSocket::SmStanza(..));
         let heard = self.sockets[client.0].inbox.extract_if(.., is_stanza);
         let stanza = |message| match message {
-            ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) => Some(stanza),
+            ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) => {
+                Some(stanza.without_internal().into_owned())
+            }
             _ => None,
         };
         heard.filter_map(stanza).collect()

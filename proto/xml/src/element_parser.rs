@@ -64,6 +64,8 @@ pub(super) struct ElementParser {
     child: Facts,
     /// The first child of an IQ that is no error.
     pub(super) payload: Option<Payload>,
+    /// Whether an element at any depth has an internal namespace.
+    pub(super) has_internal: bool,
     /// The number of children.
     pub(super) children: usize,
     /// The number of elements at all depths.
@@ -270,8 +272,7 @@ impl ElementParser {
         let (ns, used) = name.ok_or_else(|| not_well_formed("a prefix that is not declared"))?;
         let is_client = ns == ns::CLIENT || (self.open.len() == 1 && is_content(ns, outer));
         let other = (self.open.len() == 1 && !is_client).then(|| ns.into());
-        let mut facts = Facts::empty();
-        let mut payload = None;
+        let (mut facts, mut payload, is_internal) = (Facts::empty(), None, ns.starts_with(ns::INTERNAL));
         if self.open.len() == 2 {
             let local = tag.name.local.text(bytes);
             facts = Facts::of(local, ns);
@@ -284,6 +285,7 @@ impl ElementParser {
             return Err(limits::repeated_namespaces());
         }
         self.borrowed |= used;
+        self.has_internal |= is_internal;
         self.is_closing = tag.is_empty;
         match self.open.len() {
             1 => {

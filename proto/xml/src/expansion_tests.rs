@@ -56,7 +56,7 @@ fn a_stanza_that_expands_much_is_skipped_on_every_stream() {
             for mut chunk in format!("{text}<presence/>").as_bytes().chunks(size) {
                 events.extend(std::iter::from_fn(|| reader.read(&mut chunk).unwrap()));
             }
-            let [Event::TooLarge(head, bytes, _), Event::Stanza(_)] = &events[..] else {
+            let [Event::Skipped(head, bytes, _), Event::Stanza(_)] = &events[..] else {
                 panic!("{text:.250}")
             };
             assert_eq!((head.id.as_deref(), *bytes), (Some("1"), text.len()));

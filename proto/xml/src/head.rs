@@ -22,6 +22,10 @@ pub(super) struct Head {
     pub(super) stanza: Parts,
     /// The error in the stanza, if it can be answered.
     pub(super) error: Option<StanzaError>,
+    /// The text of `from`, if it is not an address.
+    pub(super) invalid_from: Option<String>,
+    /// The text of `to`, if it is not an address.
+    pub(super) invalid_to: Option<String>,
     pub(super) inner: Inner,
 }
 
@@ -49,18 +53,19 @@ impl Head {
     /// Reads the start tag of a complete element. `None` if the element is not a stanza.
     ///
     /// # Errors
-    /// `invalid-from` if the sender is not a JID.
+    /// `invalid-from` if the sender is not a JID, unless many users share the stream.
     pub(super) fn read(
         parser: &mut ElementParser,
         bytes: &[u8],
         outer: &StreamNamespaces,
+        is_shared: bool,
     ) -> Result<Option<Self>, StreamError> {
         let name = parser.local_name(bytes);
-        if !parser.root.is_client || !matches!(name, "message" | "presence" | "iq") {
+        if !(parser.root.is_client || is_shared) || !matches!(name, "message" | "presence" | "iq") {
             return Ok(None);
         }
         let mut stanza = Parts::new(Kind::Iq(IqType::Get));
-        let mut error = None;
+        let (mut error, mut invalid_from, mut invalid_to) = (None, None, None);
         let mut kind = None;
         let mut extra = String::new();
         for attribute in &parser.root.attributes {
@@ -75,11 +80,16 @@ impl Head {
                         writer::attribute("from", &value, &mut from);
                         extra.push_str(&String::from_utf8_lossy(&from));
                         error = Some(StanzaError::from(reason));
+                        invalid_to = Some(value.into_owned());
                     }
                 },
-                b"from" => {
-                    stanza.from = Some(Jid::new(&value).map_err(|_| StreamCondition::InvalidFrom)?);
-                }
+                b"from" => match Jid::new(&value) {
+                    Ok(jid) => stanza.from = Some(jid),
+                    // Some libraries write an empty attribute for a missing value.
+                    Err(_) if value.is_empty() => {}
+                    Err(_) if is_shared => invalid_from = Some(value.into_owned()),
+                    Err(_) => return Err(StreamCondition::InvalidFrom.into()),
+                },
                 b"id" => stanza.id = Some(value.into()),
                 b"type" => kind = Some(value),
                 b"xml:lang" => stanza.lang = Some(value.into()),
@@ -97,8 +107,8 @@ impl Head {
         let is_request = matches!(stanza.kind, Kind::Iq(IqType::Get | IqType::Set));
         // RFC 6120 §8.2.3.
         let is_bad = known.is_none() || is_request && (stanza.id.is_none() || parser.children != 1);
-        let error = error.or(is_bad.then(|| Condition::BadRequest.into()));
-        Ok(Some(Self { stanza, error, inner: inner(parser, bytes) }))
+        let error = error.or((is_bad || !parser.root.is_client).then(|| Condition::BadRequest.into()));
+        Ok(Some(Self { stanza, error, invalid_from, invalid_to, inner: inner(parser, bytes) }))
     }
 }
 

@@ -259,7 +259,11 @@ pub const MARKERS: &str = "urn:xmpp:chat-markers:0";
 pub const HINTS: &str = "urn:xmpp:hints";
 /// Room Activity Indicators (XEP-0437).
 pub const RAI: &str = "urn:xmpp:rai:0";
-/// Names a site whose part of a list is missing.
-pub const UNANSWERED: &str = "urn:muster:unanswered:0";
+/// Tells a client that the part of a site is missing from a list.
+pub const UNANSWERED: &str = "muster:unanswered:0";
+/// Tells another server that an event was not filtered by the interests of its clients.
+pub const UNFILTERED: &str = "muster:unfiltered:0";
+/// The beginning of all internal namespaces. No stream reads or writes their elements.
+pub const INTERNAL: &str = "urn:muster:";
 /// Internal queries to accounts and rooms, for administrators. Clients cannot send them.
 pub const INSPECTION: &str = "urn:muster:inspection:0";

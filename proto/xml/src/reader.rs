@@ -15,7 +15,7 @@ use super::limits::{Bounds, Limits, Source};
 use super::skip::{Skipper, StartTag};
 use super::{token, tree};
 use crate::ns;
-use crate::stanza::{Parts, Stanza, StanzaError};
+use crate::stanza::{Condition, Parts, Stanza, StanzaError};
 use crate::stream::{Profile, StreamCondition, StreamError};
 
 /// The maximum size of a stream header and of elements that are not stanzas, in bytes.
@@ -40,10 +40,13 @@ pub enum Event {
     Header(Header),
     /// A message, presence or IQ.
     Stanza(Stanza),
-    /// A malformed message, presence or IQ, without the wrong part, and the error for the answer.
-    Malformed(Stanza, StanzaError),
-    /// A message, presence or IQ that exceeds a limit: its head, its size in bytes, and the reason. Its content was skipped.
-    TooLarge(Stanza, usize, StreamError),
+    /// A stanza without its wrong part, the error for the answer, and the text of `to` if that is not an address.
+    Malformed(Stanza, StanzaError, Option<String>),
+    /// A stanza of a component or a server, and the text of its `from`, which is not an address.
+    InvalidSender(Stanza, String),
+    /// The head of a stanza whose content was skipped, its size in bytes, and the reason.
+    /// `policy-violation` stands for an exceeded limit. Other reasons are faults in the XML of a component or a server.
+    Skipped(Stanza, usize, StreamError),
     /// Another element.
     Nonza(Element),
     /// The stream was closed.
@@ -115,15 +118,16 @@ pub struct Reader {
     parser: Option<Box<ElementParser>>,
     tag: Arc<StreamTag>,
     /// The stanza that is being skipped.
-    oversized: Option<Box<OversizedStanza>>,
+    skipped: Option<Box<SkippedStanza>>,
 }
 
-/// A stanza that exceeds the limit.
+/// A stanza that exceeds a limit or has malformed XML.
 #[derive(Debug)]
-struct OversizedStanza {
+struct SkippedStanza {
     tag: StartTag,
     /// The head, once the start tag is complete.
     stanza: Option<Stanza>,
+    invalid_from: Option<String>,
     reason: StreamError,
     bytes: usize,
     skip: Skipper,
@@ -134,7 +138,7 @@ impl Reader {
     pub fn new(limits: &Limits) -> Self {
         let bounds = Bounds::new(limits);
         let (buffer, tag) = (Vec::new(), Arc::default());
-        Self { state: State::Start, bounds, buffer, parser: None, tag, oversized: None }
+        Self { state: State::Start, bounds, buffer, parser: None, tag, skipped: None }
     }
 
     /// A reader for elements in separate messages (RFC 7395 §3.3.3), without a stream header.
@@ -148,7 +152,7 @@ impl Reader {
         self.bounds = self.bounds.with_bytes_max(bytes_max);
     }
 
-    /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see [`Event::TooLarge`].
+    /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see [`Event::Skipped`].
     pub fn skip_oversized(&mut self, peer: Profile) {
         self.bounds = self.bounds.with_source(Source::Peer(peer));
     }
@@ -167,7 +171,7 @@ impl Reader {
     /// Whether the stream is open and no part of the next child has arrived.
     #[inline]
     pub fn is_between_stanzas(&self) -> bool {
-        self.state == State::Open && self.buffer.is_empty() && self.oversized.is_none()
+        self.state == State::Open && self.buffer.is_empty() && self.skipped.is_none()
     }
 
     /// The number of stored bytes of an incomplete child.
@@ -184,7 +188,7 @@ impl Reader {
         let result = self.advance(&mut parser, input);
         if matches!(result, Err(_) | Ok(Some(Event::End))) {
             self.state = State::Closed;
-            (self.buffer, self.oversized) = (Vec::new(), None);
+            (self.buffer, self.skipped) = (Vec::new(), None);
             parser.reset();
             *input = &[];
         }
@@ -206,7 +210,7 @@ impl Reader {
                 *input = &[];
                 return Ok(None);
             }
-            if self.oversized.is_some() {
+            if self.skipped.is_some() {
                 return self.skip(parser, input);
             }
             if self.buffer.is_empty() {
@@ -253,15 +257,16 @@ impl Reader {
 
     /// Whether the stream continues after this error in the present child.
     fn may_skip(&self, parser: &ElementParser, bytes: &[u8], error: &StreamError) -> bool {
+        if error.condition != StreamCondition::PolicyViolation {
+            return self.bounds().is_shared()
+                && matches!(bytes, [b'<', first, ..] if first.is_ascii_alphabetic());
+        }
         // A client loses its stream for a start tag with too many attributes.
         let has_head = parser.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
-        error.condition == StreamCondition::PolicyViolation
-            && self.bounds().source != Source::Unauthenticated
-            && has_head
-            && !bytes.starts_with(b"</")
+        self.bounds().source != Source::Unauthenticated && has_head && !bytes.starts_with(b"</")
     }
 
-    /// Starts to skip the present child, which exceeds a limit. `before` bytes of it arrived before `input`.
+    /// Starts to skip the present child. `before` bytes of it arrived before `input`.
     fn begin_to_skip(
         &mut self,
         parser: &mut ElementParser,
@@ -271,8 +276,9 @@ impl Reader {
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
         parser.reset();
-        let (tag, skip) = (StartTag::default(), Skipper::default());
-        self.oversized = Some(Box::new(OversizedStanza { tag, stanza: None, reason, bytes: 0, skip }));
+        let (tag, skip) = (StartTag::default(), Skipper::new(self.bounds.is_shared()));
+        self.skipped =
+            Some(Box::new(SkippedStanza { tag, stanza: None, invalid_from: None, reason, bytes: 0, skip }));
         if self.skip(parser, &mut &buffer[..before])?.is_some() {
             return Err(not_well_formed("not a start tag"));
         }
@@ -281,7 +287,7 @@ impl Reader {
 
     /// Continues to skip a stanza.
     fn skip(&mut self, parser: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
-        let Some(mut excess) = self.oversized.take() else { return Ok(None) };
+        let Some(mut excess) = self.skipped.take() else { return Ok(None) };
         let end = excess.skip.read(input)?;
         let (taken, rest) = input.split_at(end.unwrap_or(input.len()));
         *input = rest;
@@ -289,13 +295,13 @@ impl Reader {
         if excess.stanza.is_none()
             && let Some(tag) = excess.tag.read(taken)
         {
-            let is_read = parser.read(&tag, &self.tag.namespaces, &Bounds::LOCAL)?.is_some();
-            let head = if is_read { head::Head::read(parser, &tag, &self.tag.namespaces)? } else { None };
-            parser.reset();
-            let Some(head) = head else { return Err(excess.reason) };
+            let Some(head) = self.skipped_head(parser, &tag)? else { return Err(excess.reason) };
+            excess.invalid_from = head.invalid_from;
             excess.stanza = Some(Parts { extra: None, ..head.stanza }.into());
         }
         let (bytes_max, depth_max) = match self.bounds.is_shared() {
+            // Malformed XML may have no end, and the following stanzas would count as its content.
+            true if excess.reason.condition != StreamCondition::PolicyViolation => (0, u32::MAX),
             true => (SHARED_EXCESS_BYTES_MAX, u32::MAX),
             false => (EXCESS_BYTES_MAX, EXCESS_DEPTH_MAX),
         };
@@ -304,10 +310,37 @@ impl Reader {
         }
         if end.is_some() {
             let Some(stanza) = excess.stanza else { return Err(excess.reason) };
-            return Ok(Some(Event::TooLarge(stanza, excess.bytes, excess.reason)));
+            return Ok(Some(match excess.invalid_from {
+                Some(sender) => Event::InvalidSender(stanza, sender),
+                None => Event::Skipped(stanza, excess.bytes, excess.reason),
+            }));
         }
-        self.oversized = Some(excess);
+        self.skipped = Some(excess);
         Ok(None)
+    }
+
+    /// Reads the reduced start tag of a skipped child. On a shared stream, U+FFFD replaces malformed parts of its values.
+    fn skipped_head(
+        &self,
+        parser: &mut ElementParser,
+        tag: &[u8],
+    ) -> Result<Option<head::Head>, StreamError> {
+        let (outer, is_shared) = (&self.tag.namespaces, self.bounds.is_shared());
+        let mut read = |tag: &[u8]| {
+            let head = parser.read(tag, outer, &Bounds::LOCAL).and_then(|end| match end {
+                Some(_) => head::Head::read(parser, tag, outer, is_shared),
+                None => Ok(None),
+            });
+            parser.reset();
+            head
+        };
+        match read(tag) {
+            Err(_) if is_shared => {
+                let is_malformed = |c: char| c == '&' || !chars::is_char(c);
+                read(String::from_utf8_lossy(tag).replace(is_malformed, "\u{fffd}").as_bytes())
+            }
+            head => head,
+        }
     }
 
     fn bounds(&self) -> Bounds {
@@ -348,17 +381,12 @@ impl Reader {
                 Some(Event::Header(self.header(parser, bytes)?))
             }
             StreamPart::Footer => Some(Event::End),
-            StreamPart::Child => match head::Head::read(parser, bytes, &self.tag.namespaces)? {
-                Some(head) => {
-                    let head::Head { mut stanza, error, inner } = head;
-                    stanza.inner = inner.into_bytes(buffer, new);
-                    Some(match error {
-                        None => Event::Stanza(stanza.into()),
-                        Some(error) => Event::Malformed(stanza.into(), error),
-                    })
+            StreamPart::Child => {
+                match head::Head::read(parser, bytes, &self.tag.namespaces, self.bounds.is_shared())? {
+                    Some(head) => Some(stanza_event(head, buffer, new, parser.has_internal)),
+                    None => Some(Event::Nonza(self.nonza(parser, bytes)?)),
                 }
-                None => Some(Event::Nonza(self.nonza(parser, bytes)?)),
-            },
+            }
         };
         parser.reset();
         Ok(event)
@@ -411,6 +439,25 @@ impl Reader {
         let element = head::text_only_element(parser, bytes)
             .or_else(|| tree::build(bytes, &self.tag.namespaces, |_| false));
         element.ok_or_else(|| StreamError::with_text(StreamCondition::BadFormat, "this cannot be read"))
+    }
+}
+
+/// The event for a complete stanza, which loses its internal elements. Its bytes are in `buffer`, or else in `new`.
+fn stanza_event(head: head::Head, buffer: Vec<u8>, new: &[u8], has_internal: bool) -> Event {
+    let head::Head { mut stanza, mut error, invalid_from, invalid_to, inner } = head;
+    stanza.inner = inner.into_bytes(buffer, new);
+    let mut stanza = Stanza::from(stanza);
+    if has_internal {
+        stanza.remove_internal();
+        if stanza.is_request() && stanza.payload.is_none() {
+            // The answer to any unknown namespace (RFC 6120 §8.4).
+            error.get_or_insert_with(|| Condition::ServiceUnavailable.into());
+        }
+    }
+    match (invalid_from, error) {
+        (Some(sender), _) => Event::InvalidSender(stanza, sender),
+        (None, Some(error)) => Event::Malformed(stanza, error, invalid_to),
+        (None, None) => Event::Stanza(stanza),
     }
 }
 

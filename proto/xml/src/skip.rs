@@ -1,6 +1,9 @@
-//! Finds the end of a stanza that exceeds a limit. Only the attributes that an error needs are kept.
+//! Finds the end of a stanza that exceeds a limit or has malformed XML. Only the attributes that an error needs are kept.
+//!
+//! A stanza ends when all its elements are closed, or all elements with its own name. Both rules agree for well-formed XML.
+//! The second rule also finds the end after an element that lacks its end tag.
 
-use memchr::{memchr, memchr2, memchr3};
+use memchr::{memchr, memchr2};
 
 use super::chars::{is_space, not_well_formed, restricted};
 use crate::stream::StreamError;
@@ -8,12 +11,23 @@ use crate::stream::StreamError;
 const CDATA: &[u8] = b"![CDATA[";
 /// The maximum size of a kept name or attribute in bytes. The longest escaped address fits.
 const ATTRIBUTE_BYTES_MAX: usize = 9 * 1024;
+/// Names of elements are compared by this number of bytes.
+const NAME_BYTES_MAX: usize = 64;
 
 /// A stanza that is being skipped. Only bytes that can end it are examined.
 #[derive(Debug, Default)]
 pub(super) struct Skipper {
     /// The number of open elements.
     pub(super) depth: u32,
+    /// The name of the stanza, once its start tag is complete.
+    root: Vec<u8>,
+    /// The number of open elements with that name.
+    open_roots: u32,
+    /// The name in the present tag.
+    name: Vec<u8>,
+    is_in_name: bool,
+    /// Whether comments, processing instructions and a stray `<` in the content are skipped too.
+    is_lenient: bool,
     state: ScanState,
 }
 
@@ -32,11 +46,17 @@ enum ScanState {
     End,
     /// In the first bytes of [`CDATA`], after this number of them.
     CdataStart(usize),
-    /// In a CDATA section, after this number of closing brackets.
-    Cdata(usize),
+    /// After `<!-`.
+    CommentStart,
+    /// In a CDATA section, a comment or a processing instruction. `>` ends it after `needed` times the byte `closing`.
+    Section { closing: u8, needed: u8, seen: u8 },
 }
 
 impl Skipper {
+    pub(super) fn new(is_lenient: bool) -> Self {
+        Self { is_lenient, ..Self::default() }
+    }
+
     /// Continues with these bytes. Returns the end of the stanza if it is among them.
     ///
     /// # Errors The input is not XML, or XML that XMPP forbids.
@@ -45,7 +65,7 @@ impl Skipper {
         while let Some(found) = self.find(&bytes[at..]) {
             at += found + 1;
             let has_closed = self.step(bytes[at - 1])?;
-            if has_closed && self.depth == 0 {
+            if has_closed && (self.depth == 0 || self.open_roots == 0) {
                 return Ok(Some(at));
             }
         }
@@ -54,52 +74,83 @@ impl Skipper {
 
     /// Finds the next byte that changes the state.
     fn find(&mut self, rest: &[u8]) -> Option<usize> {
+        if self.is_in_name {
+            let len = rest.iter().take_while(|byte| !is_space(**byte) && !b"/<>'\"".contains(byte)).count();
+            self.name.extend_from_slice(&rest[..len.min(NAME_BYTES_MAX - self.name.len())]);
+            self.is_in_name = len == rest.len();
+        }
         match self.state {
             ScanState::Text => memchr(b'<', rest),
-            ScanState::End => memchr(b'>', rest),
+            ScanState::End => memchr2(b'>', b'<', rest),
             ScanState::Value(quote) => memchr2(quote, b'<', rest),
             ScanState::Start(_) => {
-                let found = memchr3(b'>', b'\'', b'"', rest);
+                let found = rest.iter().position(|byte| matches!(byte, b'<' | b'>' | b'\'' | b'"'));
                 if let Some(last) = rest[..found.unwrap_or(rest.len())].last() {
                     self.state = ScanState::Start(*last == b'/');
                 }
                 found
             }
-            ScanState::Cdata(0) => memchr(b']', rest),
-            ScanState::Opened | ScanState::CdataStart(_) | ScanState::Cdata(_) => {
-                (!rest.is_empty()).then_some(0)
-            }
+            ScanState::Section { closing, seen: 0, .. } => memchr(closing, rest),
+            ScanState::Opened
+            | ScanState::CdataStart(_)
+            | ScanState::CommentStart
+            | ScanState::Section { .. } => (!rest.is_empty()).then_some(0),
         }
     }
 
     /// Handles that byte. Returns whether an element ended.
     fn step(&mut self, byte: u8) -> Result<bool, StreamError> {
-        let has_closed = matches!((self.state, byte), (ScanState::Start(true), b'>') | (ScanState::End, _));
+        let has_closed = byte == b'>' && matches!(self.state, ScanState::Start(true) | ScanState::End);
+        let is_lenient = self.is_lenient && self.depth > 0;
+        let section = |closing, needed| ScanState::Section { closing, needed, seen: 0 };
         self.state = match (self.state, byte) {
+            (ScanState::Section { needed, seen, .. }, b'>') if seen == needed => ScanState::Text,
+            (ScanState::Section { closing, needed, seen }, _) => ScanState::Section {
+                closing,
+                needed,
+                seen: if byte == closing { needed.min(seen + 1) } else { 0 },
+            },
             (ScanState::Text, _) => ScanState::Opened,
-            (ScanState::Opened, b'/') => ScanState::End,
+            (_, b'<') if is_lenient => ScanState::Opened,
+            (_, b'<') => return Err(not_well_formed("< inside a tag")),
             (ScanState::Opened, b'!') => ScanState::CdataStart(1),
+            (ScanState::Opened, b'?') if is_lenient => section(b'?', 1),
             (ScanState::Opened, b'?') => return Err(restricted("processing instruction")),
-            (ScanState::Opened, _) => ScanState::Start(false),
-            (ScanState::Start(is_empty), b'>') => {
-                self.depth += u32::from(!is_empty);
+            (ScanState::Opened, _) => {
+                self.name.clear();
+                self.name.extend((byte != b'/').then_some(byte));
+                self.is_in_name = true;
+                if byte == b'/' { ScanState::End } else { ScanState::Start(false) }
+            }
+            (ScanState::Start(true), b'>') => ScanState::Text,
+            (ScanState::Start(false), b'>') => {
+                if self.depth == 0 {
+                    self.root.clone_from(&self.name);
+                }
+                self.depth += 1;
+                self.open_roots += u32::from(self.name == self.root);
                 ScanState::Text
             }
             (ScanState::Start(_), quote) => ScanState::Value(quote),
-            (ScanState::Value(_), b'<') => return Err(not_well_formed("< inside a tag")),
             (ScanState::Value(_), _) => ScanState::Start(false),
             (ScanState::End, _) => {
                 self.depth = self.depth.saturating_sub(1);
+                self.open_roots = self.open_roots.saturating_sub(u32::from(self.name == self.root));
                 ScanState::Text
             }
-            (ScanState::CdataStart(count), byte) if byte != CDATA[count] => {
+            (ScanState::CdataStart(count), _) if byte == CDATA[count] => {
+                if count + 1 == CDATA.len() {
+                    section(b']', 2)
+                } else {
+                    ScanState::CdataStart(count + 1)
+                }
+            }
+            (ScanState::CdataStart(_), _) if !is_lenient => {
                 return Err(restricted("comment or document type"));
             }
-            (ScanState::CdataStart(count), _) if count + 1 == CDATA.len() => ScanState::Cdata(0),
-            (ScanState::CdataStart(count), _) => ScanState::CdataStart(count + 1),
-            (ScanState::Cdata(2), b'>') => ScanState::Text,
-            (ScanState::Cdata(count), b']') => ScanState::Cdata(2.min(count + 1)),
-            (ScanState::Cdata(_), _) => ScanState::Cdata(0),
+            (ScanState::CdataStart(1), b'-') => ScanState::CommentStart,
+            (ScanState::CommentStart, b'-') => section(b'-', 2),
+            (ScanState::CdataStart(_) | ScanState::CommentStart, _) => ScanState::Text,
         };
         Ok(has_closed)
     }
@@ -229,7 +280,7 @@ mod tests {
             for size in [1, 7, 9_999, 10_001, 1_000_000] {
                 let (events, error) = skipped(&format!("<presence/>{text}<presence/>"), size);
                 assert_eq!(error, None, "{size}");
-                let [Event::Stanza(_), Event::TooLarge(stanza, bytes, _), Event::Stanza(_)] =
+                let [Event::Stanza(_), Event::Skipped(stanza, bytes, _), Event::Stanza(_)] =
                     events.as_slice()
                 else {
                     panic!("{size}: {} events", events.len());

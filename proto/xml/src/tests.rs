@@ -137,7 +137,7 @@ fn errors_that_can_be_answered_do_not_end_the_stream() {
     ] {
         let (events, error) = inside(text);
         assert_eq!(error, None);
-        let [Event::Malformed(stanza, error)] = events.as_slice() else { panic!("{text}: {events:?}") };
+        let [Event::Malformed(stanza, error, _)] = events.as_slice() else { panic!("{text}: {events:?}") };
         assert_eq!(error.condition, expected, "{text}");
         assert!(stanza.error(error.clone()).is_some(), "{text}");
     }

@@ -178,8 +178,10 @@ impl Sender {
         let from = domain_of(self.user);
         match self.user {
             SERVER => format!("<r {SM}/>"),
+            // The stream must survive a faulty stanza, or the ping gets no answer.
             _ => format!(
-                "<iq type='get' id='ping' from='{from}' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"
+                "<presence from='a b@{from}' to='{DOMAIN}' type='error'>&nbsp;</presence>\
+                 <iq type='get' id='ping' from='{from}' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"
             ),
         }
     }
@@ -221,7 +223,7 @@ impl Sender {
     ) -> Result<(), DisconnectReason> {
         self.oracle.sent(message, session);
         let (id, user, to) = (message.id(session), self.user, message.to);
-        let addresses = format!("from='u{user}@{}/x' to='u{to}@{DOMAIN}'", domain_of(user));
+        let addresses = format!("from='u{user}@{}/ x' to='u{to}@{DOMAIN}'", domain_of(user));
         connection
             .send(&format!("<message {addresses} type='chat' id='{id}'><body>{id}</body></message>"))
             .await

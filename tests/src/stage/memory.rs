@@ -198,7 +198,10 @@ impl Machines {
             Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
             Effect::Claim(_) | Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
-            Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
+            Effect::LoggedIn(..)
+            | Effect::LoginFailed { .. }
+            | Effect::TooLarge { .. }
+            | Effect::Refused { .. } => {}
             Effect::CheckInvitation(_) => {
                 self.feed(number, Input::InvitationChecked(Err(Condition::ItemNotFound.into())))
             }
@@ -229,15 +232,17 @@ impl Machines {
                 self.answer_for_others();
                 self.settle();
             }
-            Effect::Close(ending) => {
-                let line = &mut self.lines[number];
-                line.closed = true;
-                match line.client.take() {
-                    Some(client) if ending.is_resumable() => self.world.leaves(client),
-                    Some(client) => self.world.closes(client),
-                    None => {}
-                }
-            }
+            Effect::Close(ending) => self.close_line(number, ending.is_resumable()),
+        }
+    }
+
+    fn close_line(&mut self, number: usize, is_resumable: bool) {
+        let line = &mut self.lines[number];
+        line.closed = true;
+        match line.client.take() {
+            Some(client) if is_resumable => self.world.leaves(client),
+            Some(client) => self.world.closes(client),
+            None => {}
         }
     }
 

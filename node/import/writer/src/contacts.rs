@@ -119,6 +119,9 @@ impl Import<'_> {
         if !references::is_local(&peer, self.options()) {
             return Ok(Some((peer, true)));
         }
+        if let Err(error) = peer.check_strict() {
+            return leave_out(&convert::invalid_address(error));
+        }
         // The removal clears the rosters. The same entry can belong to a new user of the name by now.
         if self.owner(&peer).is_some_and(|owner| owner.refusal == Some(REMOVED_HERE)) {
             units.keep(kind, &peer);

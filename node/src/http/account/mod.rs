@@ -106,7 +106,7 @@ fn named_account(
 ) -> Option<BareJid> {
     match sso::page_domains(request, system, domain).first().filter(|_| !name.contains('@')) {
         Some(domain) => BareJid::of(name, domain).ok(),
-        None => BareJid::new(name).ok(),
+        None => BareJid::strict(name).ok(),
     }
 }
 

@@ -188,7 +188,7 @@ fn details(system: &System, (id, group, members): (String, Group, usize)) -> Gro
 }
 
 fn parse(address: &str) -> Result<BareJid, ApiError> {
-    BareJid::new(address)
+    BareJid::strict(address)
         .map_err(|error| ApiError::bad_request(format!("{address:?} is not an address: {error}")))
 }
 

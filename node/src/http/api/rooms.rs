@@ -87,7 +87,7 @@ pub(super) struct Occupant {
 }
 
 pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
-    let room = BareJid::new(jid).ok().filter(|room| room.node().is_some());
+    let room = BareJid::strict(jid).ok().filter(|room| room.node().is_some());
     room.filter(|room| shared.options().conference(room.domain().as_str()).is_some()).ok_or_else(|| {
         let example = shared.options().domains.first().map(|it| it.conference.clone()).unwrap_or_default();
         ApiError::bad_request(format!("{jid:?} is not the address of a room, such as hall@{example}"))

@@ -119,7 +119,7 @@ pub(super) async fn log_in(
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
         _ => jid,
     };
-    let account = BareJid::new(&jid).map_err(|_| wrong_credentials())?;
+    let account = BareJid::strict(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let origin = forwarding::origin(&request);
     let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {

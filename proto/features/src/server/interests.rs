@@ -296,7 +296,7 @@ fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     let message = stanza.to_element();
     // Another server filters for itself, unless it says otherwise.
     let is_filtered = match remote::is_remote(from, cx.step) {
-        true => message.has_child(notify::UNFILTERED, ns::INTERESTS),
+        true => message.has_child(notify::UNFILTERED, ns::UNFILTERED),
         false => !message.has_child("headers", ns::SHIM),
     };
     let event = message.get_child("event", ns::PUBSUB_EVENT).filter(|_| is_filtered)?.children().next();

@@ -11,7 +11,8 @@ impl Exchange {
     pub(super) fn oauth_bearer(&mut self, message: &str) -> Result<Step, Refusal> {
         let (authzid, token) = bearer::parse(message)?;
         if let Some(name) = authzid {
-            let account = if name.contains('@') { BareJid::new(&name).ok() } else { self.account_of(&name) };
+            let account =
+                if name.contains('@') { BareJid::strict(&name).ok() } else { self.account_of(&name) };
             let is_ours = |account: &BareJid| account.domain().as_str() == self.context.domain;
             self.account = Some(account.filter(is_ours).ok_or(Failure::InvalidAuthzid)?);
         }

@@ -15,7 +15,7 @@ use super::framing::StreamStep;
 use super::{
     AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition, StreamError,
 };
-use crate::machine::{Env, SessionRequest};
+use crate::machine::SessionRequest;
 use crate::ns;
 use crate::options::{Options, RemoteKind};
 use crate::remote_domain::Direction;
@@ -214,33 +214,10 @@ impl Stream {
         let domain = dns_name(domain.as_str()).to_lowercase();
         tls_info.server_names.iter().any(|name| matches_wildcard(&name.to_lowercase(), &domain))
     }
-
-    /// Checks the addresses of a stanza. Only the initiating side may send, unless the stream is bidirectional. The receiver
-    /// must be local, because this server does not relay.
-    pub(super) fn check_server_stanza(
-        &self,
-        jid: &FullJid,
-        stanza: &crate::stanza::Stanza,
-        env: &Env<'_>,
-    ) -> Result<(), StreamError> {
-        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
-            return Err(StreamCondition::ImproperAddressing.into());
-        };
-        if self.is_outgoing() && !self.is_bidirectional() {
-            return Err(StreamCondition::NotAuthorized.into());
-        }
-        if from.domain() != jid.domain() {
-            return Err(StreamCondition::InvalidFrom.into());
-        }
-        match is_served(env.options, to.domain().as_str()) {
-            true => Ok(()),
-            false => Err(StreamCondition::HostUnknown.into()),
-        }
-    }
 }
 
 /// Whether this server hosts the domain, or a component serves it.
-fn is_served(options: &Options, domain: &str) -> bool {
+pub(super) fn is_served(options: &Options, domain: &str) -> bool {
     options.host(domain).is_some() || options.component(domain).is_some()
 }
 

@@ -80,8 +80,66 @@ fn a_component_is_let_in_by_its_secret_and_speaks_for_its_domain() {
     assert!(
         matches!(scene.next(), Effect::Stanza(it) if it.from.as_ref().unwrap().as_str() == "gateway.capulet.lit")
     );
-    scene.says("<presence from='romeo@montague.lit' to='a@b'/>");
-    scene.ends_with(StreamCondition::InvalidFrom);
+    for from in ["group@gateway.capulet.lit/ The joker", "#☃@gateway.capulet.lit"] {
+        scene.says(&format!("<presence from='{from}' to='a@b'/>"));
+        assert!(matches!(scene.next(), Effect::Stanza(it) if it.from.as_ref().unwrap().as_str() == from));
+    }
+}
+
+#[test]
+fn a_faulty_stanza_is_refused_alone() {
+    let heads = [
+        ("from='a b@gateway.capulet.lit' to='a@b'", "jid-malformed"),
+        ("from='group@gateway.capulet.lit/' to='a@b'", "jid-malformed"),
+        ("from='romeo@montague.lit' to='a@b'", "forbidden"),
+        ("from='\u{3}&@gateway.capulet.lit' to='a@b'", "jid-malformed"),
+        ("to='a b@b'", "jid-malformed"),
+        ("to='☃@capulet.lit'", "jid-malformed"),
+        ("to='a@b' to='a@b'", "bad-request"),
+        ("to='a@b' xmlns='jabber:server'", "bad-request"),
+        ("", "bad-request"),
+    ];
+    let contents = [
+        "\u{3}4red",
+        "&nbsp;",
+        "<o:p/>",
+        "<body>a<br>b</body>",
+        "<body>a < b isn't</body>",
+        "&<message></message><message to='a@b'/>",
+        "<!---></message><message to='a@b'/>-->",
+        "<?a ></message>?>",
+    ];
+    let heads = heads.map(|(head, condition)| (format!("<message id='odd' {head}/>"), condition));
+    let contents = contents.map(|xml| (format!("<message id='odd' to='a@b'>{xml}</message>"), "bad-request"));
+    for (xml, condition) in heads.into_iter().chain(contents) {
+        for size in [1, 5, 1_000] {
+            let (mut scene, text) = (open(), format!("{xml}<presence to='a@b' id='next'/>"));
+            text.as_bytes().chunks(size).for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+            assert!(matches!(scene.next(), Effect::Refused { .. }), "{xml}");
+            let heard = scene.hears();
+            assert!(heard.contains(condition) && heard.contains("id='odd'"), "{xml}: {heard}");
+            assert!(matches!(&scene.effects[..], [Effect::Stanza(it)] if it.id.as_deref() == Some("next")));
+        }
+    }
+}
+
+#[test]
+fn malformed_xml_without_an_end_ends_the_stream() {
+    let mut scene = open();
+    scene.says(&format!("<message><!--{}", " ".repeat(2 * scene.options.limits.stanza_bytes_max)));
+    scene.ends_with(StreamCondition::PolicyViolation);
+}
+
+#[test]
+fn internal_elements_are_not_written_but_similar_text_is() {
+    let internal = "<a xmlns='urn:muster:a'><a>b</a></a><c xmlns='urn:muster:c' d='e'/>";
+    let text = format!("<body><![CDATA[{internal}]]> xmlns='urn:muster:a'</body>");
+    let mut message = Stanza::message(crate::stanza::MessageType::Normal);
+    message.inner = format!("{internal}{text}<x>{internal}</x>").into();
+    let mut bytes = vec![];
+    open().stream.write_counted(5, &message, &mut bytes);
+    Scene::bound().stream.write(&message, &mut bytes);
+    assert_eq!(String::from_utf8(bytes).unwrap(), format!("<message>{text}<x></x></message>").repeat(2));
 }
 
 #[test]

@@ -280,6 +280,7 @@ fn the_session_counts_answers_of_the_stream() {
     let session = "<iq type='set' id='s'><session xmlns='urn:ietf:params:xml:ns:xmpp-session'/></iq>";
     let bind = "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
     scene.says(&format!("{session}{bind}<message to='@'/><presence/>"));
+    scene.effects.retain(|effect| !matches!(effect, Effect::Refused { .. }));
     for (number, id) in [(1, Some("s")), (2, Some("b")), (3, None)] {
         match word(&mut scene) {
             SmEvent::Answered(said, Some(answer)) => {

@@ -83,13 +83,15 @@ fn a_second_bind_is_refused_and_a_session_request_has_no_effect() {
 
 #[test]
 fn a_client_cannot_send_from_another_account() {
-    for from in ["juliet@capulet.lit", "juliet@capulet.lit/balcony", "juliet@capulet.lit/chamber"] {
+    for from in
+        ["juliet@capulet.lit", "juliet@capulet.lit/balcony", "juliet@capulet.lit/chamber", "capulet.lit", ""]
+    {
         let mut scene = Scene::bound();
         scene.says(&format!("<message from='{from}' to='romeo@montague.lit'/>"));
         let Effect::Stanza(message) = scene.next() else { panic!() };
         assert_eq!(message.from, None);
     }
-    for from in ["romeo@montague.lit", "nurse@capulet.lit/chamber", "capulet.lit", "@", ""] {
+    for from in ["romeo@montague.lit", "nurse@capulet.lit/chamber", "montague.lit", "@"] {
         for to in ["romeo@montague.lit", "@"] {
             let mut scene = Scene::bound();
             scene.says(&format!("<message from='{from}' to='{to}'/>"));
@@ -102,6 +104,7 @@ fn a_client_cannot_send_from_another_account() {
 fn malformed_stanzas_are_answered_with_an_error() {
     let mut scene = Scene::bound();
     scene.says("<iq type='get' id='1' to='@'><ping xmlns='urn:xmpp:ping'/></iq>");
+    assert!(matches!(scene.next(), Effect::Refused { invalid: Some(text), .. } if text == "@"));
     let head = "to='juliet@capulet.lit/balcony' id='1' type='error' from='@'";
     let refusal = error(head, "<ping xmlns='urn:xmpp:ping'/>", "modify", "jid-malformed");
     assert_eq!(scene.hears(), because(&refusal, Condition::JidMalformed, "the domain is empty"));
@@ -109,7 +112,7 @@ fn malformed_stanzas_are_answered_with_an_error() {
     let head = "to='juliet@capulet.lit/balcony' from='romeo@montague.lit' id='1' type='error'";
     assert_eq!(scene.hears(), error(head, "", "modify", "bad-request"));
     scene.says("<iq type='result' id='1' to='@'/>");
-    assert!(scene.effects.is_empty());
+    assert!(matches!(scene.effects[..], [Effect::Refused { .. }]));
 }
 
 #[test]
@@ -215,4 +218,21 @@ fn pending_input_is_limited() {
         scene.says(&" ".repeat(100_000));
     }
     scene.ends_with(StreamCondition::PolicyViolation);
+}
+
+#[test]
+fn internal_elements_are_not_read_in_any_spelling() {
+    for forged in [
+        "<a xmlns='urn:muster:a'><body xmlns='jabber:client'/></a>",
+        "<a b='1' xmlns = \"urn:&#109;uster:a\"/>",
+        "<m:a/>",
+    ] {
+        let mut scene = Scene::bound();
+        scene.says(&format!("<message xmlns:m='urn:muster:a'>{forged}<thread>{forged}t</thread></message>"));
+        let Effect::Stanza(message) = scene.next() else { panic!() };
+        assert_eq!(&message.inner[..], b"<thread>t</thread>");
+        assert_eq!(message.facts, crate::stanza::Facts::THREAD);
+        scene.says(&format!("<iq type='get' id='1' xmlns:m='urn:muster:a'>{forged}</iq>"));
+        assert!(scene.hears().contains("<service-unavailable") && scene.effects.is_empty());
+    }
 }

@@ -3,7 +3,6 @@
 use super::*;
 use crate::federation::{Federation, Rules};
 use crate::machine::Resumption;
-use crate::stanza::MessageType;
 use crate::stream::server::{DialbackClaim, Outgoing};
 
 const OURS: &str = "capulet.lit";
@@ -162,24 +161,37 @@ fn without_a_certificate_the_server_of_the_domain_is_asked() {
 }
 
 #[test]
-fn a_forged_key_a_forged_sender_and_a_relay_are_refused() {
+fn a_forged_key_is_refused() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     meet(&mut caller, &mut called);
     called.scene.answers(Input::Verified(Ok(false)));
     talk(&mut caller, &mut called);
     assert!(called.scene.stream.is_closed() && caller.scene.stream.is_closed());
     assert!(!enters(&caller) && !enters(&called));
+}
 
-    for (from, to) in [("c@verona.lit", "b@montague.lit"), ("a@capulet.lit", "b@verona.lit")] {
-        let (mut caller, mut called) = (Side::caller(None), Side::called());
-        called.sees = &[OURS];
-        meet(&mut caller, &mut called);
-        let stanza = Stanza::message(MessageType::Chat);
-        let mut bytes = vec![];
-        stanza.with_from(jid::Jid::new(from).unwrap()).with_to(jid::Jid::new(to).unwrap()).write(&mut bytes);
-        called.scene.answers(Input::Bytes(&bytes));
-        called.works();
-        assert!(called.scene.stream.is_closed(), "{from} to {to}");
+#[test]
+fn a_stanza_with_a_wrong_address_is_counted_and_answered_between_the_two_domains() {
+    let cases = [
+        ("from='c@verona.lit' to='b@montague.lit'", "to='capulet.lit' from='b@montague.lit'"),
+        ("from='c@montague.lit' to='b@montague.lit'", "to='capulet.lit' from='b@montague.lit'"),
+        ("from='a b@capulet.lit' to='b@montague.lit'", "to='a b@capulet.lit' from='b@montague.lit'"),
+        ("from='a@capulet.lit' to='b@verona.lit'", "to='a@capulet.lit' from='montague.lit'"),
+        ("from='a@capulet.lit'", "to='a@capulet.lit' from='montague.lit'"),
+        ("to='b@montague.lit'", "to='capulet.lit' from='b@montague.lit'"),
+        ("from='@' to='@'", "to='capulet.lit' from='montague.lit'"),
+    ];
+    for has_certificate in [true, false] {
+        let (_, Side { mut scene, .. }) = connected(has_certificate, 10_000);
+        for (number, (head, answer)) in (1..).zip(cases) {
+            scene.says(&format!("<message {head}/>"));
+            assert!(matches!(scene.next(), Effect::Refused { .. }), "{head}");
+            let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else { panic!() };
+            let xml = String::from_utf8(error.to_xml()).unwrap();
+            assert!(counted == number && xml.contains(&format!("{answer} type='error'>")), "{xml}");
+        }
+        scene.says("<message from='☃@capulet.lit/ a' to='b@montague.lit'/>");
+        assert!(matches!(scene.next(), Effect::Stanza(_) | Effect::SmEvent(SmEvent::Stanza(8, _))));
     }
 }
 
@@ -233,7 +245,7 @@ fn a_bidirectional_stream_carries_stanzas_both_ways() {
     let mut bytes = vec![];
     message("c@verona.lit").write(&mut bytes);
     caller.scene.answers(Input::Bytes(&bytes));
-    assert!(caller.scene.stream.is_closed(), "the side that was called speaks for its domain only");
+    assert!(matches!(caller.scene.next(), Effect::Refused { .. }), "a server speaks for its domain only");
 }
 
 #[test]

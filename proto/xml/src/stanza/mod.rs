@@ -5,6 +5,7 @@
 
 pub mod error;
 mod facts;
+mod internal;
 mod search;
 mod trace;
 mod untrusted;

@@ -23,7 +23,7 @@ impl Stanza {
             return Err(not_well_formed("not exactly one stanza"));
         }
         parser.cost.check_for_site(xml.len(), self.kind == Kind::Iq(IqType::Result))?;
-        let read = Head::read(&mut parser, &xml, &outer)?
+        let read = Head::read(&mut parser, &xml, &outer, false)?
             .map(|head| head.stanza)
             .filter(|read| (&read.to, &read.from, &read.extra) == (&self.to, &self.from, &self.extra))
             .ok_or_else(|| not_well_formed("the start tag differs from the head"))?;

@@ -103,6 +103,18 @@ fn the_list_outlives_the_session_and_is_stored_before_the_answer() {
 }
 
 #[test]
+fn a_stored_list_can_have_the_address_of_another_network() {
+    let (mut world, juliet, _) = verona();
+    asks(&mut world, juliet, "block", &["☃@irc.lit", "group@irc.lit/ joker"]);
+    world.lose_silently(&|_| true);
+    let juliet = world.enter("juliet@capulet.lit/chamber");
+    for (from, count) in [("☃@irc.lit/a", 0), ("group@irc.lit/ joker", 0), ("♚@irc.lit", 1)] {
+        world.arrives(&format!("<message from='{from}' to='juliet@capulet.lit'><body>Hi</body></message>"));
+        assert_eq!(world.hears(juliet).len(), count, "{from}");
+    }
+}
+
+#[test]
 fn addresses_cover_what_the_specification_says() {
     let jid = |jid: &str| Jid::new(jid).unwrap();
     let covered = [

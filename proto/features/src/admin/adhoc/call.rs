@@ -105,6 +105,7 @@ impl Call {
     /// # Errors
     /// `bad-payload`, if the address is not an account of the domain.
     pub(super) fn account(&self, jid: &Jid) -> Result<BareJid, StanzaError> {
+        jid.check_strict()?;
         let is_account = jid.node().is_some() && jid.domain().as_str() == self.domain;
         let refusal =
             || bad_request("bad-payload").text(format!("{jid} is not an account of {}", self.domain));

@@ -56,16 +56,17 @@ fn the_users_own_clients_hear_of_each_other() {
 }
 
 #[test]
-fn a_priority_must_be_a_small_number() {
-    let mut world = crate::testing::new_world();
-    let romeo = world.bind(ROMEO);
-    for bad in ["128", "-129", "high", "1.5"] {
-        world.says(romeo, &format!("<presence><priority>{bad}</priority></presence>"));
-        assert_eq!(refusal(&mut world, romeo), Condition::BadRequest, "{bad}");
-    }
-    for good in ["<priority>-128</priority>", "<priority> 127 </priority>", "<priority/>", "<show/>"] {
-        world.says(romeo, &format!("<presence>{good}</presence>"));
-        assert_eq!(hears(&mut world, romeo), [format!("presence {ROMEO}")], "{good}");
+fn an_invalid_priority_counts_as_the_nearest_one_or_as_zero() {
+    for (priority, gets_messages) in
+        [("128", true), ("-129", false), (" -1 ", false), ("high", true), ("", true)]
+    {
+        let mut world = crate::testing::new_world();
+        let romeo = world.bind(ROMEO);
+        world.says(romeo, &format!("<presence><priority>{priority}</priority></presence>"));
+        assert_eq!(hears(&mut world, romeo), [format!("presence {ROMEO}")], "{priority}");
+        world
+            .arrives("<message from='a@b.lit' to='romeo@montague.lit' type='chat'><body>Hi</body></message>");
+        assert_eq!(world.hears(romeo).len(), usize::from(gets_messages), "{priority}");
     }
 }
 

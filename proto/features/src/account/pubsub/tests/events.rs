@@ -423,7 +423,7 @@ fn a_remote_contact_without_mutual_presence_is_found_by_its_probe() {
 fn events_of_other_servers_are_filtered_only_if_they_ask_for_it() {
     let (mut world, juliet) = scene();
     announces(&mut world, juliet, &["a"]);
-    let marker = format!("<unfiltered xmlns='{}'/>", ns::INTERESTS);
+    let marker = format!("<unfiltered xmlns='{}'/>", ns::UNFILTERED);
     for (node, marker, expected) in [("b", "", "b/1"), ("b", &marker, ""), ("a", &marker, "a/1")] {
         let items = format!("<items node='{node}'><item id='1'><a xmlns='urn:a'/></item></items>");
         let event = format!("<event xmlns='{}'>{items}</event>{marker}", ns::PUBSUB_EVENT);
