@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_cluster::Limits;
+use muster_cluster::{Fitness, Limits};
 use muster_simulation::{Fault, ScheduledFault, Script, play_script};
 
 fn scene(nodes: usize, at: u64, lasts: u64, fault: Fault) {
@@ -44,6 +44,26 @@ fn a_drained_node_loses_no_session() {
 #[test]
 fn a_killed_node_loses_no_session() {
     scene(3, 1_000, 3_000, Fault::Kill(1, false));
+}
+
+/// The next owner gets inputs that the former one has handled without any replication.
+#[test]
+fn a_client_that_stays_connected_gets_nothing_twice() {
+    for seed in 0..15 {
+        let node = seed % 3;
+        let faults = [
+            Fault::Kill(node, false),
+            Fault::Kill(node, true),
+            Fault::Pause(node),
+            Fault::Drain(node),
+            Fault::Join,
+        ];
+        let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(6));
+        let acts = Some(vec![ScheduledFault { at, lasts, fault: faults[seed / 3].clone() }]);
+        let outcome =
+            play_script(seed as u64, Script { nodes: Some(3), acts, probes: 8, ..Script::default() }, false);
+        assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+    }
 }
 
 /// The whole machine is gone, so the other nodes only notice its silence.
@@ -332,4 +352,16 @@ fn acknowledged_messages_survive_the_death_of_all_nodes() {
     scene(3, 2_000, 1_000, Fault::KillAll);
     // The receiver's node cannot write, but the sender's node can.
     scenes(3, &[(1_000, 4_000, Fault::StoreCut(1)), (4_500, 1_000, Fault::KillAll)]);
+}
+
+#[test]
+fn a_node_that_is_impaired_for_a_long_time_withdraws_once_and_loses_nothing() {
+    for (seed, nodes) in (0..).zip([2, 3, 3, 5]) {
+        let calm = play(seed, nodes, &[]);
+        for (fault, views) in
+            [(Fault::StoreCut(1), 3), (Fault::Starve(1), 3), (Fault::Exhaust(1, Fitness::NoDisk), 2)]
+        {
+            assert_eq!(play(seed, nodes, &[(1_000, 45_000, fault.clone())]) - calm, views, "{fault:?}");
+        }
+    }
 }
