@@ -90,7 +90,7 @@ fn write<M: Machine>(
     if wanting.is_empty() {
         return;
     }
-    let mut event = json!({ "event": kind, "address": address.as_str(), "at": id / 1_000 });
+    let mut event = json!({ "event": kind, "address": address.as_str(), "at": step.date.0 });
     if let (Value::Object(event), Value::Object(details)) = (&mut event, details()) {
         event.extend(details);
     }
@@ -119,7 +119,7 @@ fn message(stanza: &Stanza) -> Value {
         "to": stanza.to.as_ref().map(Jid::as_str),
         "id": stanza.id,
         "body": stanza.child_text("body"),
-        "xml": String::from_utf8_lossy(&stanza.to_xml()),
+        "xml": String::from_utf8_lossy(&stanza.without_internal().to_xml()),
     })
 }
 

@@ -46,7 +46,7 @@ impl WrittenKeys {
 impl Socket {
     /// Records a stanza for the client. Returns whether the client has got it before.
     pub(super) fn record_written(&mut self, key: StanzaKey, stanza: &Stanza) -> bool {
-        let time = self.context.store_outage.journal_time(crate::clock::now());
+        let time = self.context.store_outage.journal_time(self.context.now());
         let written = self.written.get_or_insert_default();
         written.last_write = Some(Instant::now());
         written.record(key, is_response(stanza), time)
