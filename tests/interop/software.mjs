@@ -22,14 +22,11 @@ for (const login of [{ jid: "bot@localhost", password }, { jid: "guests.localhos
     const next = (event) => new Promise((resolve) => client.once(event, resolve));
     client.on("auth:failed", () => { throw new Error("the login has failed"); });
     await Promise.all([next("session:started"), client.connect()]);
-    // These elements have no answers. A server that holds both requests of the client delays the ping beyond its timeout.
-    for (const round of [1, 2, 3]) {
-      client.markInactive();
-      client.markActive();
-      await client.ping();
-      client.sendMessage({ to: client.jid, type: "chat", body: `round ${round}` });
-      await next("chat");
-    }
+    client.sendMessage({ to: client.jid, type: "chat", body: "Hist!" });
+    await next("chat");
+    // Acknowledgements have no answers. If the server holds both requests of the client, each one waits until a request expires.
+    for (let count = 0; count < 20; count++) await client.send("sm", { type: "ack", handled: client.sm.handled });
+    await client.ping();
   }
 }
 process.exit(0);

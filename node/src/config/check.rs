@@ -421,7 +421,8 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
         errors.at("limits.stanza_bytes_max", "is too small", fix);
     }
     for account in &limits.exempt_accounts {
-        if account.node().is_none() || !BareJid::new(account.as_str()).is_ok_and(|normal| normal == *account)
+        if account.node().is_none()
+            || !BareJid::strict(account.as_str()).is_ok_and(|normal| normal == *account)
         {
             let fix = "write it in lower case, for example \"bot@example.org\"";
             errors.at("limits.exempt_accounts", format!("{account} is not the address of an account"), fix);
