@@ -8,7 +8,7 @@ mod inbound;
 mod outbound;
 
 use data_encoding::HEXLOWER;
-use jid::{BareJid, FullJid, dns_name};
+use jid::{BareJid, dns_name};
 use minidom::Element;
 
 use super::framing::StreamStep;
