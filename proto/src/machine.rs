@@ -13,7 +13,7 @@ mod time;
 use std::ops::Deref;
 
 use jid::{BareJid, Jid};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::hooks::Features;
 use crate::options::Options;

@@ -85,7 +85,7 @@ pub(super) async fn delete_due(host: &impl AccountEnvironment, domain: &str) -> 
             {
                 return Ok(());
             }
-            let again = (due == 0 && has_bucket).then(|| enqueue(domain, start + REPEAT_AFTER, path));
+            let again = (due == 0 && has_bucket).then(|| enqueue(domain, start.date.0 + REPEAT_AFTER, path));
             host.write(again.into_iter().chain([DISCARDED_FILES.remove(domain, &name)]).collect()).await?;
         }
     }
