@@ -53,7 +53,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// The machine, if it has no sessions and no unfinished work.
-    fn at_rest(&self) -> Option<&M> {
+    fn at_rest(&mut self) -> Option<&M> {
         let has_work =
             self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
         let is_safe = self.journal.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
