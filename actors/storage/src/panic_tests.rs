@@ -8,6 +8,7 @@ use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 use tokio::time::Instant;
 
 use crate::Config;
+use crate::remote::recent_writes::RecentWrites;
 use crate::remote::{Request, worker};
 
 /// Runs the current test again in a child process. There, `start` must cause an abort.
@@ -32,6 +33,10 @@ impl worker::Worker for FaultyWorker {
 
     async fn execute(&mut self, _: &[Request], _: Instant) -> Result<Vec<()>, String> {
         Ok(vec![])
+    }
+
+    fn recent_writes(&self) -> std::sync::Arc<RecentWrites> {
+        RecentWrites::new(&Config::default(), 1)
     }
 
     fn answer(&mut self, _: Vec<Request>, _: Vec<()>) {}
