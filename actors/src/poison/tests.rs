@@ -198,7 +198,7 @@ fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
             let (context, mut client) = node_with_romeo(false).await;
             let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
             let mut journal = DeliveryJournal::default();
-            journal.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], now());
+            journal.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
             (1..deaths).for_each(|_| journal.count_death());
             let machine = Box::new(Session::new(juliet.clone()));
             let replica = EntitySnapshot { machine, journal, old_holders: vec![] };
