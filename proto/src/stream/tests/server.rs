@@ -359,7 +359,7 @@ fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
         called.scene.answers(Input::Bytes(&bytes));
         assert!(matches!(called.scene.next(), Effect::SmEvent(SmEvent::Stanza(..))));
         message = outgoing("message", "").with(&crate::archive::result(
-            None,
+            "",
             1,
             crate::xml::parse(&message.to_xml()),
         ));
