@@ -78,8 +78,11 @@ async def stream(port):
 
 
 def runs(pid):
+    """The main thread of a killed process can be a zombie while other threads still hold its ports."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
+        status = Path(f"/proc/{pid}/status").read_text()
+        return "State:\tZ" not in status or "Threads:\t1\n" not in status
+
     except (FileNotFoundError, ProcessLookupError):
         return False
 
