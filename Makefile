@@ -18,6 +18,7 @@ PEERS     ?=
 , := ,
 
 TARGET  := $(or $(CARGO_TARGET_DIR),target)
+$(if $(word 2,$(abspath $(TARGET))),$(error The path "$(abspath $(TARGET))" contains a space. Move the checkout, and run make again))
 # The latest development build of the server: from `make up` without optimisation, or from the tests with optimisation.
 QUICK   := $(TARGET)/quick/muster
 CHAOS   := $(TARGET)/debug/muster-chaos
@@ -48,7 +49,7 @@ help: ## Show this
 .PHONY: needs
 needs:
 	@command -v cargo >/dev/null || { echo "Rust is missing. Install it from https://rustup.rs, and open a new shell." >&2; exit 1; }
-	$(call need,command -v cc && command -v pkg-config && pkg-config --exists openssl,gcc libc6-dev pkgconf libssl-dev)
+	$(call need,command -v cc && command -v pkill && command -v pkg-config && pkg-config --exists openssl,gcc libc6-dev pkgconf libssl-dev procps)
 
 .PHONY: needs-redis
 needs-redis:
@@ -121,6 +122,9 @@ web: $(WEB)/chat/chat.html.gz
 
 $(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
 	$(call need,command -v node && command -v npm,nodejs npm ca-certificates)
+	@printf '%s\n' v18.17 "$$(node --version)" | sort -VC || \
+	  { echo "The web chat needs Node.js 18.17 or newer, and this is $$(node --version). Install a newer one, and run make again." >&2; exit 1; }
+
 	@mkdir -p $(WEB) && cp node/web/package.json node/web/package-lock.json $(WEB)/
 	@npm ci --prefix $(WEB) --install-links=false --omit=dev --ignore-scripts --no-audit --no-fund --loglevel=error || \
 	  { echo "npm could not fetch Converse.js for the web chat. Check the network and the error above, and run make again." >&2; exit 1; }
@@ -147,14 +151,14 @@ harness: quick
 
 .PHONY: up
 up: demo $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
-	$(call need,command -v pkill,procps)
+	
 	@exec $(QUICK) up --sites $(SITES) --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
 	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(DETACH)),--detach) \
 	  $(if $(COMPONENTS),--components "$(COMPONENTS)") $(if $(PEERS),--peers "$(PEERS)")
 
 .PHONY: down
 down: ## Stop what `make up DETACH=1` started in DIR
-	@exec $(QUICK) down --dir $(DIR)
+		@[ -x $(QUICK) ] || { echo "Nothing to stop: make up has not run here."; exit; }; exec $(QUICK) down --dir $(DIR)
 
 # Parts that are joined by + run at the same time. Chaos and clients mostly wait, and the other parts use the idle processors.
 # With BUILT=1 the parts do not call cargo for their programs, because that call would wait for the compiler of another part.

@@ -19,7 +19,7 @@ function add(name, path) {
 }
 
 rmSync(to, { recursive: true, force: true });
-for (const name of readdirSync(join(here, "chat"))) add(name, join(here, "chat", name));
+for (const name of readdirSync(join(here, "chat"))) if (name !== "chat.html") add(name, join(here, "chat", name));
 add("LICENSE-converse.js", join(converse, "LICENSE"));
 const dist = join(converse, "dist");
 for (const name of readdirSync(dist, { recursive: true })) {
@@ -29,3 +29,7 @@ for (const name of readdirSync(dist, { recursive: true })) {
 // The library for OMEMO has the licence GPL-3.0, so it stays outside the program.
 for (const name of ["libomemo.esm.min.js", "curve25519_compiled.wasm"]) cpSync(join(dist, name), join(omemo, name));
 cpSync(join(here, "LICENSE-libomemo.txt"), join(omemo, "LICENSE-libomemo.txt"));
+
+// This file tells make that the directory is complete.
+add("chat.html", join(here, "chat/chat.html"));
+
