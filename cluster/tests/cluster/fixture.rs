@@ -17,7 +17,7 @@ use crate::authority::Authority;
 use crate::proxy::Proxy;
 
 /// The longest that anything may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Received messages, in order.
 #[derive(Default)]

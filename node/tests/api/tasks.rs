@@ -54,7 +54,8 @@ fn every_task_runs_again_after_a_panic() {
     std::fs::write(&secret, [b'x'; 32]).unwrap();
     let mut api = Api::with(&format!(
         "{DOMAIN}[[listener]]\nkind = 'client'\naddress = '{client}'\ntls = 'none'\n[sites]\nlisten = '{site}'\n\
-         [upload]\nstore = 'directory'\nurl = 'http://{upload}'\n[[listener]]\nkind = 'upload'\naddress = '{upload}'\ntls = 'none'\n\
+         [upload]\nstore = 'directory'\ndirectory = 'files'\nurl = 'http://{upload}'\n\
+         [[listener]]\nkind = 'upload'\naddress = '{upload}'\ntls = 'none'\n\
          [[webhook]]\nname = 'shop'\nurl = 'http://{absent}/'\nsecret_file = {:?}\nevents = ['message']\naddresses = ['*']\n",
         secret.path()
     ));
