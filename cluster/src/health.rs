@@ -24,6 +24,8 @@ const COMMON_FAULT_GRACE: Duration = Duration::from_secs(20);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// The limit of that time. After serving for so long, a node begins again with the shortest one.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// A withdrawn node returns for a silent peer only after this time, because the gossip of a new incarnation knows no peer at first.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The time over which the interval of ticks is averaged. No single tick counts for more.
 const WINDOW: Duration = Duration::from_secs(1);
 /// Ticks are due every 100 ms. From this mean interval on, a node is too busy to take more work.
@@ -128,6 +130,8 @@ pub(crate) struct Health {
     advised_at: Duration,
     impaired_at: Duration,
     stays_until: Duration,
+    /// When gossip last reported all peers that are up.
+    heard_at: Duration,
     /// The time without an impairment after which this node returns.
     hold: Duration,
     /// The hold of the last withdrawal, and when that withdrawal ended.
@@ -151,6 +155,9 @@ impl Health {
             return Advice::Serve;
         }
         let peers = Peers { status: status(), roles };
+        if peers.are_heard() {
+            self.heard_at = now;
+        }
         if is_impaired {
             self.impaired_at = now;
             if !peers.suffice(|seen| seen.gossip.as_ref().is_none_or(|it| it.fitness != fitness)) {
@@ -185,6 +192,9 @@ impl Health {
 
     /// Whether a node without slots takes none. It takes them early if its peers need it.
     fn stays_out(&self, fitness: Fitness, peers: &Peers, now: Duration) -> bool {
+        if now < self.impaired_at + self.hold && !peers.are_heard() && now < self.heard_at + SILENCE_MAX {
+            return true;
+        }
         let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
         match fitness.withdraws_to().filter(|_| !self.hold.is_zero()) {
             Some(State::Down) => peers.status.members.iter().any(|it| peers.is_up(it) && is_alive(it)),
@@ -216,6 +226,12 @@ impl Peers {
 
     fn is_up(&self, seen: &MemberStatus) -> bool {
         seen.member.node != self.status.me && seen.member.state == State::Up
+    }
+
+    /// Whether this node knows a view, and gossip reports all peers that are up in it.
+    fn are_heard(&self) -> bool {
+        let members = &self.status.members;
+        !members.is_empty() && members.iter().all(|seen| !self.is_up(seen) || fitness_of(seen).is_some())
     }
 
     /// Whether, for each role, the accepted peers that are up make at least half of the running nodes. Withdrawn nodes still gossip.

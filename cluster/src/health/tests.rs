@@ -128,6 +128,16 @@ fn a_recurring_fault_keeps_the_node_out_until_its_peers_need_it() {
 }
 
 #[test]
+fn a_withdrawn_node_stays_out_while_its_gossip_starts_again() {
+    for fitness in [Slow, Normal] {
+        let mut node = Node::with_peers(&[Proven, Proven]);
+        node.run(Slow, 5);
+        node.members.iter_mut().for_each(|seen| seen.gossip = None);
+        assert_eq!([node.run(fitness, 4), node.run(fitness, 7)], [State::Down, State::Up], "{fitness:?}");
+    }
+}
+
+#[test]
 fn an_impaired_node_takes_no_slots() {
     let mut node = Node::with_peers(&[Normal, Normal]);
     node.members[0].member.state = State::Joining;
