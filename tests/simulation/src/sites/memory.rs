@@ -56,7 +56,14 @@ async fn write(sender: &User, to: &str, numbers: std::ops::Range<usize>) {
 /// # Panics
 /// The backlog does not arrive completely and in order, or it ends the session of its receiver.
 pub fn memory_growth_during_a_cut() -> f64 {
-    simulate(Layout::default(), async |world| {
+    // The sender writes the whole backlog within one minute of monotonic time.
+    let layout = Layout {
+        configure: |_, options| {
+            options.limits.sent_bytes_per_minute_max = 2 * (FIRST_MESSAGES + MESSAGES) * BODY_BYTES
+        },
+        ..Layout::default()
+    };
+    simulate(layout, async |world| {
         let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
         world.cut_off(MANTUA);
         sleep(Duration::from_secs(16)).await;

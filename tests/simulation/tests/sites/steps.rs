@@ -157,8 +157,11 @@ fn a_grant_survives_a_death_at_every_step() {
             [one.await.unwrap(), other.await.unwrap()]
         };
         let first = run.interrupt(both).await;
-        // A dead node keeps the lock of the account for a minute.
+        // A dead node of a creating site keeps the lock of the account for a minute, by both clocks.
         run.world.skip(seconds(60));
+        if run.death.is_some_and(|((site, _), _)| site != VERONA) {
+            sleep(seconds(65)).await;
+        }
         // An interrupted creation must not block the name for the site that has the grant.
         let second = [again(MANTUA).await.unwrap(), again(PADUA).await.unwrap()];
         assert!(first.into_iter().chain(second).filter(|it| *it).count() <= 1, "{first:?} {second:?}");
