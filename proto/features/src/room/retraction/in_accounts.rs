@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use data_encoding::HEXLOWER;
 use muster_proto::hooks::{Cx, State};
+use muster_proto::ns;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use serde::{Deserialize, Serialize};
@@ -83,13 +84,15 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
 }
 
 /// Whether a delayed message was retracted, or corrects such a message. The retraction passes, because the client can have the
-/// message from the archive.
+/// message from the archive. Version 0.3 of XEP-0424 names a message by its `origin-id`.
 pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
-    let is_named = || message.id.as_deref().is_some_and(|id| is_known(session, &reference(message, id)));
+    let is_named = |id: Option<&str>| id.is_some_and(|id| is_known(session, &reference(message, id)));
     message.facts.contains(Facts::DELAY)
         && is_direct(message)
         && session.features.get::<RetractedIds>().is_some()
-        && (is_named() || corrects_known(session, message))
+        && (is_named(message.id.as_deref())
+            || message.child("origin-id", ns::SID).is_some_and(|origin| is_named(origin.attr("id")))
+            || corrects_known(session, message))
         && retracted_id(message).is_none()
 }
 

@@ -307,7 +307,7 @@ fn the_offline_store_delivers_no_retracted_message() {
             text("a", "wrong", ""),
             text("b", "wrong", "<replace xmlns='urn:xmpp:message-correct:0' id='a'/>"),
             format!("{start} {}", retract("a", "r")),
-            text("c", "wrong", ""),
+            text("e", "wrong", "<origin-id xmlns='urn:xmpp:sid:0' id='c'/>"),
             text("s", "gone", &old),
             // The client uses an id again, for a message that the archive does not take.
             format!("{start} {}", retract("d", "t")),
