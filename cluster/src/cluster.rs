@@ -221,7 +221,7 @@ impl<M: Message> Cluster<M> {
 
     /// The cluster time: a monotonic clock that all nodes share, within the delay of a link. It starts again after all nodes have stopped.
     pub fn time(&self) -> Duration {
-        self.shared.time.time(crate::clock::now())
+        self.shared.time.time(crate::clock::now()) + crate::simulation::skipped_time()
     }
 
     /// Notifies when this incarnation was removed from the cluster, or stopped.

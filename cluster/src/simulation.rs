@@ -34,6 +34,11 @@ pub trait Environment: Send + Sync + 'static {
     /// Its wall clock: the time since 1970.
     fn wall_clock(&self) -> Duration;
 
+    /// The time that the simulation adds to the cluster time of all nodes. Leases do not notice it.
+    fn skipped_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// A random number.
     fn random(&self) -> u64;
 
@@ -84,6 +89,11 @@ pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> u64) {
 /// The simulated node's monotonic clock.
 pub fn now() -> Option<Duration> {
     node(Environment::now)
+}
+
+/// The time that a simulation adds to the cluster time.
+pub(crate) fn skipped_time() -> Duration {
+    node(Environment::skipped_time).unwrap_or_default()
 }
 
 /// The time since 1970: the simulated node's, or the system's.

@@ -26,6 +26,8 @@ const BEAT_TIME_MAX: Duration = Duration::from_millis(1_500);
 thread_local! {
     /// The time that the wall clocks of this history have skipped.
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The part of it that the cluster time has skipped, too.
+    static SKIPPED_CLUSTER_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The errors of single wall clocks, in seconds.
     static ERRORS: RefCell<BTreeMap<HostId, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
@@ -33,6 +35,13 @@ thread_local! {
 /// Advances all wall clocks. Stored data ages, and timers keep their delays.
 pub fn skip(time: Duration) {
     SKIPPED.set(SKIPPED.get() + time);
+}
+
+/// Advances all wall clocks and the cluster time, so that the deadlines of entities pass. Running timers keep their delays.
+#[cfg(test)]
+pub fn skip_with_deadlines(time: Duration) {
+    skip(time);
+    SKIPPED_CLUSTER_TIME.set(SKIPPED_CLUSTER_TIME.get() + time);
 }
 
 /// Sets the wall clock of a machine wrong by this number of seconds. Zero corrects the clock.
@@ -43,6 +52,7 @@ pub fn set_clock_error(place: HostId, seconds: i64) {
 /// Resets the wall clocks for a new history on this thread.
 pub fn begin() {
     SKIPPED.set(Duration::ZERO);
+    SKIPPED_CLUSTER_TIME.set(Duration::ZERO);
     ERRORS.with_borrow_mut(BTreeMap::clear);
 }
 
@@ -159,6 +169,10 @@ impl Environment for NodeEnvironment {
             + SKIPPED.get()
             + self.clock.ahead
             + self.clock.now()
+    }
+
+    fn skipped_time(&self) -> Duration {
+        SKIPPED_CLUSTER_TIME.get()
     }
 
     fn random(&self) -> u64 {

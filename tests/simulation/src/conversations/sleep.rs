@@ -4,7 +4,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::spawn_local;
 
 use super::*;
-use crate::environment::{name, skip};
+use crate::environment::{name, skip_with_deadlines};
 use crate::external::{self, Inbound, SERVER};
 use crate::fault::wait_ready;
 use crate::network::{OUTSIDE, Port};
@@ -93,7 +93,7 @@ fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() 
         sleep(Duration::from_secs(2)).await;
 
         for is_killed in [true, false] {
-            skip(3 * DAY);
+            skip_with_deadlines(3 * DAY);
             replace_owner(&scene, is_killed).await;
             far_gets(&mut far, "<ping").await;
             let head = format!("from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'");
@@ -105,7 +105,7 @@ fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() 
             is_notified(&scene, &mut far).await;
         }
 
-        skip(9 * DAY);
+        skip_with_deadlines(9 * DAY);
         replace_owner(&scene, true).await;
         let gone = far_gets(&mut far, "type='unavailable'").await;
         assert_eq!(gone.attr("to"), Some(&*format!("{FAR_ROOM}/1")));
