@@ -26,7 +26,9 @@ fn archive(player: &Player, fields: &[(&str, &str)]) -> String {
 fn say(player: &Player, id: &str, content: &str) -> Option<String> {
     player.says(&format!("<message to='{HALL}' type='groupchat' id='{id}'>{content}</message>"));
     let heard = listen_for(player, |heard| heard.name() == "message" && heard.attr("id") == Some(id));
-    Some(heard.get_child("stanza-id", "urn:xmpp:sid:0")?.attr("id")?.to_owned())
+    // An error has an id from the archive of the sender.
+    let stanza_id = heard.get_child("stanza-id", "urn:xmpp:sid:0").filter(|it| it.attr("by") == Some(HALL));
+    Some(stanza_id?.attr("id")?.to_owned())
 }
 
 on_every_stage! {

@@ -406,7 +406,7 @@ fn a_client_may_be_managed_and_not_resume() {
         [ToSocket::Enabled { max: 60, id: Some(one) }, ToSocket::Enabled { max: 60, id: Some(two) }] if one == two
     ));
     let nobody = world.connect(&"x@montague.lit".parse().unwrap(), None, true);
-    assert_eq!(world.enables(nobody, true, None), (None, 0), "who has no account has no other connection");
+    assert!(matches!(world.enables(nobody, true, None), (Some(_), 120)), "a guest has two minutes");
 }
 
 #[test]
