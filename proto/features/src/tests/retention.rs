@@ -36,12 +36,12 @@ fn measured(world: &World, archive: &Key) -> StoredSize {
     world.store.select(ARCHIVE_SIZE.get(&archive.owner)).unwrap_or_default()
 }
 
-/// Sends a message with this number. Returns whether the archive was checked.
+/// Sends a message with this number to another server, from which no error returns. Returns whether the archive was checked.
 fn say(world: &mut World, client: Client, number: usize, padding: usize) -> bool {
     let before = measured(world, &archive());
     let body = format!("{number}:{}", "x".repeat(padding));
     world
-        .says(client, &format!("<message to='juliet@capulet.lit' type='chat'><body>{body}</body></message>"));
+        .says(client, &format!("<message to='juliet@example.org' type='chat'><body>{body}</body></message>"));
     let newest = page(world, archive(), 1).pop().expect("the newest message stays").1;
     assert!(String::from_utf8(newest).unwrap().contains(&format!(">{number}:")));
     measured(world, &archive()) != before
