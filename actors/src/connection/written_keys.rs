@@ -24,14 +24,15 @@ pub(super) struct WrittenKeys {
 }
 
 impl WrittenKeys {
-    /// Records a key. Returns whether another owner has sent its stanza.
+    /// Records a key. Returns whether another owner, or an earlier run of a request, has sent its stanza.
     fn record(&mut self, key: StanzaKey, is_response: bool, time: JournalTime) -> bool {
         let (failovers, key) = (key.failovers, IdempotencyKey { source: key.source, number: key.number });
-        if failovers > self.failovers {
+        let is_repeated = failovers == StanzaKey::REPEATED;
+        if failovers > self.failovers && !is_repeated {
             (self.before_failover, self.failovers) = (self.all.clone(), failovers);
         }
         // The last stanzas of a dead owner can arrive after the first ones of its successor.
-        let is_late = failovers < self.failovers;
+        let is_late = is_repeated || failovers < self.failovers;
         let others = if is_late { &self.all } else { &self.before_failover };
         // Many responses can overtake a slow one.
         let is_duplicate = others.contains(key) && !(is_response && others.is_below_window(key));
@@ -77,6 +78,8 @@ mod tests {
         assert_eq!([(1, 1), (1, 100), (1, 101), (1, 101)].map(&mut record), [true, true, false, false]);
         assert_eq!([(0, 101), (0, 102), (1, 102)].map(&mut record), [true, false, true], "late stanzas");
         assert_eq!([(2, 101), (2, 103)].map(&mut record), [true, false], "a second failover");
+        let repeated = [(StanzaKey::REPEATED, 103), (StanzaKey::REPEATED, 104), (2, 104)];
+        assert_eq!(repeated.map(&mut record), [true, false, true], "a repetition without a failover");
         assert!(!keys.record(key(2, 3), true, time), "a slow response");
     }
 }

@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_cluster::{hash64, simulation};
 use muster_proto::accounts::references::is_local;
 use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
-use muster_proto::stanza::{Kind, MessageType};
+use muster_proto::stanza::{Facts, Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
 use super::writes::AfterWrite;
@@ -186,10 +186,12 @@ impl<M: EntityKind> EntityActor<M> {
                     name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
                 }
                 let IdempotencyKey { source, number } = key.for_effect(self.name_hash, names.count(name));
-                ToSocket::KeyedStanza(
-                    StanzaKey { source, number, failovers: self.journal.failovers() },
-                    stanza,
-                )
+                // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
+                let has_unique_key =
+                    delivery.replies == 0 || is_response(&stanza) || stanza.facts.contains(Facts::RESULT);
+                let is_repeated = delivery.is_request && delivery.is_repeated && has_unique_key;
+                let failovers = if is_repeated { StanzaKey::REPEATED } else { self.journal.failovers() };
+                ToSocket::KeyedStanza(StanzaKey { source, number, failovers }, stanza)
             }
             (message, _) => message,
         };

@@ -92,8 +92,13 @@ pub struct StanzaKey {
     pub source: u64,
     /// The number of the input at its source.
     pub number: u32,
-    /// The number of failovers that the sending entity has had. It distinguishes the owners.
+    /// The number of failovers that the sending entity has had. It distinguishes the owners. See also [`Self::REPEATED`].
     pub failovers: u32,
+}
+
+impl StanzaKey {
+    /// Replaces the number of failovers if a request runs again. The first copy can then come from any owner, also from this one.
+    pub const REPEATED: u32 = u32::MAX;
 }
 
 /// The state with which a managed stream continues (XEP-0198 §5).
