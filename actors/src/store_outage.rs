@@ -34,6 +34,8 @@ pub struct StoreOutage {
     read_ahead_bytes: AtomicUsize,
     /// The store has lost writes, and this node has not begun to reload its entities.
     pub(crate) needs_reload: AtomicBool,
+    /// This process has found such a loss.
+    pub(crate) has_found_loss: AtomicBool,
 }
 
 impl StoreOutage {

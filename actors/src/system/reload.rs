@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use jid::BareJid;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::System;
 use super::restart::load_account;
 use crate::call::Call;
 use crate::completion::DeliveryContext;
@@ -29,6 +30,8 @@ use crate::tasks::Next;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which the other nodes repeat their writes and report their losses. One reload covers all these reports.
 const DELAY: Duration = Duration::from_secs(3);
+/// A node that has died with the store leaves the view within this time after the store's return.
+const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of entities that end at once.
 const ENTITIES_AT_ONCE: usize = 256;
 /// The pause before an entity is asked whether it has finished its work.
@@ -51,12 +54,55 @@ impl Request for ReloadEntities {
     }
 }
 
+/// Finds rollbacks of the store that can include writes of a stopped node. No other node has those writes.
+#[derive(Default)]
+struct StoppedWriters {
+    members: Vec<u64>,
+    /// When a member last left the view.
+    left_at: Option<Instant>,
+    /// A member that leaves in this period can have lost writes.
+    rollback: Option<std::ops::Range<Instant>>,
+}
+
+impl StoppedWriters {
+    /// Takes the other members and the beginning of a new rollback. Returns whether writes can be lost.
+    fn observe(&mut self, members: Vec<u64>, rollback: Option<Instant>, now: Instant) -> bool {
+        if self.members.iter().any(|member| !members.contains(member)) {
+            self.left_at = Some(now);
+        }
+        self.members = members;
+        if let Some(since) = rollback {
+            self.rollback = Some(since..now + REMOVAL_TIME_MAX);
+        }
+        let period = self.rollback.as_ref();
+        self.left_at.take_if(|at| period.is_some_and(|period| period.contains(&*at))).is_some()
+    }
+}
+
+impl System {
+    /// Whether this process has found that the store lacks writes that no node can repeat.
+    pub fn has_found_lost_writes(&self) -> bool {
+        self.context.store_outage.has_found_loss.load(Ordering::Relaxed)
+    }
+}
+
 /// Starts the tasks that report the losses of this node, and reload its entities.
 pub(super) fn start(node: &Arc<NodeContext>) {
     node.requests.register::<ReloadEntities>(node);
     let (context, mut losses, mut untold) = (node.clone(), 0, Vec::new());
+    let mut stopped = StoppedWriters::default();
     node.tasks.every("store-losses", INTERVAL, async move || {
-        if std::mem::replace(&mut losses, context.storage.losses()) != losses {
+        let now = tokio::time::Instant::now().into_std();
+        let lacks_writer = stopped.observe(context.membership.others(), context.storage.take_rollback(), now);
+        if lacks_writer {
+            muster_storage::muster_storage_missing_writes_total("lost").increment(1);
+            tracing::error!(
+                "the store has lost acknowledged writes, and a stopped node cannot repeat its own"
+            );
+        }
+        if std::mem::replace(&mut losses, context.storage.losses()) != losses || lacks_writer {
+            context.store_outage.has_found_loss.store(true, Ordering::Relaxed);
+
             context.store_outage.needs_reload.store(true, Ordering::Relaxed);
             untold = context.membership.others();
         }
@@ -114,5 +160,25 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
     // The timers of sleeping devices run only in memory.
     if M::IS_ACCOUNT {
         load_account(context, address.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_is_a_loss_if_a_member_has_left_meanwhile() {
+        let began = tokio::time::Instant::now().into_std();
+        let at = |second: u64| began + Duration::from_secs(second);
+        // At second 20, the store returns with the data of second 10.
+        for (leaves, reported) in [(9, vec![]), (11, vec![20]), (23, vec![23]), (26, vec![])] {
+            let mut stopped = StoppedWriters::default();
+            let is_loss = |second: &u64| {
+                let members = if *second < leaves { vec![1, 2] } else { vec![1] };
+                stopped.observe(members, (*second == 20).then(|| at(10)), at(*second))
+            };
+            assert_eq!(Vec::from_iter((0..40).filter(is_loss)), reported, "{leaves}");
+        }
     }
 }

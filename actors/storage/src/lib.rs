@@ -44,6 +44,8 @@ pub use memory::Memory;
 pub use pending::Pending;
 pub use postgres::{Standbys, standbys};
 pub use remote::RemoteStore;
+pub use remote::recent_writes::muster_storage_missing_writes_total;
+
 pub use retrying::RetryingStorage;
 pub use scan::{Position, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;
@@ -81,6 +83,11 @@ pub trait Storage: Send + Sync + 'static {
     /// The state of the queue of writes.
     fn queue_state(&self) -> QueueState {
         QueueState::Normal
+    }
+
+    /// If this process has repeated missing writes since the last call: the earliest time to which the store may have gone back.
+    fn take_rollback(&self) -> Option<std::time::Instant> {
+        None
     }
 
     /// A number that rises whenever the store lacks acknowledged writes of this process that cannot be repeated.

@@ -122,6 +122,10 @@ impl Storage for MeteredStorage {
         self.store.waiting()
     }
 
+    fn take_rollback(&self) -> Option<std::time::Instant> {
+        self.store.take_rollback()
+    }
+
     fn losses(&self) -> u64 {
         self.store.losses()
     }

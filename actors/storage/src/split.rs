@@ -84,6 +84,10 @@ impl Storage for SplitStorage {
         self.main.waiting() + self.archive.waiting()
     }
 
+    fn take_rollback(&self) -> Option<std::time::Instant> {
+        self.main.take_rollback().into_iter().chain(self.archive.take_rollback()).min()
+    }
+
     fn losses(&self) -> u64 {
         self.main.losses() + self.archive.losses()
     }

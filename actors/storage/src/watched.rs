@@ -80,6 +80,10 @@ impl<S: Storage> Storage for WatchedLists<S> {
         self.store.waiting()
     }
 
+    fn take_rollback(&self) -> Option<std::time::Instant> {
+        self.store.take_rollback()
+    }
+
     fn losses(&self) -> u64 {
         self.store.losses()
     }

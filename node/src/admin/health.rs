@@ -140,7 +140,7 @@ pub(crate) fn of_node(
             ));
         }
     }
-    if system.storage().losses() > 0 {
+    if system.has_found_lost_writes() {
         warnings.push(
             "the store has lost acknowledged writes: see docs/storage.md#the-store-goes-back-in-time"
                 .to_owned(),

@@ -178,6 +178,10 @@ impl Storage for RemoteStore {
         self.budget.waiting()
     }
 
+    fn take_rollback(&self) -> Option<std::time::Instant> {
+        self.workers.all.iter().filter_map(|worker| worker.state.recent.take_rollback()).min()
+    }
+
     fn losses(&self) -> u64 {
         self.workers.all.iter().map(|worker| worker.state.recent.losses()).sum()
     }

@@ -16,7 +16,7 @@ use super::{Request, RequestBody};
 use crate::{Batch, BatchId, Config, Pending, budget};
 
 muster_metrics::declare! {
-    Counter muster_storage_missing_writes_total(outcome = ["repeated", "lost"]):
+        pub Counter muster_storage_missing_writes_total(outcome = ["repeated", "lost"]):
         "Acknowledged writes that the store lacked later, by outcome (repeated, lost). More can be lost than counted.";
 }
 
@@ -60,6 +60,7 @@ struct Kept {
     bytes: usize,
     removed: VecDeque<Acknowledgement>,
     losses: u64,
+    rollback: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +109,11 @@ impl RecentWrites {
         }
     }
 
+    /// See [`crate::Storage::take_rollback`].
+    pub(crate) fn take_rollback(&self) -> Option<Instant> {
+        self.kept.lock().rollback.take()
+    }
+
     /// See [`crate::Storage::losses`].
     pub(crate) fn losses(&self) -> u64 {
         self.kept.lock().losses
@@ -133,7 +139,14 @@ impl RecentWrites {
             None | Some(0) => now.duration_since(it.at) < MARK_AGE_MAX,
             Some(number) => number < it.number,
         };
+        if let Some(first) = batches.iter().position(|(it, _)| is_missing(it)) {
+            let last_kept = first.checked_sub(1).map(|before| batches[before].0.at);
+            let since = last_kept.or_else(|| batches[first].0.at.checked_sub(self.time_max));
+            let mut kept = self.kept.lock();
+            kept.rollback = kept.rollback.into_iter().chain(since).min();
+        }
         batches.retain(|(it, _)| is_missing(it));
+
         let mut lost: BTreeSet<_> = removed.into_iter().filter(is_missing).collect();
         while let Some((old, _)) = batches.pop_front_if(|(it, _)| now.duration_since(it.at) > AGE_MAX) {
             lost.insert(old);
@@ -166,7 +179,7 @@ impl RecentWrites {
         if lost.is_empty() {
             return;
         }
-        let Kept { batches, bytes, removed, losses } = &mut *self.kept.lock();
+        let Kept { batches, bytes, removed, losses, .. } = &mut *self.kept.lock();
         let before = batches.len() + removed.len();
         batches.retain(|(it, _)| !lost.contains(it));
         removed.retain(|it| !lost.contains(it));
@@ -251,6 +264,9 @@ mod tests {
                     assert_eq!(contract::run(recent.replay(&mut server, at(60 * minutes))).is_err(), fails);
                 }
                 assert_eq!((server.repeated, recent.losses()), (repeated, losses), "{mark} {minutes}");
+                if mark >= 4 {
+                    assert_eq!(recent.take_rollback(), (mark == 4).then(|| at(4)));
+                }
             }
         }
     }

@@ -118,6 +118,10 @@ impl Storage for RetryingStorage {
         self.0.queue().len() + self.0.store.waiting()
     }
 
+    fn take_rollback(&self) -> Option<std::time::Instant> {
+        self.0.store.take_rollback()
+    }
+
     fn losses(&self) -> u64 {
         self.0.store.losses()
     }
