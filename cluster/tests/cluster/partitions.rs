@@ -97,7 +97,8 @@ async fn a_node_that_hears_and_is_not_heard_is_put_down_and_comes_back() {
     wire.lose(false, true);
     z.is_ousted().await;
     a.sees("z", State::Down).await;
-    assert!(a.cluster.is_ready() && b.cluster.is_ready());
+    a.holds_its_lease().await;
+    b.holds_its_lease().await;
     wire.lose(false, false);
     z.comes_back().await;
     a.sees("z", State::Up).await;
@@ -122,7 +123,8 @@ async fn a_lost_link_removes_one_node_once_until_the_link_is_restored() {
     b.cluster.rejoin().await.unwrap();
     a.sees("b", State::Joining).await;
     assert_eq!([&a, &c].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
-    assert!(a.cluster.is_ready() && c.cluster.is_ready());
+    a.holds_its_lease().await;
+    c.holds_its_lease().await;
     wire.lose(false, false);
     b.join().await;
     a.sees("b", State::Up).await;
