@@ -402,6 +402,7 @@ bench-counts: needs web ## Compare instructions, allocations, frames and store r
 	rm -rf $(COUNTS_DIR) && mkdir -p $(COUNTS_DIR)
 	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out RUSTC_WORKSPACE_WRAPPER= $(TEST) --config .cargo/optimised.toml --test counts \
 	  --config "target.'cfg(all())'.runner = '$(CALLGRIND) --callgrind-out-file=$(COUNTS_DIR)/out'" -- --nocapture
+	COUNTS=$(COUNTS) PHONES=1 RUSTC_WORKSPACE_WRAPPER= $(TEST) --config .cargo/optimised.toml --test counts -- --nocapture
 
 CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/bin/cargo-deny)
 $(TOOLS)/bin/cargo-deny:

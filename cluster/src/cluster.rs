@@ -123,6 +123,7 @@ impl<M: Message> DecodingSink<M> {
 
 impl<M: Message> Sink for DecodingSink<M> {
     fn deliver<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>> {
+        crate::simulation::receives(payload, crate::wire::variants::<M>);
         match self.message(version, payload) {
             Ok(message) => {
                 self.0.receive(from, message);

@@ -52,6 +52,14 @@ pub trait Environment: Send + Sync + 'static {
     /// Reports that a machine of this node has committed a change, by the view of that epoch.
     fn commits(&self, kind: &'static str, address: &str, epoch: u64);
 
+    /// Whether the node must call [`Environment::receives`].
+    fn counts_messages(&self) -> bool {
+        false
+    }
+
+    /// Reports a received message: the name of its variant, and its bytes without the header of the frame.
+    fn receives(&self, _kind: &'static str, _bytes: usize) {}
+
     /// Publishes this node's gossip and returns what has arrived from others.
     fn gossip(&self, mine: GossipReport) -> Vec<(NodeId, GossipReport)>;
 }
@@ -84,6 +92,16 @@ pub fn is_active() -> bool {
 /// Reports to a simulation that a machine of this node has committed a change, by the view of that epoch.
 pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> u64) {
     node(|node| node.commits(kind, address, epoch()));
+}
+
+/// Reports a received message to a simulation. The first byte of the payload is an index into `kinds`.
+pub(crate) fn receives(payload: &[u8], kinds: impl FnOnce() -> &'static [&'static str]) {
+    node(|node| {
+        if node.counts_messages() {
+            let kind = payload.first().and_then(|index| kinds().get(usize::from(*index)));
+            node.receives(kind.copied().unwrap_or("unknown"), payload.len());
+        }
+    });
 }
 
 /// The simulated node's monotonic clock.

@@ -218,6 +218,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     (
         "tests/simulation",
         &[
+            "muster-testbed",
             "muster-kit",
             "muster-metrics",
             "muster-proto",

@@ -30,6 +30,16 @@ thread_local! {
     static SKIPPED_CLUSTER_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The errors of single wall clocks, in seconds.
     static ERRORS: RefCell<BTreeMap<HostId, i64>> = const { RefCell::new(BTreeMap::new()) };
+    /// The messages between nodes, if this history counts them.
+    static RECEIVED: RefCell<Option<MessageKinds>> = const { RefCell::new(None) };
+}
+
+/// The number and the bytes of messages between nodes, by the name of their variant.
+pub type MessageKinds = BTreeMap<&'static str, (usize, usize)>;
+
+/// The messages that nodes have received since the last call. The first call starts the count.
+pub fn take_received() -> MessageKinds {
+    RECEIVED.replace(Some(MessageKinds::new())).unwrap_or_default()
 }
 
 /// Advances all wall clocks. Stored data ages, and timers keep their delays.
@@ -54,6 +64,7 @@ pub fn begin() {
     SKIPPED.set(Duration::ZERO);
     SKIPPED_CLUSTER_TIME.set(Duration::ZERO);
     ERRORS.with_borrow_mut(BTreeMap::clear);
+    RECEIVED.set(None);
 }
 
 /// An inaccurate clock.
@@ -199,6 +210,17 @@ impl Environment for NodeEnvironment {
 
     fn commits(&self, kind: &'static str, address: &str, epoch: u64) {
         self.commits.note(kind, address, self.place, epoch);
+    }
+
+    fn counts_messages(&self) -> bool {
+        RECEIVED.with_borrow(Option::is_some)
+    }
+
+    fn receives(&self, kind: &'static str, bytes: usize) {
+        RECEIVED.with_borrow_mut(|kinds| {
+            let sum = kinds.get_or_insert_default().entry(kind).or_default();
+            *sum = (sum.0 + 1, sum.1 + bytes);
+        });
     }
 
     fn gossip(&self, mine: GossipReport) -> Vec<(NodeId, GossipReport)> {

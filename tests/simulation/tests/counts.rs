@@ -2,13 +2,14 @@
 //!
 //! `COUNTS=write` stores the measured counts in that file. `CALLGRIND_OUT` names the output file of callgrind.
 //! `SEED` chooses another history, whose counts must match too.
+//! `PHONES=1` measures ten nodes with phone-like users instead, and prints each kind of frame.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 use std::alloc::System;
 use std::collections::BTreeMap;
 
-use muster_simulation::counts::{Counts, Instruments, Measurement, measure};
+use muster_simulation::counts::{Counts, Instruments, Measurement, measure, phones};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 /// It counts for all threads, so this program must have only one test.
@@ -26,6 +27,28 @@ fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     }
 }
 
+/// The limits on ten nodes, which no baseline may exceed. A room message reaches 40 devices.
+const LIMITS: [(&str, &str, u64); 5] = [
+    ("10 nodes, login", "frames", 600),
+    ("10 nodes, login", "link bytes", 250_000),
+    ("10 nodes, presence", "frames", 100),
+    ("10 nodes, chat message", "frames", 35),
+    ("10 nodes, room message", "frames", 2 * 40),
+];
+
+fn measure_phones(seed: u64) -> BTreeMap<String, Measurement> {
+    println!("{:24}{:14}{:>12}{:>12}", "case", "kind", "frames", "bytes");
+    let mut measured = BTreeMap::new();
+    for phones::Traffic { operation, counts, kinds } in phones::measure(seed) {
+        let case = format!("10 nodes, {operation}");
+        for (kind, frames, bytes) in kinds {
+            println!("{case:24}{kind:14}{frames:12.1}{bytes:12.0}");
+        }
+        measured.insert(case, Measurement { counts, idle: Counts::new() });
+    }
+    measured
+}
+
 fn allocations() -> usize {
     let stats = ALLOCATOR.stats();
     stats.allocations + stats.reallocations
@@ -35,7 +58,12 @@ fn allocations() -> usize {
 fn the_work_for_each_operation_matches_the_baseline() {
     let callgrind = std::env::var_os("CALLGRIND_OUT").map(Into::into);
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
-    let measured = measure(seed, &Instruments { allocations, callgrind });
+    let has_phones = std::env::var_os("PHONES").is_some();
+    let measured = if has_phones {
+        measure_phones(seed)
+    } else {
+        measure(seed, &Instruments { allocations, callgrind })
+    };
     let mut baseline: BTreeMap<String, Counts> =
         serde_json::from_str(&std::fs::read_to_string(BASELINE).unwrap()).unwrap();
     let mut deviations = 0;
@@ -43,14 +71,22 @@ fn the_work_for_each_operation_matches_the_baseline() {
     for (case, Measurement { counts, idle }) in measured {
         for (name, count) in counts {
             let before = baseline.entry(case.clone()).or_default().insert(name.clone(), count);
-            let is_close = before.is_some_and(|it| it.abs_diff(count) <= tolerance(&name, it, idle[&name]));
+            let allowed =
+                |it: u64| if has_phones { it.div_ceil(20) } else { tolerance(&name, it, idle[&name]) };
+            let is_close = before.is_some_and(|it| it.abs_diff(count) <= allowed(it));
             let (before, mark) = (before.unwrap_or_default(), if is_close { "" } else { "  differs" });
             println!("{case:24}{name:14}{before:12}{count:12}{mark}");
             deviations += usize::from(!is_close);
         }
     }
     if std::env::var("COUNTS").is_ok_and(|mode| mode == "write") {
-        return std::fs::write(BASELINE, serde_json::to_string_pretty(&baseline).unwrap() + "\n").unwrap();
+        std::fs::write(BASELINE, serde_json::to_string_pretty(&baseline).unwrap() + "\n").unwrap();
+    } else {
+        assert_eq!(deviations, 0, "if the change is intended, run `make bench-counts COUNTS=write`");
     }
-    assert_eq!(deviations, 0, "if the change is intended, run `make bench-counts COUNTS=write`");
+    let exceeded: Vec<_> = LIMITS
+        .into_iter()
+        .filter(|&(case, name, limit)| has_phones && baseline[case][name] > limit)
+        .collect();
+    assert!(exceeded.is_empty(), "above their limits: {exceeded:?}");
 }

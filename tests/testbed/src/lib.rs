@@ -12,6 +12,7 @@ mod layout;
 pub mod measure;
 pub mod network;
 mod node;
+pub mod phones;
 mod postgres;
 mod proxy_thread;
 mod redis;

@@ -16,7 +16,7 @@ use crate::fault::FaultTargets;
 use crate::nodes::Nodes;
 
 /// The length of a window. It covers the delayed work of an operation, such as acknowledgements and their replication.
-const WINDOW: Duration = Duration::from_secs(6);
+pub(super) const WINDOW: Duration = Duration::from_secs(6);
 
 /// Numbers by their names: `allocations`, `frames`, `link bytes`, `queries`, `writes` and, under callgrind, `instructions`.
 pub type Counts = BTreeMap<String, u64>;
@@ -70,7 +70,7 @@ impl Meter {
     }
 
     /// The counts since the start, without instructions.
-    fn totals(&self) -> Counts {
+    pub(super) fn totals(&self) -> Counts {
         let text = self.metrics.render();
         let sent = |name: &str| {
             let series = format!("{name}{{direction=\"out\"}} ");

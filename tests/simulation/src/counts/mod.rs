@@ -3,6 +3,7 @@
 //! Each operation runs alone in a window of virtual time. Its count is the median of several windows, less the median of idle windows.
 
 mod meter;
+pub mod phones;
 mod users;
 
 use std::collections::BTreeMap;
@@ -39,13 +40,34 @@ pub struct Measurement {
 /// A node panics, an operation does not reach its receivers, or a file of callgrind cannot be read.
 pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measurement> {
     let cases = |(nodes, label)| {
-        let operations = measure_cluster(seed, nodes, instruments.clone()).into_iter();
+        let operations = on_cluster(seed, nodes, instruments.clone(), measure_operations).into_iter();
         operations.map(move |(operation, counts)| (format!("{label}, {operation}"), counts))
     };
     [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).collect()
 }
 
-fn measure_cluster(seed: u64, count: usize, instruments: Instruments) -> Vec<(&'static str, Measurement)> {
+async fn measure_operations(scene: FaultTargets, meter: Meter) -> Vec<(&'static str, Measurement)> {
+    let users = Users::start(&scene, WINDOWS).await;
+    sleep(SETTLE).await;
+    let idle = meter.median("idle", WINDOWS, async |_| ()).await;
+    let counts = [
+        ("chat message", meter.median("chat", WINDOWS, async |at| users.chat(at).await).await),
+        ("room message", meter.median("room", WINDOWS, async |at| users.say(at).await).await),
+        ("presence", meter.median("presence", WINDOWS, async |at| users.change_status(at).await).await),
+        ("login", meter.median("login", WINDOWS, async |at| users.log_in(at).await).await),
+    ];
+    let measurement =
+        |counts: Counts| Measurement { counts: meter::subtract(&counts, &idle), idle: idle.clone() };
+    counts.map(|(operation, counts)| (operation, measurement(counts))).into()
+}
+
+/// Starts `count` nodes with their meter, and runs the work.
+fn on_cluster<F: Future + 'static>(
+    seed: u64,
+    count: usize,
+    instruments: Instruments,
+    work: fn(FaultTargets, Meter) -> F,
+) -> F::Output {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let (_installed, metrics) = (metrics::set_default_local_recorder(&recorder), recorder.handle());
     muster_metrics::register();
@@ -71,18 +93,8 @@ fn measure_cluster(seed: u64, count: usize, instruments: Instruments) -> Vec<(&'
         // The meter polls the nodes in place of the runner, which gets them back to stop them.
         let polled = clusters.take();
         let meter = Meter::start(&scene, metrics, instruments);
-        let users = Users::start(&scene, WINDOWS).await;
-        sleep(SETTLE).await;
-        let idle = meter.median("idle", WINDOWS, async |_| ()).await;
-        let counts = [
-            ("chat message", meter.median("chat", WINDOWS, async |at| users.chat(at).await).await),
-            ("room message", meter.median("room", WINDOWS, async |at| users.say(at).await).await),
-            ("presence", meter.median("presence", WINDOWS, async |at| users.change_status(at).await).await),
-            ("login", meter.median("login", WINDOWS, async |at| users.log_in(at).await).await),
-        ];
+        let result = work(scene, meter).await;
         clusters.replace(polled);
-        let measurement =
-            |counts: Counts| Measurement { counts: meter::subtract(&counts, &idle), idle: idle.clone() };
-        counts.map(|(operation, counts)| (operation, measurement(counts))).into()
+        result
     })
 }

@@ -34,7 +34,7 @@ fn visitor(number: usize) -> String {
 }
 
 /// The writes that make two accounts contacts of each other.
-fn contacts(one: &str, other: &str) -> [Write; 2] {
+pub(super) fn contacts(one: &str, other: &str) -> [Write; 2] {
     let item = serde_json::to_vec(&Item { to: true, from: true, ..Item::default() }).expect("plain data");
     [(one, other), (other, one)]
         .map(|(owner, contact)| Write::SetField(ROSTER.key(account(owner)), account(contact), item.clone()))

@@ -1,6 +1,6 @@
 //! A client for scripts. It reads and acknowledges stanzas in the background, and keeps them until the script takes them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -40,7 +40,11 @@ struct Input {
     changed: Notify,
     /// The time that the client needs for each stanza.
     read_pause: Cell<Duration>,
+    responder: OnceCell<Responder>,
 }
+
+/// Returns the XML with which a client answers an element.
+type Responder = Box<dyn Fn(&Element) -> Option<String>>;
 
 impl User {
     pub(crate) async fn connect(
@@ -49,12 +53,23 @@ impl User {
         name: &str,
         resource: &str,
     ) -> Result<Self, DisconnectReason> {
+        Self::connect_with(site, place, name, resource, "<enable xmlns='urn:xmpp:sm:3'/>").await
+    }
+
+    /// As `connect`, with the element that enables stream management.
+    pub(crate) async fn connect_with(
+        site: &FaultTargets,
+        place: HostId,
+        name: &str,
+        resource: &str,
+        enable: &str,
+    ) -> Result<Self, DisconnectReason> {
         let mut connection = Connection::open(&site.network, place, name).await?;
         let bind =
             format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>");
         connection.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await?;
         connection.expect("iq").await?;
-        connection.send("<enable xmlns='urn:xmpp:sm:3'/>").await?;
+        connection.send(enable).await?;
         connection.expect("enabled").await?;
         let ((output, queue), input) = (mpsc::unbounded_channel(), Rc::new(Input::default()));
         let (shared, history, label) = (input.clone(), site.history.clone(), format!("{name}/{resource}"));
@@ -163,6 +178,11 @@ impl User {
         self.input.read_pause.set(pause);
     }
 
+    /// Makes the client answer elements in the background.
+    pub(crate) fn set_responder(&self, responder: impl Fn(&Element) -> Option<String> + 'static) {
+        assert!(self.input.responder.set(Box::new(responder)).is_ok(), "a client has one responder");
+    }
+
     /// Takes all elements that have arrived.
     pub fn take(&self) -> Vec<Element> {
         self.input.elements.take()
@@ -211,6 +231,9 @@ async fn exchange(
             "a" => input.acknowledged.set(element.attr("h").and_then(|h| h.parse().ok()).unwrap_or_default()),
             _ => {
                 note!(history, "{label} receives {:.NOTED_CHARS_MAX$}", element.xml);
+                if let Some(answer) = input.responder.get().and_then(|respond| respond(&element)) {
+                    connection.send(&answer).await?;
+                }
                 input.elements.borrow_mut().push(element);
                 input.changed.notify_waiters();
                 if !input.read_pause.get().is_zero() {

@@ -139,7 +139,7 @@ pub(super) struct ServerEnvironment {
 impl ServerEnvironment {
     /// The number of accounts that a server needs.
     fn accounts_of(&self, kind: Kind) -> usize {
-        if kind.is_for_real_use() { self.population.users() } else { self.accounts_count }
+        if kind.is_for_real_use() { self.population.users } else { self.accounts_count }
     }
 }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use muster_testbed::client::{ClientId, Clients, attribute};
 use muster_testbed::measure::Latency;
+use muster_testbed::phones::population::{Population, desktop};
+use muster_testbed::phones::stanzas::{self, Action, Expected, Part, Script};
 
-use super::ledger::{Ledger, Part};
-use super::population::{Population, desktop};
-use super::stanzas::{self, Action, Expected, Script};
+use super::ledger::Ledger;
 
 /// The characters of a stanza that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 600;

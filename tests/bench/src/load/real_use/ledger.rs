@@ -5,37 +5,8 @@ use std::time::Duration;
 
 use muster_testbed::client::ClientId;
 use muster_testbed::measure::{Latency, Percentiles, SequenceErrors};
-
-use super::population::{desktop, is_phone, phone};
-
-/// One of the stanzas that belong to a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Part {
-    /// The chat state before the message (XEP-0085).
-    Typing,
-    Body,
-    /// The delivery receipt (XEP-0184).
-    Receipt,
-    /// The marker that the message was displayed (XEP-0333).
-    Marker,
-}
-
-impl Part {
-    const ALL: [Self; 4] = [Self::Typing, Self::Body, Self::Receipt, Self::Marker];
-
-    /// The id of this stanza of a message.
-    pub(super) fn id(self, number: usize) -> String {
-        format!("use-{}-{number}", self as usize)
-    }
-
-    /// The part and the number of its message, from the first such id in a stanza. A carbon copy has it in an inner element.
-    pub(super) fn find(stanza: &str) -> Option<(Self, usize)> {
-        stanza.split("use-").skip(1).find_map(|id| {
-            let (part, number) = id.split(['\'', '"']).next()?.split_once('-')?;
-            Some((*Self::ALL.get(part.parse::<usize>().ok()?)?, number.parse().ok()?))
-        })
-    }
-}
+use muster_testbed::phones::population::{desktop, is_phone, phone};
+use muster_testbed::phones::stanzas::Part;
 
 /// The address of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -3,8 +3,6 @@
 
 mod devices;
 mod ledger;
-mod population;
-mod stanzas;
 
 use std::time::Duration;
 
@@ -13,15 +11,15 @@ use muster_testbed::client::{
     ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, Security, SourceAddresses, Targets,
 };
 use muster_testbed::measure::{Processes, SequenceErrors, own_cpu};
+pub use muster_testbed::phones::population::Population;
+use muster_testbed::phones::population::{desktop, phone};
+use muster_testbed::phones::stanzas::{self, Script};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Report;
 use devices::{Devices, send_message};
 use ledger::Ledger;
-pub use population::Population;
-use population::{desktop, phone};
-use stanzas::Script;
 
 /// The devices that run a script at the same time.
 const CONCURRENCY: usize = 4;

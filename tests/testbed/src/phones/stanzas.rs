@@ -1,12 +1,15 @@
 //! The stanzas of a device: scripts for the first use of an account and for a login, messages, and answers.
 
+use std::cell::RefCell;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
-use muster_testbed::client::{ClientId, attribute};
 use openssl::sha::sha1;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
-use super::ledger::Part;
 use super::population::{Population, ROOMS, application, is_phone};
+use crate::client::{ClientId, attribute};
 
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 const MUC: &str = "http://jabber.org/protocol/muc";
@@ -29,23 +32,68 @@ const FEATURES: [&str; 8] = [
     "urn:xmpp:receipts",
 ];
 
+/// One of the stanzas that belong to a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Part {
+    /// The chat state before the message (XEP-0085).
+    Typing,
+    /// The message itself.
+    Body,
+    /// The delivery receipt (XEP-0184).
+    Receipt,
+    /// The marker that the message was displayed (XEP-0333).
+    Marker,
+}
+
+impl Part {
+    /// All parts, in the order in which they are sent.
+    pub const ALL: [Self; 4] = [Self::Typing, Self::Body, Self::Receipt, Self::Marker];
+
+    /// The id of this stanza of a message.
+    pub fn id(self, number: usize) -> String {
+        format!("use-{}-{number}", self as usize)
+    }
+
+    /// The part and the number of its message, from the first such id in a stanza. A carbon copy has it in an inner element.
+    pub fn find(stanza: &str) -> Option<(Self, usize)> {
+        stanza.split("use-").skip(1).find_map(|id| {
+            let (part, number) = id.split(['\'', '"']).next()?.split_once('-')?;
+            Some((*Self::ALL.get(part.parse::<usize>().ok()?)?, number.parse().ok()?))
+        })
+    }
+}
+
 /// An element that a device sends.
-pub(super) enum Action {
+pub enum Action {
     /// A stanza without an answer.
     Stanza(String),
     /// An element that stream management does not count.
     Nonza(&'static str),
-    /// An IQ with this type, address and payload. An empty address is the device's own account.
-    Request { kind: &'static str, to: String, payload: String, expected: Option<Expected> },
+    /// An IQ.
+    Request {
+        /// `get` or `set`.
+        kind: &'static str,
+        /// The address. Empty: the device's own account.
+        to: String,
+        /// The child element.
+        payload: String,
+        /// The check of the answer.
+        expected: Option<Expected>,
+    },
     /// The presence that joins a room. The answer is the occupant's own presence.
-    Join { room: String, presence: String },
+    Join {
+        /// The bare address of the room.
+        room: String,
+        /// The stanza.
+        presence: String,
+    },
 }
 
 /// A text that an answer must contain, and the number of its occurrences.
-pub(super) type Expected = (&'static str, usize);
+pub type Expected = (&'static str, usize);
 
 /// The steps of a device. A device sends all actions of a step together, and then waits for their answers.
-pub(super) type Script = Vec<Vec<Action>>;
+pub type Script = Vec<Vec<Action>>;
 
 fn request(kind: &'static str, to: &str, payload: String) -> Action {
     Action::Request { kind, to: to.into(), payload, expected: None }
@@ -80,9 +128,15 @@ fn publish(node: &str, item: &str, content: &str, options: &str) -> Action {
     )
 }
 
+/// Random bytes that are the same in each run.
+fn random_bytes(count: usize) -> Vec<u8> {
+    thread_local!(static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(1)));
+    RNG.with_borrow_mut(|rng| (0..count).map(|_| rng.random()).collect())
+}
+
 /// Random bytes in base64, which compress as badly as keys do.
 fn noise(bytes: usize) -> String {
-    STANDARD.encode((0..bytes).map(|_| rand::random()).collect::<Vec<u8>>())
+    STANDARD.encode(random_bytes(bytes))
 }
 
 /// The capabilities of a device (XEP-0115).
@@ -109,7 +163,7 @@ fn catch_up(archive: &str) -> Action {
 }
 
 /// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms.
-pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
+pub fn first_use(population: &Population, device: ClientId) -> Script {
     let (user, name) = (device / 2, population.account(device).name);
     let public = form(&format!("{PUBSUB}#publish-options"), &[("pubsub#access_model", "open")]);
     let public = format!("<publish-options>{public}</publish-options>");
@@ -123,7 +177,7 @@ pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
     let devices = format!("<list xmlns='{OMEMO}'><device id='1'/><device id='2'/></list>");
     actions.push(publish(&format!("{OMEMO}.devicelist"), "current", &devices, &public));
 
-    let picture: Vec<u8> = (0..AVATAR_BYTES).map(|_| rand::random()).collect();
+    let picture = random_bytes(AVATAR_BYTES);
     let hash = HEXLOWER.encode(&sha1(&picture));
     let info = format!("<info id='{hash}' bytes='{AVATAR_BYTES}' type='image/png'/>");
     for (element, node, item, content) in [
@@ -163,7 +217,7 @@ pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
 
 /// One of the three rounds in which users become contacts: a request, its approval with a request in return, and the second
 /// approval. Only one of two users acts in a round, because ejabberd can lose one of two concurrent changes of a roster item.
-pub(super) fn subscriptions(population: &Population, device: ClientId, round: usize) -> Script {
+pub fn subscriptions(population: &Population, device: ClientId, round: usize) -> Script {
     let kinds: &[&str] = [&["subscribe"][..], &["subscribed", "subscribe"], &["subscribed"]][round];
     let mut actions = Vec::new();
     for contact in population.contacts(device / 2).into_iter().skip(round % 2).step_by(2) {
@@ -176,7 +230,7 @@ pub(super) fn subscriptions(population: &Population, device: ClientId, round: us
 }
 
 /// The requests of a client after it has bound its resource.
-pub(super) fn login(population: &Population, device: ClientId) -> Script {
+pub fn login(population: &Population, device: ClientId) -> Script {
     let (user, domain) = (device / 2, &population.accounts.domain);
     let (rooms, capabilities) = (population.rooms_of(user), capabilities(device));
     let checked = |payload, expected| Action::Request { kind: "get", to: String::new(), payload, expected };
@@ -208,7 +262,7 @@ pub(super) fn login(population: &Population, device: ClientId) -> Script {
 }
 
 /// Makes a phone active for a moment, so that it gets the stanzas that the server has held back (XEP-0352).
-pub(super) fn wake(population: &Population, _: ClientId) -> Script {
+pub fn wake(population: &Population, _: ClientId) -> Script {
     vec![
         vec![Action::Nonza("<active xmlns='urn:xmpp:csi:0'/>"), ping(population)],
         vec![Action::Nonza(INACTIVE)],
@@ -216,7 +270,7 @@ pub(super) fn wake(population: &Population, _: ClientId) -> Script {
 }
 
 /// The answer to a request of the server: the features of the device, or an empty result.
-pub(super) fn answer(device: ClientId, request: &str) -> String {
+pub fn answer(device: ClientId, request: &str) -> String {
     let payload = request.find("<query").filter(|_| request.contains(INFO)).map_or_else(String::new, |at| {
         let node = attribute(&request.as_bytes()[at..], "node").unwrap_or_default();
         let features = FEATURES.map(|feature| format!("<feature var='{feature}'/>")).concat();
@@ -236,7 +290,13 @@ fn message(kind: &str, to: &str, number: usize, more: &str) -> String {
     )
 }
 
-pub(super) fn typing(to: &str, number: usize) -> String {
+/// A new status for all contacts.
+pub fn status(device: ClientId, number: usize) -> String {
+    format!("<presence><status>{number}</status>{}</presence>", capabilities(device))
+}
+
+/// The chat state before a chat message.
+pub fn typing(to: &str, number: usize) -> String {
     let id = Part::Typing.id(number);
     format!(
         "<message type='chat' to='{to}' id='{id}'><composing xmlns='http://jabber.org/protocol/chatstates'/></message>"
@@ -244,7 +304,7 @@ pub(super) fn typing(to: &str, number: usize) -> String {
 }
 
 /// A chat message that is encrypted for three devices.
-pub(super) fn chat(to: &str, number: usize) -> String {
+pub fn chat(to: &str, number: usize) -> String {
     let keys = [0, 1, 2].map(|device| format!("<key rid='{device}'>{}</key>", noise(98))).concat();
     let more = format!(
         "<request xmlns='urn:xmpp:receipts'/><encrypted xmlns='{OMEMO}'><header sid='1'>{keys}<iv>{}</iv></header>\
@@ -255,12 +315,13 @@ pub(super) fn chat(to: &str, number: usize) -> String {
     message("chat", to, number, &more)
 }
 
-pub(super) fn groupchat(room: &str, number: usize) -> String {
+/// A message to a room.
+pub fn groupchat(room: &str, number: usize) -> String {
     message("groupchat", room, number, "")
 }
 
 /// The receipt and the marker for a chat message.
-pub(super) fn confirmations(to: &str, number: usize) -> [String; 2] {
+pub fn confirmations(to: &str, number: usize) -> [String; 2] {
     [(Part::Receipt, "received", "urn:xmpp:receipts"), (Part::Marker, "displayed", MARKERS)].map(
         |(part, element, namespace)| {
             let (id, body) = (part.id(number), Part::Body.id(number));

@@ -1,26 +1,29 @@
 //! The users of the load: their devices, their contacts and their rooms.
 
 use anyhow::ensure;
-use muster_testbed::client::{Account, Accounts, ClientId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
+use crate::client::{Account, Accounts, ClientId};
+
 const CONTACTS: usize = 50;
 /// The rooms of each user.
-pub(super) const ROOMS: usize = 5;
+pub const ROOMS: usize = 5;
 /// The users in each room.
-const MEMBERS: usize = 20;
+pub const MEMBERS: usize = 20;
 
 /// Users with a phone and a desktop each. User p has the account p, the phone 2p and the desktop 2p + 1.
 #[derive(Clone, Debug)]
 pub struct Population {
-    pub(super) accounts: Accounts,
+    /// The accounts of the users.
+    pub accounts: Accounts,
     /// The address of the service for rooms.
     conference: String,
     /// The members of each room. The first one is its owner.
-    pub(super) rooms: Vec<Vec<usize>>,
-    pub(super) users: usize,
+    pub rooms: Vec<Vec<usize>>,
+    /// The number of users.
+    pub users: usize,
 }
 
 impl Population {
@@ -43,49 +46,46 @@ impl Population {
         Ok(Self { accounts, conference, rooms, users })
     }
 
-    /// The number of users, and so of accounts.
-    #[must_use]
-    pub fn users(&self) -> usize {
-        self.users
-    }
-
     /// The contacts of a user: the neighbours in a ring of all users, in turn a later and an earlier one.
-    pub(super) fn contacts(&self, user: usize) -> Vec<usize> {
+    pub fn contacts(&self, user: usize) -> Vec<usize> {
         let both_sides =
             |distance| [(user + distance) % self.users, (user + self.users - distance) % self.users];
         (1..=CONTACTS.min(self.users - 1) / 2).flat_map(both_sides).collect()
     }
 
     /// The numbers of a user's rooms.
-    pub(super) fn rooms_of(&self, user: usize) -> Vec<usize> {
+    pub fn rooms_of(&self, user: usize) -> Vec<usize> {
         (0..self.rooms.len()).filter(|room| self.rooms[*room].contains(&user)).collect()
     }
 
-    /// The address of a room.
-    pub(super) fn room(&self, room: usize) -> String {
-        format!("room{room}@{}", self.conference)
+    /// The address of a room. Populations with other accounts have other rooms.
+    pub fn room(&self, room: usize) -> String {
+        format!("room{}@{}", self.accounts.first + room, self.conference)
     }
 
     /// The account and the resource of a device.
-    pub(super) fn account(&self, device: ClientId) -> Account {
+    pub fn account(&self, device: ClientId) -> Account {
         Account { resource: application(device).into(), ..self.accounts.account(device / 2) }
     }
 }
 
-pub(super) fn phone(user: usize) -> ClientId {
+/// The phone of a user.
+pub fn phone(user: usize) -> ClientId {
     2 * user
 }
 
-pub(super) fn desktop(user: usize) -> ClientId {
+/// The desktop of a user.
+pub fn desktop(user: usize) -> ClientId {
     2 * user + 1
 }
 
-pub(super) fn is_phone(device: ClientId) -> bool {
+/// Whether a device is a phone.
+pub fn is_phone(device: ClientId) -> bool {
     device.is_multiple_of(2)
 }
 
 /// The name of a device's program, which is also its resource.
-pub(super) fn application(device: ClientId) -> &'static str {
+pub fn application(device: ClientId) -> &'static str {
     if is_phone(device) { "phone" } else { "desktop" }
 }
 
