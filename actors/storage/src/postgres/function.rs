@@ -80,6 +80,10 @@ const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqs
 /// `$key` in a statement: the condition for the key of the call.
 const KEY: &str = "slot = _slot[i] AND owner = _owner[i] AND collection = _collection[i]";
 
+/// `$log` in a statement about an archive: the table and the condition for its entries.
+const ARCHIVE: &str =
+    "archives WHERE slot = _slot[i] AND archive = (SELECT number FROM archive_keys WHERE $key)";
+
 /// `$run` in a statement: the indices `k` of the call and the joined ones, without those of skipped batches.
 const RUN: &str = "generate_series(i, i + _joined[i]) AS k WHERE _request[k] <> ALL (skipped)";
 /// The same for a call without joined ones. Its plan is faster to start.
@@ -95,7 +99,7 @@ pub(super) struct Source {
     pub(super) body: &'static str,
     /// The text before each statement.
     pub(super) prefix: &'static str,
-    /// The statements. `$log` is the table that has the log of the call.
+    /// The statements. `$log` is the table and the condition for the log of the call. `$archive` is the same for archives only.
     pub(super) statements: &'static [&'static str],
 }
 
@@ -104,9 +108,10 @@ impl Source {
         let is_archive = format!("_collection[i] IN ('{}')", compression::ARCHIVES.join("', '"));
         let mut cases = "CASE _statement[i]".to_owned();
         for (number, text) in self.statements.iter().enumerate() {
-            let code = format!("{}{};", self.prefix, text.replace("$key", KEY));
+            let code = format!("{}{};", self.prefix, text.replace("$archive", ARCHIVE));
             let code = branch(&code, "$run", "_joined[i] = 0", [RUN_OF_ONE, RUN]);
-            let code = branch(&code, "$log", &is_archive, ["archives", "entries"]);
+            let code =
+                branch(&code, "$log", &is_archive, [ARCHIVE, "entries WHERE $key"]).replace("$key", KEY);
             let _ = write!(cases, "\nWHEN {number} THEN {code}");
         }
         let body = self.body.replace("$statement", &(cases + "\nEND CASE"));

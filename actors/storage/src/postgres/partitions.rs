@@ -1,5 +1,6 @@
 //! The partitions of the table `archives`: one for each year in UTC, with names such as `archives_2026`.
 //! A query of a quiet archive reads all partitions, so shorter periods would make each login more expensive.
+//! A table holds at most 32 TiB, so a year is divided by slot into tables such as `archives_2026_0`.
 //!
 //! The ids of messages are microseconds since 1970. Two permanent partitions have the ids outside of [`IDS`].
 
@@ -17,6 +18,12 @@ pub(super) const DAY: i64 = 86_400_000_000;
 pub(super) const IDS: Range<i64> = 14_610 * DAY..47_482 * DAY;
 /// The partition of a year is created so many days before its first day.
 const DAYS_AHEAD: i64 = 31;
+/// The tables of a divided year. A query reads one of them, but locks all.
+const TABLES_PER_YEAR: u32 = 16;
+/// Whether the year from `start` is divided. Citus has shards instead, and allows only one level of partitions.
+/// A past year cannot grow with new users, so a database with few accounts does not divide it.
+const IS_DIVIDED: &str = "NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')
+    AND (start + interval '1 year' > now() OR pg_relation_size('documents') > 10000000)";
 
 /// The tables of all partitions.
 const PARTITIONS: &str =
@@ -38,7 +45,15 @@ pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(),
             CONTINUE WHEN {exists};
             PERFORM {LOCK};
             CONTINUE WHEN {exists};
-            EXECUTE format('CREATE TABLE %I (LIKE archives)', to_char(start, {NAME}));
+            IF {IS_DIVIDED} THEN
+                EXECUTE format('CREATE TABLE %I (LIKE archives) PARTITION BY HASH (slot)', to_char(start, {NAME}));
+                FOR part IN 0 .. {TABLES_PER_YEAR} - 1 LOOP
+                    EXECUTE format('CREATE TABLE %I PARTITION OF %I FOR VALUES WITH (MODULUS {TABLES_PER_YEAR}, REMAINDER %s)',
+                        to_char(start, {NAME}) || '_' || part, to_char(start, {NAME}), part);
+                END LOOP;
+            ELSE
+                EXECUTE format('CREATE TABLE %I (LIKE archives)', to_char(start, {NAME}));
+            END IF;
             EXECUTE format('ALTER TABLE archives ATTACH PARTITION %I FOR VALUES FROM (%s) TO (%s)', to_char(start, {NAME}),
                 extract(epoch FROM start)::BIGINT * 1000000, extract(epoch FROM start + interval '1 year')::BIGINT * 1000000);
         END LOOP; END $$"

@@ -33,24 +33,32 @@ pub(super) const SOURCE: Source = Source {
 /// The entries of a page of `$log`, in this order.
 macro_rules! page {
     ($order:literal) => {
-        concat!(
-            "$log WHERE $key AND id > _id[i] AND id < _before[i] ORDER BY id ",
-            $order,
-            " LIMIT _limit[i]"
-        )
+        concat!("$log AND id > _id[i] AND id < _before[i] ORDER BY id ", $order, " LIMIT _limit[i]")
     };
 }
 
-/// The entries with a tag.
-///
-/// Only the index of tags can give the order, because the collection is not compared. The primary key would read all entries.
+/// The entries with a tag between the bounds of a page.
+macro_rules! conversation {
+    () => {
+        "$archive AND tag = _tag[i] AND id > _id[i] AND id < _before[i]
+        AND (id >> 28)::INT BETWEEN _id[i] >> 28 AND _before[i] >> 28"
+    };
+}
+
+/// A page of the entries with a tag. The index of tags orders only periods. So the statement finds the last period of the page,
+/// and sorts the entries up to its end. `ORDER BY period` keeps the planner from the primary key, which would read all entries.
 macro_rules! tagged {
-    ($order:literal) => {
+    ($order:literal, $up_to_last:literal) => {
         concat!(
-            "NULL::BYTEA, id, value FROM archives WHERE slot = _slot[i] AND tag = _tag[i]
-            AND owner = _owner[i] AND id > _id[i] AND id < _before[i] ORDER BY tag ",
+            "NULL::BYTEA, id, value FROM (SELECT id, value, (id >> 28)::INT AS period FROM ",
+            conversation!(),
+            " AND (id >> 28)::INT ",
+            $up_to_last,
+            " FROM (SELECT (id >> 28)::INT AS period FROM ",
+            conversation!(),
+            " ORDER BY period ",
             $order,
-            ", id ",
+            " LIMIT _limit[i]) AS periods) ORDER BY period) AS page ORDER BY id ",
             $order,
             " LIMIT _limit[i]"
         )
@@ -75,15 +83,15 @@ statements! {
     Map = "field, NULL::BIGINT, value FROM fields WHERE $key ORDER BY field";
     Newest = concat!("NULL::BYTEA, id, value FROM ", page!("DESC"));
     Oldest = concat!("NULL::BYTEA, id, value FROM ", page!("ASC"));
-    Count = "NULL::BYTEA, (SELECT count(*) FROM fields WHERE $key) + (SELECT count(*) FROM $log WHERE $key), NULL::BYTEA";
+    Count = "NULL::BYTEA, (SELECT count(*) FROM fields WHERE $key) + (SELECT count(*) FROM $log), NULL::BYTEA";
     // The value is the prefix. No UTF-8 text contains the byte 255.
     Names = "field, NULL::BIGINT, ''::BYTEA FROM fields WHERE $key AND field > _field[i]
         AND field >= _value[i] AND field < _value[i] || decode('ff', 'hex') ORDER BY field LIMIT _limit[i]";
     NamesBackwards = "field, NULL::BIGINT, ''::BYTEA FROM fields WHERE $key
         AND field < coalesce(nullif(_field[i], ''::BYTEA), decode('ff', 'hex'))
         AND field >= _value[i] AND field < _value[i] || decode('ff', 'hex') ORDER BY field DESC LIMIT _limit[i]";
-    NewestTagged = tagged!("DESC");
-    OldestTagged = tagged!("ASC");
+    NewestTagged = tagged!("DESC", ">= (SELECT min(period)");
+    OldestTagged = tagged!("ASC", "<= (SELECT max(period)");
     SizeOfNewest = size!("DESC");
     SizeOfOldest = size!("ASC");
     Mark = "NULL::BYTEA, number, NULL::BYTEA FROM marks WHERE slot = _slot[i] AND writer = _id[i]";

@@ -24,7 +24,8 @@ const TABLES: [&str; 4] = [
     "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY slot, owner, collection",
     "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY slot, owner, collection, field",
     "SELECT collection, owner, NULL::BYTEA, id, value FROM entries ORDER BY slot, owner, collection, id",
-    "SELECT collection, owner, NULL::BYTEA, id, value FROM archives ORDER BY slot, owner, collection, id",
+    "SELECT collection, owner, NULL::BYTEA, id, value FROM archives JOIN archive_keys USING (slot)
+        WHERE number = archive AND number >= 0 ORDER BY slot, archive, id",
 ];
 
 /// Visits the records of one snapshot.

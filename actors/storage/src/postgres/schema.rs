@@ -10,7 +10,7 @@ use super::server::Server;
 use super::session::{PostgresSession, Value, run};
 
 /// The version of the tables.
-const VERSION: i64 = 2;
+const VERSION: i64 = 3;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
@@ -19,6 +19,13 @@ const ATTEMPTS: u32 = 10;
 pub(super) const LOCK: &str = "FROM register WHERE key = 'schema' FOR UPDATE";
 
 /// `marks` changes with each write. Free space in its pages lets PostgreSQL update a row without touching the index.
+///
+/// `archive_keys` gives each archive a number within its slot. So the primary key of `archives` has 16 bytes. Only up to this
+/// size does PostgreSQL split an index page after the newest message of an archive. Longer keys leave the pages half empty.
+/// No number is negative: the condition of `archive_keys_by_number` only keeps lookups by owner from that index.
+///
+/// `archives_by_tag` has periods of 268 seconds in the place of ids. PostgreSQL 13 and later store equal keys once, so a message
+/// usually shares its key with its receipt.
 const TABLES: &str = "
     CREATE TABLE register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL, until TIMESTAMPTZ);
     CREATE TABLE documents (slot INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
@@ -27,8 +34,12 @@ const TABLES: &str = "
         value BYTEA NOT NULL, PRIMARY KEY (slot, owner, collection, field));
     CREATE TABLE entries (id BIGINT NOT NULL, slot INT NOT NULL, tag INT, owner BYTEA NOT NULL, collection TEXT NOT NULL,
         value BYTEA NOT NULL, PRIMARY KEY (slot, owner, collection, id));
-    CREATE TABLE archives (LIKE entries, PRIMARY KEY (slot, owner, collection, id)) PARTITION BY RANGE (id);
-    CREATE INDEX archives_by_tag ON archives (slot, owner, tag, id) WHERE tag IS NOT NULL;
+    CREATE TABLE archive_keys (slot INT NOT NULL, number INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL,
+        PRIMARY KEY (slot, owner, collection));
+    CREATE UNIQUE INDEX archive_keys_by_number ON archive_keys (slot, number) WHERE number >= 0;
+    CREATE TABLE archives (id BIGINT NOT NULL, slot INT NOT NULL, archive INT NOT NULL, tag INT, value BYTEA NOT NULL,
+        PRIMARY KEY (slot, archive, id)) PARTITION BY RANGE (id);
+    CREATE INDEX archives_by_tag ON archives (slot, archive, tag, ((id >> 28)::INT)) WHERE tag IS NOT NULL;
     CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
     CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL, at TIMESTAMPTZ NOT NULL,
         PRIMARY KEY (slot, writer)) WITH (fillfactor = 50);";

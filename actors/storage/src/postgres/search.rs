@@ -22,23 +22,27 @@ const SCHEMA: &str = "
     CREATE INDEX IF NOT EXISTS search_entries_stale ON search_entries (owner, collection, id) WHERE tokens IS NULL;
     CREATE INDEX IF NOT EXISTS search_entries_by_token ON search_entries USING gin (tokens)
         WITH (gin_pending_list_limit = 128);
-    CREATE OR REPLACE FUNCTION search_entry_written() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    CREATE OR REPLACE FUNCTION search_entry_written() RETURNS trigger LANGUAGE plpgsql AS $$ DECLARE log RECORD; BEGIN
+        SELECT owner, collection INTO log FROM archive_keys WHERE slot = NEW.slot AND number = NEW.archive AND number >= 0;
         INSERT INTO search_entries (slot, owner, collection, id)
         SELECT slot, owner, collection, NEW.id FROM search_entries
-        WHERE owner = NEW.owner AND collection = NEW.collection AND id >= NEW.id ORDER BY id LIMIT 1
+        WHERE owner = log.owner AND collection = log.collection AND id >= NEW.id ORDER BY id LIMIT 1
         ON CONFLICT (owner, collection, id, slot) DO UPDATE SET tokens = NULL;
         RETURN NULL;
     END $$;
     CREATE OR REPLACE FUNCTION search_entries_removed() RETURNS trigger LANGUAGE plpgsql AS $$
     DECLARE log RECORD; log_slot INT; BEGIN
-        FOR log IN SELECT owner, collection, min(id) AS first, max(id) AS last FROM removed GROUP BY owner, collection LOOP
+        FOR log IN SELECT owner, collection, archive, first, last
+            FROM (SELECT slot, archive, min(id) AS first, max(id) AS last FROM removed GROUP BY slot, archive) AS ranges,
+            LATERAL (SELECT owner, collection FROM archive_keys
+                WHERE slot = ranges.slot AND number = archive AND number >= 0 LIMIT 1) AS keys LOOP
             WITH gone AS (DELETE FROM search_entries WHERE owner = log.owner AND collection = log.collection
                 AND id BETWEEN log.first AND log.last RETURNING slot) SELECT max(slot) INTO log_slot FROM gone;
             CONTINUE WHEN log_slot IS NULL;
             -- The statement can have left entries between the removed ones.
             INSERT INTO search_entries (slot, owner, collection, id)
-            SELECT log_slot, owner, collection, id FROM archives WHERE slot = log_slot AND owner = log.owner
-                AND collection = (SELECT log.collection) AND id BETWEEN log.first AND log.last;
+            SELECT log_slot, log.owner, log.collection, id FROM archives
+            WHERE slot = log_slot AND archive = log.archive AND id BETWEEN log.first AND log.last;
         END LOOP;
         RETURN NULL;
     END $$;
@@ -53,8 +57,9 @@ const SCHEMA: &str = "
     CREATE TRIGGER search_entries_removed AFTER DELETE ON archives REFERENCING OLD TABLE AS removed
         FOR EACH STATEMENT EXECUTE FUNCTION search_entries_removed();";
 
-/// The entries of the archive. The subquery keeps the planner from the index of tags, which would read all of them.
-const ENTRIES: &str = "archives WHERE slot = $1 AND owner = $2 AND collection = (SELECT $3)";
+/// The entries of the archive.
+const ENTRIES: &str = "archives WHERE slot = $1
+    AND archive = (SELECT number FROM archive_keys WHERE slot = $1 AND owner = $2 AND collection = $3)";
 /// The rows of the archive in the index.
 const ROWS: &str = "search_entries WHERE slot = $1 AND owner = $2 AND collection = $3";
 /// The bounds of a page.

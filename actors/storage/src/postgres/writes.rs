@@ -45,9 +45,26 @@ statements! {
         IF cardinality(marked) <= _joined[i] THEN
             skipped := skipped || ARRAY(SELECT _request[k] FROM $run AND _request[k] = _slot[k] AND _slot[k] <> ALL (marked));
         END IF";
-    Append = "INSERT INTO $log (slot, owner, collection, id, value, tag)
+    Append = "INSERT INTO entries (slot, owner, collection, id, value, tag)
         SELECT _slot[k], _owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
         ON CONFLICT (slot, owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
+    // The lock keeps a removal from deleting the key before the commit. New numbers are random, so writers do not wait for each other.
+    Archive = "DECLARE numbers INT[]; known INT; BEGIN
+        FOR n IN i .. i + _joined[i] LOOP
+            numbers[n] := CASE WHEN _owner[n] = _owner[n - 1] AND _collection[n] = _collection[n - 1] THEN numbers[n - 1] END;
+            CONTINUE WHEN numbers[n] IS NOT NULL OR _request[n] = ANY (skipped);
+            LOOP
+                SELECT number INTO known FROM archive_keys
+                WHERE slot = _slot[n] AND owner = _owner[n] AND collection = _collection[n] FOR KEY SHARE;
+                EXIT WHEN FOUND;
+                known := floor(random() * 2147483647);
+                INSERT INTO archive_keys (slot, number, owner, collection)
+                VALUES (_slot[n], known, _owner[n], _collection[n]) ON CONFLICT DO NOTHING;
+            END LOOP;
+            numbers[n] := known;
+        END LOOP;
+        INSERT INTO archives (slot, archive, id, value, tag) SELECT _slot[k], numbers[k], _id[k], _value[k], _tag[k] FROM $run
+        ON CONFLICT (slot, archive, id) DO UPDATE SET value = excluded.value, tag = excluded.tag; END";
     SetField = "INSERT INTO fields (slot, owner, collection, field, value)
         SELECT _slot[k], _owner[k], _collection[k], _field[k], _value[k] FROM $run
         ON CONFLICT (slot, owner, collection, field) DO UPDATE SET value = excluded.value";
@@ -58,9 +75,11 @@ statements! {
         VALUES (_slot[i], _owner[i], _collection[i], _value[i]) ON CONFLICT (slot, owner, collection) DO NOTHING";
     PutIfEqual = "UPDATE documents SET value = _value[i] WHERE $key AND value = _expected[i]";
     RemoveField = "DELETE FROM fields WHERE $key AND field = _field[i]";
-    RemoveEntry = "DELETE FROM $log WHERE $key AND id = _id[i]";
-    Trim = "DELETE FROM $log WHERE $key AND id <= _id[i]";
-    Remove = "DELETE FROM documents WHERE $key; DELETE FROM fields WHERE $key; DELETE FROM $log WHERE $key";
+    RemoveEntry = "DELETE FROM $log AND id = _id[i]";
+    Trim = "DELETE FROM $log AND id <= _id[i]";
+    Remove = "DELETE FROM documents WHERE $key; DELETE FROM fields WHERE $key; DELETE FROM entries WHERE $key;
+        PERFORM FROM archive_keys WHERE $key FOR UPDATE;
+        IF FOUND THEN DELETE FROM $archive; DELETE FROM archive_keys WHERE $key; END IF";
 }
 
 /// Writes batches that have no slot in common. Returns the outcome of each.
@@ -75,8 +94,7 @@ pub(super) async fn write(
     let stale = match session.write.execute(&session.client, &calls).await {
         // No partition exists for an id, for example for that of an imported message.
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
-            let appended =
-                calls.iter().filter(|call| call.is_archive() && call.statement == Sql::Append as usize);
+            let appended = calls.iter().filter(|call| call.statement == Sql::Archive as usize);
             let ids: Vec<_> = appended.map(|call| call.id).collect();
             partitions::create(session, &ids).await?;
             session.write.execute(&session.client, &calls).await?
@@ -127,10 +145,9 @@ fn key<'a>(call: &Call<'a>) -> (bool, &'a str, u16, &'a str) {
 /// Whether one execution can handle both calls. An `INSERT` must not change a row twice.
 fn can_join(a: &Call<'_>, b: &Call<'_>) -> bool {
     a.statement == b.statement
-        && [Sql::Fence, Sql::Mark, Sql::Append, Sql::SetField, Sql::Put]
+        && [Sql::Fence, Sql::Mark, Sql::Append, Sql::Archive, Sql::SetField, Sql::Put]
             .iter()
             .any(|sql| *sql as usize == a.statement)
-        && a.is_archive() == b.is_archive()
         && (key(a), a.field, a.id) != (key(b), b.field, b.id)
 }
 
@@ -145,7 +162,9 @@ fn call(write: &Write) -> Call<'_> {
         Write::SetField(_, field, value) => Call { field, value, ..call(Sql::SetField) },
         Write::RemoveField(_, field) => Call { field, ..call(Sql::RemoveField) },
         Write::Append(key, id, value) => {
-            Call { id: signed(*id), value, tag: compression::tag(key, value), ..call(Sql::Append) }
+            let sql =
+                if compression::ARCHIVES.contains(&key.collection) { Sql::Archive } else { Sql::Append };
+            Call { id: signed(*id), value, tag: compression::tag(key, value), ..call(sql) }
         }
         Write::Trim(_, id) => Call { id: signed(*id), ..call(Sql::Trim) },
         Write::RemoveEntry(_, id) => Call { id: signed(*id), ..call(Sql::RemoveEntry) },

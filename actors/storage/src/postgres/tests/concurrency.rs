@@ -202,6 +202,26 @@ fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() 
 }
 
 #[test]
+fn a_removal_of_an_archive_waits_for_a_message_and_leaves_no_row() {
+    let server = start_server();
+    contract::run(async {
+        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let (writer, remover, client) = (open(&config).await, open(&config).await, connect(&server).await);
+        let key = Key::new(collection::ARCHIVE, "a@x");
+        let append = |id| Write::Append(key.clone(), id, vec![]);
+        writer.write(Batch::unfenced(vec![append(2)])).await.unwrap();
+        client.batch_execute("BEGIN; SELECT FROM archives FOR UPDATE").await.unwrap();
+        let written = writer.write(Batch::unfenced(vec![append(1), append(2)]));
+        until_blocked(&client, 1).await;
+        let removed = remover.write(Batch::unfenced(vec![Write::Remove(key.clone())]));
+        until_blocked(&client, 2).await;
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!((written.await, removed.await), (Ok(()), Ok(())));
+        assert_eq!(number(&client, "SELECT count(*) FROM archives").await, 0);
+    });
+}
+
+#[test]
 fn a_write_fails_if_its_commit_fails() {
     let server = start_server();
     contract::run(async {

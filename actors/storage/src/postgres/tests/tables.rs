@@ -89,6 +89,42 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
         assert_eq!(store.count(archive()).await, 4, "a dropped partition is created again");
         store.write([Write::Remove(archive())]).await;
         assert_eq!(number(&client, "SELECT count(*) FROM archives").await, 0);
+        assert_eq!(number(&client, "SELECT count(*) FROM archive_keys").await, 0, "the address is erased");
+    });
+}
+
+#[test]
+fn the_messages_of_this_year_are_spread_over_several_tables() {
+    let server = start_server();
+    contract::run(async {
+        let (store, client) = (StoreUnderTest(open(&config(&server)).await), connect(&server).await);
+        let now = number(&client, "SELECT extract(epoch FROM now())::BIGINT * 1000000").await.unsigned_abs();
+        let append = |n: u32| Write::Append(Key::new(collection::ARCHIVE, format!("{n}@x")), now, vec![]);
+        store.write((0..400).map(append).collect::<Vec<_>>()).await;
+        assert_eq!(number(&client, "SELECT count(DISTINCT tableoid) FROM archives").await, 16);
+    });
+}
+
+#[test]
+fn a_page_of_a_conversation_can_begin_and_end_within_a_period_of_the_index() {
+    let server = start_server();
+    contract::run(async {
+        let store = StoreUnderTest(open(&config(&server)).await);
+        let entry = |n: u64| (n << 25, format!("<message from='{}@x'/>", n % 2).into_bytes());
+        // The order of the rows is not that of their ids.
+        for (id, xml) in (0..40).map(|n| entry(n * 7 % 40)) {
+            store.write([Write::Append(archive(), id, xml)]).await;
+        }
+        let tag = archive().tag(&entry(0).1).unwrap();
+        let between: Vec<_> = (4..36).step_by(2).map(entry).collect();
+        for limit in 0..=between.len() {
+            for (newest, expected) in [(false, &between[..limit]), (true, &between[between.len() - limit..])]
+            {
+                let page = Page { after: Some(entry(2).0), before: Some(entry(36).0), limit, newest };
+                let found = store.0.query(Query::Tagged(archive(), page, tag)).await;
+                assert_eq!(found, Ok(Reply::Page(expected.to_vec())));
+            }
+        }
     });
 }
 
