@@ -1,13 +1,15 @@
 //! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot are in the same
 //! shard.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Body, BodyError, Role};
-use muster_proto::machine::Input;
+use muster_proto::machine::{Input, Timestamp};
 use muster_proto::options::Options;
+use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Session, Unloaded};
 use muster_proto::stanza::Stanza;
 use parking_lot::{Mutex, MutexGuard};
@@ -41,6 +43,9 @@ type Start = Box<dyn Fn(&Executor, BareJid, u16, Option<EntitySnapshot>) -> Reci
 /// [`Replicas::apply`] for a received body. It also returns the address in the body.
 type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
 
+/// The summaries of the sleeping accounts of one slot.
+type Summaries = HashMap<BareJid, Box<dyn Summary>>;
+
 /// A call that no entity has received.
 pub enum Undelivered {
     /// The mailbox is full.
@@ -62,23 +67,40 @@ pub struct EntityRegistry {
     count: AtomicUsize,
     sessions: AtomicUsize,
     sleeping_devices: AtomicUsize,
+    is_check_requested: AtomicBool,
 }
 
 struct Shard {
     executor: Executor,
     actors: Mutex<HashMap<BareJid, Recipient<Call>>>,
+    /// At most one summary for each account of this node that is not in `actors`, by slot. It is locked after `actors`.
+    summaries: Mutex<BTreeMap<u16, Summaries>>,
 }
 
 impl Shard {
     fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, Recipient<Call>>> {
         self.actors.lock()
     }
+
+    /// Decides for a stanza to an account that is not in memory.
+    fn decide(&self, slot: u16, address: &BareJid, stanza: &Stanza, options: &Options) -> Unloaded {
+        let summaries = self.summaries.lock();
+        let summary = summaries.get(&slot).and_then(|all| all.get(address));
+        if summary.is_some_and(|it| it.ignores(stanza)) && !options.may_be_elsewhere(address) {
+            return Unloaded::Skip(None);
+        }
+        Unloaded::decide(stanza, options)
+    }
 }
 
 impl EntityRegistry {
     /// A registry with one shard for each executor.
     pub fn new(kind: KindInfo, start: Start, executors: &[Executor]) -> Self {
-        let shard = |executor: &Executor| Shard { executor: executor.clone(), actors: Mutex::default() };
+        let shard = |executor: &Executor| Shard {
+            executor: executor.clone(),
+            actors: Mutex::default(),
+            summaries: Mutex::default(),
+        };
         Self {
             kind,
             start,
@@ -87,6 +109,7 @@ impl EntityRegistry {
             count: AtomicUsize::new(0),
             sessions: AtomicUsize::new(0),
             sleeping_devices: AtomicUsize::new(0),
+            is_check_requested: AtomicBool::new(false),
         }
     }
 
@@ -129,11 +152,12 @@ impl EntityRegistry {
                 if let Call::Input(Input::Stanza(stanza), _) = &call
                     && let Some((options, _)) = checks
                     && self.kind.id == Session::ID
-                    && let Unloaded::Skip(answer) = Unloaded::decide(stanza, options)
+                    && let Unloaded::Skip(answer) = shard.decide(slot, address, stanza, options)
                     && let Call::Input(_, delivery) = call
                 {
                     return Err(Undelivered::Skipped(answer, delivery));
                 }
+                self.forget_summary(slot, address);
                 let mailbox = (self.start)(&shard.executor, address.clone(), slot, None);
                 let sent = mailbox.send(call, bound).map_err(Undelivered::Full);
                 if actors.insert(address.clone(), mailbox).is_none() {
@@ -162,6 +186,7 @@ impl EntityRegistry {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(Recipient::connected) {
+            self.forget_summary(slot, address);
             let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
             if actors.insert(address.clone(), mailbox).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
@@ -173,6 +198,7 @@ impl EntityRegistry {
     pub fn adopt(&self, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
+        self.forget_summary(slot, address);
         let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
         match actors.insert(address.clone(), mailbox) {
             // The received machine is newer than one that was loaded from the store.
@@ -190,16 +216,74 @@ impl EntityRegistry {
         }
     }
 
-    /// Removes an entity if no call waits for it. Returns whether it did.
-    pub fn retire_if_quiet(&self, slot: u16, address: &BareJid) -> bool {
+    /// Removes an entity if no call waits for it. Returns whether it did. `summary` is evaluated under the lock of the shard.
+    pub fn retire_if_quiet(
+        &self,
+        slot: u16,
+        address: &BareJid,
+        summary: impl FnOnce() -> Option<Box<dyn Summary>>,
+    ) -> bool {
         let mut actors = self.shard(slot).actors();
         if !actors.get(address).is_none_or(Recipient::is_empty) {
             return false;
         }
         if actors.remove(address).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
+            let mut summaries = self.shard(slot).summaries.lock();
+            if let Some(summary) = summary() {
+                self.sleeping_devices.fetch_add(summary.devices(), Ordering::Relaxed);
+                summaries.entry(slot).or_default().insert(address.clone(), summary);
+            }
         }
         true
+    }
+
+    /// Removes the summary of an account, because the account can change.
+    pub fn forget_summary(&self, slot: u16, address: &BareJid) {
+        let summary = self.shard(slot).summaries.lock().get_mut(&slot).and_then(|all| all.remove(address));
+        self.uncount(summary.into_iter());
+    }
+
+    /// Removes the summaries of the slots that this node has lost.
+    pub(crate) fn forget_summaries(&self, is_lost: impl Fn(u16) -> bool) {
+        for shard in &self.shards {
+            let lost: Vec<_> = shard.summaries.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
+            self.uncount(lost.into_iter().flat_map(|(_, all)| all.into_values()));
+        }
+    }
+
+    /// Removes the summaries of these accounts, and requests the check that loads them.
+    pub(crate) fn reload_sleeping(&self, is_selected: impl Fn(&BareJid) -> bool) {
+        for shard in &self.shards {
+            for all in shard.summaries.lock().values_mut() {
+                let before = all.len();
+                self.uncount(all.extract_if(|address, _| is_selected(address)).map(|(_, it)| it));
+                if all.len() < before {
+                    self.request_check();
+                }
+            }
+        }
+    }
+
+    fn uncount(&self, summaries: impl Iterator<Item = Box<dyn Summary>>) {
+        for summary in summaries {
+            self.sleeping_devices.fetch_sub(summary.devices(), Ordering::Relaxed);
+        }
+    }
+
+    /// Makes the hourly check of this node's sleeping accounts due now.
+    pub fn request_check(&self) {
+        self.is_check_requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a check was requested since the last call.
+    pub(crate) fn take_check_request(&self) -> bool {
+        self.is_check_requested.swap(false, Ordering::Relaxed)
+    }
+
+    /// See [`Summary::pings`]. An account without a summary gives `None`, too.
+    pub(crate) fn pings(&self, slot: u16, address: &BareJid, date: Timestamp) -> Option<Vec<Stanza>> {
+        self.shard(slot).summaries.lock().get(&slot)?.get(address)?.pings(date)
     }
 
     /// Calls every entity for which the function returns a call.
@@ -221,6 +305,7 @@ impl EntityRegistry {
                 drop(mailbox.send(Call::Discard, usize::MAX));
             }
         }
+        self.forget_summaries(|_| true);
     }
 
     /// The number of entities.
@@ -233,7 +318,7 @@ impl EntityRegistry {
         self.sessions.load(Ordering::Relaxed)
     }
 
-    /// The number of devices that stay in rooms without a session, in all entities.
+    /// The number of devices that stay in rooms without a session, in all entities and summaries.
     pub fn sleeping_devices(&self) -> usize {
         self.sleeping_devices.load(Ordering::Relaxed)
     }

@@ -14,6 +14,7 @@ mod reload;
 mod requests;
 mod restart;
 pub(crate) mod sites;
+mod sleeping;
 mod status;
 mod tasks;
 

@@ -394,6 +394,7 @@ impl RepairTask {
             self.refreshes.retain(|(_, address)| !refresh.has_sender(address));
             self.refreshes.extend(repairs.senders_in::<Room>(refresh));
             self.refreshes.extend(repairs.senders_in::<Session>(refresh));
+            repairs.kinds.of::<Session>().request_check();
         }
         if let Some(since) = work.probes_since {
             self.probes_since = self.probes_since.min(since);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix::{ActorContext, AsyncContext, Context};
+use muster_cluster::Slot;
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, State};
@@ -27,7 +28,7 @@ impl<M: EntityKind> EntityActor<M> {
                 {
                     return owner.after_step(ctx);
                 }
-                if owner.context.kinds.of::<M>().retire_if_quiet(owner.slot, &owner.address) {
+                if owner.retire_if_quiet() {
                     owner.replica.end::<M>(&owner.context, &owner.address);
                     owner.state = State::Gone;
                     ctx.stop();
@@ -36,6 +37,15 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             });
         }
+    }
+
+    /// Replaces the entity with its summary, unless a call waits.
+    fn retire_if_quiet(&self) -> bool {
+        let State::Ready(machine) = &self.state else { return false };
+        let (context, address) = (&self.context, &self.address);
+        let summary = machine.sleep_summary(&context.features);
+        let still_ours = || context.membership.owns(M::ROLE, Slot(self.slot));
+        context.kinds.of::<M>().retire_if_quiet(self.slot, address, || summary.filter(|_| still_ours()))
     }
 
     /// Whether the entity can be removed from memory without a loss.

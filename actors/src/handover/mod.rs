@@ -72,6 +72,9 @@ impl NodeContext {
         let may_be_lost = self.may_lack_replicas(old.view(), &diff);
         let lost = if may_be_lost { self.inspect_inherited_slots(&diff, new.epoch()) } else { None };
         self.change_table(&new, &diff.dead);
+        for registry in self.kinds.iter() {
+            registry.forget_summaries(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
+        }
         self.resume_pending(&promoted);
         if let Some(lost) = lost {
             self.announce_lost_state(lost);

@@ -19,6 +19,7 @@ use muster_cluster::Role;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Input, Machine, Step};
 use muster_proto::options::Options;
+use muster_proto::session::sleeping::Summary;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +80,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// The number of devices that stay in rooms without a session, for operators.
     fn sleeping_devices(&self, _features: &Features) -> usize {
         0
+    }
+
+    /// The facts that the registry keeps after this idle entity has left memory.
+    fn sleep_summary(&self, _features: &Features) -> Option<Box<dyn Summary>> {
+        None
     }
 
     /// The connections of the entity, for traces.

@@ -6,6 +6,7 @@ use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Machine, Step};
 use muster_proto::options::Options;
+use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::Stanza;
 
@@ -37,6 +38,10 @@ impl EntityKind for Session {
 
     fn sleeping_devices(&self, features: &Features) -> usize {
         features.sleeping_devices(self)
+    }
+
+    fn sleep_summary(&self, features: &Features) -> Option<Box<dyn Summary>> {
+        (features.sleep_hooks()?.summary)(self)
     }
 
     fn peers(&self) -> Vec<Peer<'_>> {

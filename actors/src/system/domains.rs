@@ -23,6 +23,7 @@ impl System {
                 .then(|| Call::Input(Input::Shutdown, DeliveryContext::default()))
         };
         self.context.kinds.of::<Session>().call_each(close);
+        self.context.kinds.of::<Session>().reload_sleeping(|address| close(address).is_some());
         self.context.kinds.of::<Room>().call_each(close);
     }
 

@@ -18,7 +18,6 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::System;
-use super::restart::load_account;
 use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
@@ -120,6 +119,8 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             reload_all::<PubsubNode>(&context).await;
             reload_all::<Room>(&context).await;
             reload_all::<Session>(&context).await;
+            context.kinds.of::<Session>().forget_summaries(|_| true);
+            context.kinds.of::<Session>().request_check();
         }
         Ok(Next::Interval)
     });
@@ -156,10 +157,6 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
     if timeout(REST_TIME_MAX, ended).await.is_err() {
         tracing::warn!(jid = %context.redacted(address), "an entity is reloaded with unfinished work");
         call(Call::Evict);
-    }
-    // The timers of sleeping devices run only in memory.
-    if M::IS_ACCOUNT {
-        load_account(context, address.clone());
     }
 }
 

@@ -1,33 +1,25 @@
-//! The stop and the start of a whole cluster: rooms tell their external occupants, and accounts check their rooms.
+//! The stop of a whole cluster: rooms tell their external occupants.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use muster_proto::component::Component;
 use muster_proto::machine::Input;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
-use muster_proto::session::offline::SLEEPING;
-use muster_proto::stanza::{IqType, Stanza};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::System;
 use crate::call::Call;
 use crate::completion::DeliveryContext;
-use crate::context::NodeContext;
 use crate::kinds::EntityKind;
 use crate::router::entity_requests::until_safe;
 
 /// The time that other servers and components have to confirm the last presences of rooms.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(5);
-/// The interval between two steps of either task.
+/// The interval between two counts of the unconfirmed presences.
 const STEP: Duration = Duration::from_millis(100);
-/// The accounts that a node loads in one step: 200 in a second.
-const ACCOUNTS_PER_STEP: usize = 20;
-/// The pause after a failed query to the store.
-const RETRY: Duration = Duration::from_secs(5);
 
 impl System {
     /// If this is the last node, rooms remove the occupants of other servers and components, and tell them why. Waits until
@@ -77,34 +69,4 @@ impl System {
         }
         sum
     }
-
-    /// Loads the accounts with sleeping devices at a limited rate, so that their timers run after a restart of all nodes.
-    ///
-    /// Each starting node goes through all of them, because slots move while other nodes start.
-    pub async fn load_sleeping_accounts(&self) {
-        for domain in self.options().domains.iter() {
-            let mut pages = SLEEPING.pages(&domain.name, ACCOUNTS_PER_STEP);
-            loop {
-                if self.is_ready().is_err() {
-                    sleep(STEP).await;
-                    continue;
-                }
-                let Ok(page) = pages.next_names(&*self.context.storage).await else {
-                    sleep(RETRY).await;
-                    continue;
-                };
-                let Some(accounts) = page else { break };
-                for account in accounts {
-                    load_account(&self.context, account);
-                }
-                sleep(STEP).await;
-            }
-        }
-    }
-}
-
-/// Starts the entity of an account. An account ignores an answer that it has not asked for.
-pub(super) fn load_account(context: &Arc<NodeContext>, account: BareJid) {
-    let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
-    context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
 }

@@ -66,8 +66,7 @@ fn every_task_runs_again_after_a_panic() {
     let running = eventually(|| {
         let running = Vec::from_iter(tasks.status().into_iter().filter(|task| task.running > 0));
         let has = |name: &str| running.iter().any(|task| task.name == name);
-        let is_settled =
-            has("site-listener") && has("directories") && !has("join") && !has("sleeping-accounts");
+        let is_settled = has("site-listener") && has("directories") && !has("join");
         is_settled.then(|| running.clone()).ok_or(format!("{running:?}"))
     });
     let (critical, others): (Vec<_>, Vec<_>) = running.into_iter().partition(|task| task.critical);

@@ -14,6 +14,7 @@ use crate::registries::Registries;
 use crate::room::affiliations::Affiliation;
 use crate::room::{AFFILIATIONS, MEMBERSHIPS, Room};
 use crate::session::roster::ROSTER;
+use crate::session::sleeping;
 use crate::store::{Store, StoreError, Write, table};
 
 table! {
@@ -42,7 +43,8 @@ pub(crate) fn confirmation(account: &BareJid, holder: &BareJid) -> Write {
     REFERENCES.remove(account, holder.as_str())
 }
 
-/// The writes that index all rights that a stored account or room gives. `room` is the state of a room that moves with occupants.
+/// The writes that index all rights that a stored account or room gives, and its sleeping devices.
+/// `room` is the state of a room that moves with occupants.
 ///
 /// # Errors
 /// The store failed. A damaged value is only logged, because it moves as it is.
@@ -61,6 +63,7 @@ pub async fn of_holder(
     all.retain(|(account, _)| account != holder && is_local(account, registries));
     let mut writes: Vec<_> =
         all.iter().map(|(account, reason)| write(account, holder, reason, true)).collect();
+    writes.extend(states.json(sleeping::STATE_NAME).map(|_| sleeping::index_write(holder, true)));
     for (name, value) in AFFILIATIONS.table.map().all(holder).read(store).await? {
         let entry = AFFILIATIONS.decode_value(holder.as_str(), &name, value).ok().flatten();
         let is_member = entry.is_none_or(|entry| entry.affiliation > Affiliation::None);

@@ -12,6 +12,7 @@ use crate::form::Form;
 use crate::host::Host;
 use crate::machine::Env;
 use crate::options::Domain;
+use crate::session::sleeping::SleepHooks;
 use crate::session::{Resource, Session};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
 use crate::store::Write;
@@ -97,7 +98,7 @@ pub struct Hooks {
     hidden_resources: Option<fn(&Session) -> Vec<FullJid>>,
     withholds: Vec<fn(&Session, &Stanza, &Env<'_>) -> bool>,
     inactive: Vec<fn(&Resource) -> bool>,
-    sleeping: Option<fn(&Session) -> usize>,
+    sleeping: Option<SleepHooks>,
     external_filters: Vec<OnExternal>,
     component_greetings: Vec<OnComponentOpened>,
     nodes: Vec<(&'static str, NodeHooks)>,
@@ -221,9 +222,9 @@ impl Hooks {
         self.inactive.push(is_inactive);
     }
 
-    /// Counts the devices that stay in rooms without a session, for operators.
-    pub fn sleeping_devices(&mut self, count: fn(&Session) -> usize) {
-        self.sleeping = Some(count);
+    /// Registers the feature that keeps devices in rooms without a session.
+    pub fn sleeping_devices(&mut self, hooks: SleepHooks) {
+        self.sleeping = Some(hooks);
     }
 
     /// Adds stanzas that each new connection of a component gets. The argument is the domain of the component.
@@ -331,7 +332,12 @@ impl Features {
 
     /// The number of the account's devices that stay in rooms without a session.
     pub fn sleeping_devices(&self, session: &Session) -> usize {
-        self.hooks.sleeping.map_or(0, |count| count(session))
+        self.hooks.sleeping.map_or(0, |hooks| (hooks.count)(session))
+    }
+
+    /// The functions of the feature that keeps devices in rooms, if it is enabled.
+    pub fn sleep_hooks(&self) -> Option<SleepHooks> {
+        self.hooks.sleeping
     }
 
     /// Answers a request; `None` if no feature does.

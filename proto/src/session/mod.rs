@@ -24,6 +24,7 @@ mod resume;
 pub mod roster;
 mod shared_groups;
 mod site_repair;
+pub mod sleeping;
 pub mod strangers;
 pub mod stream_management;
 mod subscribing;
@@ -249,6 +250,7 @@ impl Machine for Session {
             Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, step),
             Input::Reattach { sid, socket, last_written } => self.reattach(sid, socket, last_written, step),
             Input::Closed { socket, resumable } => self.closed(socket, resumable, step),
+            Input::Stanza(stanza) if self.is_check_request(&stanza) => self.check_sleeping_devices(step),
             Input::Stanza(stanza) => self.receive_or_hold(stanza, step),
             Input::GroupsChanged => self.follow_groups(step),
             Input::Repair(repair) => self.repair(repair, step),

@@ -19,10 +19,7 @@ crate::store::table! {
     owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
     /// The accounts with messages in [`OFFLINE`].
     pub WAITING: Map<BareJid, ()> = "waiting", Codec::EMPTY,
-    owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [Paged];
-    /// The accounts with devices that stay in rooms.
-    pub SLEEPING: Map<BareJid, ()> = "sleeping", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Yes, readers: None, damaged: Skip
+    owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [Paged]
 }
 
 /// The state of the stored messages of an account.

@@ -1,7 +1,7 @@
 //! Stanzas for an account that is not in memory. Most contacts are offline, and the traffic of the others must not load them.
 //!
 //! Such an account has no client. Presence of other servers and of rooms loads it, because the account stores the capabilities of
-//! remote contacts and the rooms of sleeping devices.
+//! remote contacts and the rooms of sleeping devices. A [`Summary`](super::sleeping::Summary) avoids most loads by rooms.
 
 use jid::Jid;
 

@@ -350,7 +350,9 @@ impl World {
             assert!(steps < 100_000, "this never ends");
             self.step(event);
         }
-        self.sessions.retain(|_, replicated| !replicated.machine().is_idle());
+        // The date stands still, so a reloaded account would give the number of a sleeping session to a new one.
+        let features = &self.features;
+        self.sessions.retain(|_, it| !it.machine().is_idle() || features.sleeping_devices(it.machine()) > 0);
         self.rooms.retain(|_, replicated| !replicated.machine().is_idle());
         self.external.remove_idle();
         self.hosts.retain(|_, replicated| !replicated.machine().is_idle());

@@ -149,8 +149,7 @@ async fn start_tasks(
     crate::runtime::retention::start(system.clone());
     crate::runtime::resources::watch(system.clone(), config.node.data.clone());
     system.maintain_lists();
-    let loader = system.clone();
-    shared.tasks.serve("sleeping-accounts", async move || loader.load_sleeping_accounts().await);
+    system.check_sleeping_accounts();
     if let Some(file) = &config.cluster.members_file {
         members_file::remove_unlisted(system.clone(), file.clone());
     }

@@ -7,6 +7,7 @@
 pub(super) mod mentions;
 mod occupancies;
 mod stored;
+mod summary;
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ use jid::{BareJid, FullJid, Jid};
 use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
 use muster_proto::machine::{ClusterTime, Timestamp};
 use muster_proto::ns;
+use muster_proto::session::sleeping::{self, SleepHooks};
 use muster_proto::session::{self, Resource, Session, gone_presence};
 use muster_proto::site::repair::{SLEEPER_CHECK_ID, check, is_check};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
@@ -25,10 +27,6 @@ use super::push;
 
 /// The time for which a device stays in a room after its session: 14 days.
 const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
-/// The interval at which the server checks that a sleeping device is still in its rooms: one hour.
-const CHECK_MILLIS: u64 = 3_600_000;
-/// The time after the loading of an account in which its first check begins.
-const FIRST_CHECK_MILLIS: u64 = 60_000;
 /// The time in which a device that is online again must join a room, or it leaves that room.
 const REJOIN_MILLIS: u64 = 60_000;
 /// The ended sessions of one account that stay in their rooms. A new one takes the place of the oldest.
@@ -57,8 +55,6 @@ struct Sleeper {
 /// The next actions for a sleeper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
-    /// The time of the next self-pings. Zero: the sleeper was just loaded from the store.
-    check_at: ClusterTime,
     /// While the device is online: the time at which it leaves the rooms that it has not joined again.
     leave_at: Option<ClusterTime>,
     /// Since the last self-pings, the device was woken because it lost a room.
@@ -79,7 +75,7 @@ enum Change {
 
 impl State for Sleepers {
     type Change = Change;
-    const NAME: &'static str = "sleepers";
+    const NAME: &'static str = sleeping::STATE_NAME;
 
     fn apply(&mut self, change: Change) {
         match change {
@@ -97,8 +93,7 @@ impl State for Sleepers {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        let times = |it: &Sleeper| std::iter::once(it.schedule.check_at).chain(it.schedule.leave_at);
-        self.0.iter().flat_map(times).min()
+        self.0.iter().filter_map(|it| it.schedule.leave_at).min()
     }
 }
 
@@ -132,10 +127,7 @@ impl Feature for Sleep {
         hooks.state::<Occupancies>();
         hooks.state::<Sleepers>();
         hooks.state::<stored::NextWrite>();
-        hooks.sleeping_devices(|session| match sleepers(session) {
-            [] => 0,
-            all => all.iter().map(|sleeper| sleeper.registration).collect::<BTreeSet<_>>().len(),
-        });
+        hooks.sleeping_devices(SleepHooks { count, summary: summary::of, check: on_check });
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, |cx, event| {
             let Event::Sent(stanza) = event else { return };
@@ -168,6 +160,13 @@ fn sleepers(session: &Session) -> &[Sleeper] {
     session.features.get::<Sleepers>().map_or(&[], |sleepers| &sleepers.0)
 }
 
+fn count(session: &Session) -> usize {
+    match sleepers(session) {
+        [] => 0,
+        all => all.iter().map(|sleeper| sleeper.registration).collect::<BTreeSet<_>>().len(),
+    }
+}
+
 fn find(session: &Session, sid: u64) -> Option<&Sleeper> {
     sleepers(session).iter().find(|sleeper| sleeper.sid == sid)
 }
@@ -179,7 +178,7 @@ fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64>
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
 fn on_session_closing(cx: &mut Cx<'_, '_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let Some(mut sleeper) = Sleeper::of(cx.session, client, cx.step.date) else {
+    let Some(sleeper) = Sleeper::of(cx.session, client, cx.step.date) else {
         // The store may have the client with rooms that it has left.
         if client.features.get::<Occupancies>().is_some()
             && push::registration_of(cx.session, client).is_some()
@@ -198,11 +197,29 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
         let oldest = sleepers(cx.session)[0].sid;
         leave_all(cx, oldest);
     }
-    // The random part spreads the checks of devices that lost their connections together.
-    sleeper.schedule.check_at =
-        ClusterTime(cx.step.now.0 + CHECK_MILLIS - cx.step.random % (CHECK_MILLIS / 2));
     cx.change::<Sleepers>(&Change::Add(sleeper));
     stored::write(cx);
+}
+
+/// The hourly check: ends the sleepers whose time has passed, and asks the rooms of the others.
+fn on_check(cx: &mut Cx<'_, '_>) {
+    if sleepers(cx.session).is_empty() && cx.session.resources.is_empty() {
+        return cx.step.persist(vec![sleeping::index_write(&cx.session.address, false)]);
+    }
+    reconcile(cx);
+    for sid in select(cx.session, |_| true) {
+        let Some(sleeper) = find(cx.session, sid) else { continue };
+        sleeper.occupancies.addresses().for_each(|address| cx.step.route(self_ping(&sleeper.jid, address)));
+        let schedule = sleeper.schedule;
+        if schedule.is_woken {
+            cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: false, ..schedule }));
+        }
+    }
+}
+
+/// Asks a room whether the device still has this occupant address (XEP-0410).
+fn self_ping(device: &FullJid, occupant: FullJid) -> Stanza {
+    Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING))).with_from(device.clone()).with_to(occupant)
 }
 
 /// Checks that the sleepers are still in their rooms at another site. A room answers only if it has lost one.
@@ -249,16 +266,6 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
             wake(cx, sid);
             leave_all(cx, sid);
             continue;
-        }
-        if schedule.check_at == ClusterTime::default() {
-            // One message of a room can load thousands of accounts.
-            schedule.check_at = ClusterTime(now.0 + cx.step.random % FIRST_CHECK_MILLIS);
-        } else if schedule.check_at <= now {
-            let ping = Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING)));
-            let ping = ping.with_from(sleeper.jid.clone());
-            sleeper.occupancies.addresses().for_each(|address| cx.step.route(ping.clone().with_to(address)));
-            let delay = CHECK_MILLIS.min(sleeper.until.0 - cx.step.date.0);
-            (schedule.check_at, schedule.is_woken) = (ClusterTime(now.0 + delay), false);
         }
         if schedule != sleeper.schedule {
             cx.change::<Sleepers>(&Change::Schedule(sid, schedule));

@@ -103,7 +103,7 @@ impl Options {
     }
 
     /// Whether the stored record of an address can name another home, because this node knows no record with this site.
-    pub(crate) fn may_be_elsewhere(&self, address: &BareJid) -> bool {
+    pub fn may_be_elsewhere(&self, address: &BareJid) -> bool {
         self.sites.is_enabled()
             && self.sites.table().is_some_and(|table| {
                 let record = self.sites.homes().get(address.as_str());

@@ -63,6 +63,7 @@ async fn replace_owner(scene: &FaultTargets, is_killed: bool) {
     sleep(Duration::from_secs(8)).await;
     scene.nodes.start(place);
     wait_ready(&scene.nodes, place).await;
+    scene.nodes.spawn(place, async |system| system.check_sleeping_accounts());
     sleep(Duration::from_secs(8)).await;
 }
 
@@ -76,21 +77,52 @@ async fn friend(scene: &FaultTargets) -> Connection {
     friend
 }
 
+/// The phone joins both rooms and ends its session. Returns the stanzas that the other server gets.
+async fn fall_asleep(scene: &FaultTargets, mut clients: Vec<Connection>) -> UnboundedReceiver<Element> {
+    (0..3).for_each(|place| scene.nodes.spawn(place, async |system| system.check_sleeping_accounts()));
+    let (sender, mut far) = unbounded_channel();
+    scene.network.listen(OUTSIDE, Port::Servers);
+    spawn_local(listen(scene.clone(), sender));
+    ask(&mut clients[1], "", "<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'/>").await;
+    enter_room(&mut clients).await;
+    clients[1].send(&format!("<presence to='{FAR_ROOM}/1'>{JOIN}</presence>")).await.unwrap();
+    far_gets(&mut far, "<presence").await;
+    let x = "<x xmlns='http://jabber.org/protocol/muc#user'><status code='100'/><status code='110'/></x>";
+    far_sends(scene, &format!("<presence from='{FAR_ROOM}/1' to='{ACCOUNT}/r'>{x}</presence>")).await;
+    wait_for(&mut clients[1], FAR_ROOM).await;
+    drop(clients);
+    sleep(Duration::from_secs(2)).await;
+    far
+}
+
+#[test]
+fn a_sleeping_account_leaves_memory_and_its_room_loads_it_only_for_a_notification() {
+    on_three_nodes(0, 2, 5, async |scene, clients| {
+        let mut far = fall_asleep(&scene, clients).await;
+        // The account stays while it must recognise repeated inputs.
+        sleep(Duration::from_secs(700)).await;
+        let mut queries = Vec::new();
+        for room in [FAR_ROOM, "other@mantua.lit"] {
+            let before = scene.store.queries();
+            for _ in 0..20 {
+                far_sends(&scene, &format!("<presence from='{room}/host' to='{ACCOUNT}/r'/>")).await;
+                sleep(Duration::from_secs(15)).await;
+            }
+            queries.push(scene.store.queries() - before);
+        }
+        assert!(queries[0] + 10 <= queries[1], "only an unknown room loads the account: {queries:?}");
+        skip_with_deadlines(DAY);
+        far_gets(&mut far, "id='sleep-ping'").await;
+        let head = format!("from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'");
+        far_sends(&scene, &format!("<message {head}><body>supper</body></message>")).await;
+        is_notified(&scene, &mut far).await;
+    });
+}
+
 #[test]
 fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() {
-    on_three_nodes(0, 2, 5, async |scene, mut clients| {
-        let (sender, mut far) = unbounded_channel();
-        scene.network.listen(OUTSIDE, Port::Servers);
-        spawn_local(listen(scene.clone(), sender));
-        ask(&mut clients[1], "", "<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'/>").await;
-        enter_room(&mut clients).await;
-        clients[1].send(&format!("<presence to='{FAR_ROOM}/1'>{JOIN}</presence>")).await.unwrap();
-        far_gets(&mut far, "<presence").await;
-        let x = "<x xmlns='http://jabber.org/protocol/muc#user'><status code='100'/><status code='110'/></x>";
-        far_sends(&scene, &format!("<presence from='{FAR_ROOM}/1' to='{ACCOUNT}/r'>{x}</presence>")).await;
-        wait_for(&mut clients[1], FAR_ROOM).await;
-        drop(clients);
-        sleep(Duration::from_secs(2)).await;
+    on_three_nodes(0, 2, 5, async |scene, clients| {
+        let mut far = fall_asleep(&scene, clients).await;
 
         for is_killed in [true, false] {
             skip_with_deadlines(3 * DAY);

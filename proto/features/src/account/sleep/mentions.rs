@@ -17,6 +17,13 @@ pub(crate) fn is_mentioned(message: &Stanza, account: &BareJid, room: &BareJid, 
     })
 }
 
+/// A test without parsing. `false`: [`is_mentioned`] is false, too.
+pub(super) fn may_be_mentioned(message: &Stanza, nick: &str) -> bool {
+    let xml = String::from_utf8_lossy(&message.inner).to_lowercase();
+    nick.contains(['<', '>', '&', '\'', '"'])
+        || [nick.to_lowercase().as_str(), "mention", "&#", "<!["].iter().any(|text| xml.contains(*text))
+}
+
 /// The address that a reference of type `mention` names.
 fn referenced(child: &Element) -> Option<Jid> {
     let is_mention = child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
@@ -70,6 +77,7 @@ mod tests {
         ] {
             let message = stanza(&format!("<message type='groupchat'>{content}</message>"));
             assert_eq!(is_mentioned(&message, &account, &room, nick), expected, "{nick} in {content}");
+            assert!(!expected || may_be_mentioned(&message, nick), "{nick} in {content}");
         }
     }
 }

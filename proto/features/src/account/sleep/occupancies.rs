@@ -26,7 +26,7 @@ const PROBE_ID: &str = "sleep-probe";
 pub(super) struct Occupancy {
     pub(super) nick: String,
     /// The room is members-only or non-anonymous.
-    is_private: bool,
+    pub(super) is_private: bool,
 }
 
 /// The rooms of a device.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::machine::{Input, Order};
 use muster_proto::sasl::Credentials;
-use muster_proto::session::offline::SLEEPING;
 
 use super::tests::*;
 use super::*;
@@ -20,6 +19,11 @@ fn joined(settings: &[(&str, &str)]) -> (Scene, Client) {
     let phone = scene.phone(PHONE);
     scene.join(phone, HALL, "Jul");
     (scene, phone)
+}
+
+fn is_listed(scene: &Scene) -> bool {
+    let mut names = (0..sleeping::PARTITIONS).map(sleeping::partition_name);
+    names.any(|name| scene.world.store.has(sleeping::SLEEPING.name, &name))
 }
 
 /// Only the store remains. Then Romeo joins again.
@@ -42,6 +46,7 @@ fn local_rooms_notify_at_once_after_a_restart() {
                 restart(&mut scene);
                 assert_eq!([scene.say("supper"), scene.say("Jul!")], [each, 1], "{settings:?} {state}");
                 scene.world.wait(2 * 3_600);
+                scene.check();
                 assert_eq!((scene.pushes().len(), scene.occupants()), (0, vec![PHONE.into()]), "{state}");
             }
         }
@@ -88,12 +93,12 @@ fn a_phone_that_has_left_does_not_return_with_a_restart() {
     for (name, end) in ends {
         let (mut scene, phone) = joined(PRIVATE);
         scene.world.wait(5);
-        assert!(scene.world.store.has(SLEEPING.name, "capulet.lit"));
+        assert!(is_listed(&scene));
         end(&mut scene, phone);
         scene.world.wait(5);
         restart(&mut scene);
         assert_eq!((scene.occupants().len(), scene.say("Jul")), (0, 0), "{name}");
-        assert!(!scene.world.store.has(SLEEPING.name, "capulet.lit"), "{name}");
+        assert!(!is_listed(&scene), "{name}");
     }
 }
 
@@ -124,8 +129,7 @@ fn a_phone_that_wakes_after_a_restart_has_its_occupant_id_and_the_whole_room() {
 fn a_loaded_account_wakes_the_phone_if_its_temporary_room_has_ended() {
     let mut scene = Scene::asleep(&[("persistentroom", "0")]);
     scene.world.lose(Arc::new(|_| true));
-    scene.world.arrives(&format!("<iq from='capulet.lit' to='{JULIET}' type='result' id='load'/>"));
-    scene.world.wait(60);
+    scene.check();
     assert_eq!((scene.pushes().is_empty(), scene.sleeping()), (false, 0));
 }
 

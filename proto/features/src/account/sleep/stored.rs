@@ -7,7 +7,7 @@ use jid::BareJid;
 use muster_proto::hooks::{Cx, FEATURES, State};
 use muster_proto::machine::ClusterTime;
 use muster_proto::ns;
-use muster_proto::session::offline::SLEEPING;
+use muster_proto::session::sleeping::index_write;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,7 @@ pub(super) fn write_later(cx: &mut Cx<'_, '_>) {
     }
 }
 
-/// Writes all sleepers, and the entry by which a starting node finds the account.
+/// Writes all sleepers, and the entry by which the hourly check finds the account.
 pub(super) fn write(cx: &mut Cx<'_, '_>) {
     if next_write(cx).is_some() {
         cx.change::<NextWrite>(&None);
@@ -60,15 +60,14 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
     let all = sleepers(session).iter().cloned().chain(clients);
     let all = Sleepers(all.map(|sleeper| Sleeper { schedule: Schedule::default(), ..sleeper }).collect());
     let account = session.address.clone();
-    let domain = account.domain().as_str();
     if all.0.is_empty() {
         return cx
             .step
-            .persist(vec![FEATURES.remove(&account, Sleepers::NAME), SLEEPING.remove(domain, &account)]);
+            .persist(vec![FEATURES.remove(&account, Sleepers::NAME), index_write(&account, false)]);
     }
     let json = serde_json::to_string(&all).expect("a sleeper is plain data");
     cx.session.charge_work((json.len() / BYTES_PER_POINT) as u64, cx.step);
-    cx.step.persist(vec![FEATURES.set(&account, Sleepers::NAME, &json), SLEEPING.set(domain, &account, &())]);
+    cx.step.persist(vec![FEATURES.set(&account, Sleepers::NAME, &json), index_write(&account, true)]);
 }
 
 /// Asks a room to keep this client through a restart, if the room is local.

@@ -1,5 +1,5 @@
 use muster_proto::accounts::Revocation;
-use muster_proto::machine::{Input, Order, SessionRequest};
+use muster_proto::machine::{Input, Machine, Order, SessionRequest};
 use muster_proto::session::SmEvent;
 use muster_proto::xml::Build;
 
@@ -109,6 +109,12 @@ impl Scene {
 
     pub(super) fn sleeping(&self) -> usize {
         self.world.session(JULIET).map_or(0, |session| self.world.features.sleeping_devices(session))
+    }
+
+    /// The hourly check of the account's owner.
+    pub(super) fn check(&mut self) {
+        let request = sleeping::check_request(&JULIET.parse().unwrap());
+        self.world.session_input(JULIET, Input::Stanza(request));
     }
 
     /// The stanzas for other servers since the last call.
@@ -388,8 +394,10 @@ fn each_end_of_the_sleep_leaves_no_occupant_and_no_state() {
 fn the_sleep_ends_after_14_days_with_a_silent_notification() {
     let mut scene = Scene::asleep(PRIVATE);
     scene.world.wait(14 * DAY - 200);
+    scene.check();
     assert_eq!((scene.say("supper"), scene.sleeping()), (1, 1));
     scene.world.wait(200);
+    scene.check();
     let pushes = scene.pushes();
     assert!(pushes.len() == 1 && !pushes[0].contains("last-message-body"), "{pushes:?}");
     assert_eq!((scene.occupants().len(), scene.sleeping()), (0, 0));
@@ -437,7 +445,7 @@ fn a_phone_leaves_a_blocked_room_and_the_other_occupants_see_that() {
     let desk = scene.world.enter("juliet@capulet.lit/desk");
     let block = format!("<block xmlns='{}'><item jid='{INN}'/></block>", ns::BLOCKING);
     scene.world.says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
-    scene.world.wait(3_600);
+    scene.check();
     let gone = scene.world.outside.pop().unwrap();
     assert_eq!((gone.kind, scene.sleeping()), (Kind::Presence(PresenceType::Unavailable), 0));
     // Prosody repeats the id for all occupants.
@@ -454,7 +462,7 @@ fn a_phone_that_has_lost_a_room_by_a_fault_is_woken() {
         [(NotAcceptable, true), (RemoteServerNotFound, false), (ServiceUnavailable, false)]
     {
         let mut scene = Scene::asleep_at_the_inn();
-        scene.world.wait(3_600);
+        scene.check();
         let ping = scene.world.outside.remove(0);
         scene.world.arrives_stanza(ping.error(condition).unwrap());
         assert_eq!(
@@ -483,5 +491,38 @@ fn the_rule_of_the_app_for_a_room_replaces_that_of_the_server() {
         scene.join(phone, HALL, "Jul");
         scene.world.closes(phone);
         assert_eq!([scene.say("Supper"), scene.say("Jul")], expected, "{allow}");
+    }
+}
+
+#[test]
+fn a_sleeping_account_is_idle_and_its_summary_ignores_only_stanzas_without_an_effect() {
+    let status = format!("<x xmlns='{}'><status code='104'/></x>", ns::MUC_USER);
+    let lost = format!("<error type='cancel'><not-acceptable xmlns='{}'/></error>", ns::STANZAS);
+    let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
+    for (settings, is_public) in [(PUBLIC, true), (PRIVATE, false)] {
+        let mut scene = Scene::asleep(settings);
+        scene.pushes();
+        scene.world.wait(2 * DAY);
+        let session = scene.world.session(JULIET).unwrap();
+        assert!(session.is_idle());
+        let summary = summary::of(session).unwrap();
+        for (name, sender, attributes, content, is_ignored) in [
+            ("message", "/Romeo", "type='groupchat'", "<body>July</body>", is_public),
+            ("message", "/Romeo", "type='groupchat'", "<body>JUL!</body>", false),
+            ("message", "/Romeo", "type='groupchat'", typing, true),
+            ("message", ".example/Romeo", "type='groupchat'", typing, false),
+            ("message", "/Romeo", "type='chat'", "<body>Hist!</body>", false),
+            ("message", "", "type='groupchat'", status.as_str(), false),
+            ("presence", "/Romeo", "", "", true),
+            ("presence", "/Romeo", "type='unavailable'", "", true),
+            ("presence", "/Jul", "type='unavailable'", "", false),
+            ("iq", "/Jul", "type='result' id='sleep-ping'", "", true),
+            ("iq", "/Jul", "type='error' id='sleep-ping'", lost.as_str(), false),
+        ] {
+            let xml = format!("<{name} from='{HALL}{sender}' to='{PHONE}' {attributes}>{content}</{name}>");
+            assert_eq!(summary.ignores(&muster_proto::testing::stanza(&xml)), is_ignored, "{xml}");
+        }
+        let pings = |days: u64| summary.pings(Timestamp(scene.world.now.0 + days * DAY * 1_000));
+        assert_eq!([11, 12].map(|days| pings(days).map(|all| all.len())), [Some(1), None]);
     }
 }

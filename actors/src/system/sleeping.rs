@@ -1,0 +1,160 @@
+//! Checks the sleeping accounts of this node's slots: see [`muster_proto::session::sleeping`].
+//!
+//! A slot is due once an hour. It is also due when this node gets it, because its accounts may have lost their rooms in a restart.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_cluster::{Role, Slot};
+use muster_proto::hooks::FEATURES;
+use muster_proto::machine::ClusterTime;
+use muster_proto::session::Session;
+use muster_proto::session::sleeping::{self, PARTITIONS, SLEEPING, UNINDEXED};
+use muster_proto::store::{Store, StoreError};
+use tokio::time::sleep;
+
+use super::System;
+use crate::completion::DeliveryContext;
+use crate::context::NodeContext;
+use crate::tasks::Next;
+
+/// The interval at which a node looks for due slots. That needs no query.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The time between two checks of a slot: one hour.
+const CHECK_MILLIS: u64 = 3_600_000;
+/// The number of accounts in one query.
+const PAGE_SIZE: usize = 64;
+/// The pause for an account that does its own check: 200 in a second.
+const LOAD_PAUSE: Duration = Duration::from_millis(5);
+/// The pause for an account whose summary is enough: 500 in a second.
+const PING_PAUSE: Duration = Duration::from_millis(2);
+
+/// The last check of one partition of the index.
+#[derive(Clone, Default)]
+struct LastCheck {
+    /// The time at which all slots are due again.
+    expires: ClusterTime,
+    /// The incarnation of this node.
+    node: u64,
+    epoch: u64,
+    /// The slots that this node owned.
+    slots: BTreeSet<u16>,
+}
+
+impl System {
+    /// Starts the task that checks the rooms and the deadlines of sleeping devices.
+    pub fn check_sleeping_accounts(&self) {
+        let (system, mut is_indexed) = (self.clone(), false);
+        let mut checks = vec![LastCheck::default(); usize::from(PARTITIONS)];
+        self.tasks().every("sleeping-accounts", INTERVAL, async move || {
+            let context = &system.context;
+            if system.is_ready().is_err() {
+                return Ok(Next::Interval);
+            }
+            if !is_indexed {
+                index_old_entries(context).await?;
+                is_indexed = true;
+            }
+            if context.kinds.of::<Session>().take_check_request() {
+                checks.fill(LastCheck::default());
+            }
+            for (partition, last) in (0..PARTITIONS).zip(checks.iter_mut()) {
+                check_partition(context, partition, last).await?;
+            }
+            Ok(Next::Interval)
+        });
+    }
+}
+
+/// Moves the entries of an old backup to the index.
+async fn index_old_entries(context: &NodeContext) -> Result<(), StoreError> {
+    let store = &*context.storage;
+    for domain in context.options.domains.iter() {
+        let mut pages = UNINDEXED.pages(&domain.name, 16 * PAGE_SIZE);
+        while let Some(accounts) = pages.next_names(store).await? {
+            Store::write(store, accounts.iter().map(|it| sleeping::index_write(it, true)).collect()).await?;
+            Store::write(store, accounts.iter().map(|it| UNINDEXED.remove(&domain.name, it)).collect())
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the due slots of a partition.
+async fn check_partition(
+    context: &Arc<NodeContext>,
+    partition: u16,
+    last: &mut LastCheck,
+) -> Result<(), StoreError> {
+    let (now, node, epoch) = (context.now(), context.membership.me(), context.membership.epoch());
+    if last.expires <= now || last.node != node {
+        *last = LastCheck { expires: ClusterTime(now.0 + CHECK_MILLIS), node, ..LastCheck::default() };
+    }
+    if last.epoch == epoch {
+        return Ok(());
+    }
+    let owns = |slot: u16| context.membership.owns(Role::Sessions, Slot(slot));
+    let own: BTreeSet<u16> = sleeping::partition_slots(partition).filter(|slot| owns(*slot)).collect();
+    let mut due = &own - &last.slots;
+    let mut pages = SLEEPING.pages(sleeping::partition_name(partition), PAGE_SIZE);
+    while let Some(first) = due.first().copied() {
+        // A page begins in a due slot, so a node skips the long lists of other nodes.
+        pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
+        let Some(fields) = pages.next_names(&*context.storage).await? else { break };
+        let mut pause = Duration::ZERO;
+        for (slot, account) in fields.iter().filter_map(|field| sleeping::read_field(field)) {
+            due = due.split_off(&slot);
+            if due.contains(&slot) && owns(slot) {
+                pause += check_account(context, slot, &account).await?;
+            }
+        }
+        sleep(pause).await;
+    }
+    (last.epoch, last.slots) = (epoch, own);
+    Ok(())
+}
+
+/// Begins the check of an account, and returns the pause for it.
+async fn check_account(
+    context: &Arc<NodeContext>,
+    slot: u16,
+    account: &BareJid,
+) -> Result<Duration, StoreError> {
+    let (store, registry) = (&*context.storage, context.kinds.of::<Session>());
+    if !context.is_account(account) || !context.options.is_here(account) {
+        registry.forget_summary(slot, account);
+        // A move to another site or the removal of the domain erases the account, but not its entry.
+        if !context.options.is_moving(account)
+            && !FEATURES.contains(account, sleeping::STATE_NAME).read(store).await?
+        {
+            Store::write(store, vec![sleeping::index_write(account, false)]).await?;
+        }
+    } else if let Some(pings) = registry.pings(slot, account, context.clocks().date) {
+        pings.into_iter().for_each(|ping| context.route(ping, DeliveryContext::default()));
+        return Ok(PING_PAUSE);
+    } else {
+        context.route(sleeping::check_request(account), DeliveryContext::default());
+    }
+    Ok(LOAD_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_index_uses_the_slots_of_the_cluster() {
+        for number in 0..100 {
+            let account: BareJid = format!("u{number}@capulet.lit").parse().unwrap();
+            let slot = Slot::of(account.as_str().as_bytes()).0;
+            let partition =
+                (0..PARTITIONS).find(|it| sleeping::partition_slots(*it).contains(&slot)).unwrap();
+            let field = sleeping::slot_prefix(slot) + account.as_str();
+            let expected = SLEEPING.set(sleeping::partition_name(partition), field.as_str(), &());
+            assert_eq!(sleeping::index_write(&account, true), expected);
+            assert_eq!(sleeping::read_field(&field), Some((slot, account)));
+        }
+    }
+}
