@@ -4,6 +4,7 @@ mod bearer;
 mod device_passwords;
 pub mod operate;
 mod sources;
+pub(crate) mod sweep;
 
 use std::sync::Arc;
 use std::time::Duration;

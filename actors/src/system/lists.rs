@@ -3,14 +3,19 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::lists::index::{self, ListWriter};
 use muster_proto::machine::Timestamp;
+use muster_proto::site::SiteId;
 use muster_proto::store::Key;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::accounts::AccountProviders;
+use crate::requests::Request;
 use crate::tasks::Next;
 
 use crate::system::System;
@@ -29,6 +34,22 @@ const FIELDS_PER_SECOND: u64 = 20_000;
 /// The lists that need a check.
 type DueLists = RefCell<HashSet<Key>>;
 
+/// The sender has changed a list whose slot the receiver owns. So the number of counts does not grow with the nodes.
+/// The next check makes up for a lost request.
+#[derive(Serialize, Deserialize)]
+struct CountList(Key);
+
+impl Request for CountList {
+    const NAME: &'static str = "count-list";
+    type State = Mutex<HashSet<Key>>;
+    type Response = ();
+
+    async fn answer(self, changed: Arc<Self::State>, _: SiteId) -> Result<(), String> {
+        changed.lock().insert(self.0);
+        Ok(())
+    }
+}
+
 impl ListWriter for AccountProviders {
     fn now(&self) -> Timestamp {
         crate::clock::now()
@@ -45,8 +66,16 @@ impl System {
         let (due, mut schedule) = (Rc::<DueLists>::default(), CountSchedule::default());
         self.clone().check_lists(due.clone());
         let providers = self.providers().clone();
+        let (context, reported) = (self.context.clone(), Arc::new(Mutex::new(HashSet::<Key>::new())));
+        context.requests.register::<CountList>(&reported);
         self.tasks().every("list-updates", UPDATE_INTERVAL, async move || {
-            apply_writes(&providers, &due, &mut schedule).await;
+            schedule.changed.extend(reported.lock().drain());
+            let tell_owner = |list: &Key| {
+                let owner =
+                    context.membership.owner_of_name(&list.owner).filter(|it| *it != context.membership.me());
+                owner.is_some_and(|owner| context.requests.tell(owner, &CountList(list.clone())).is_ok())
+            };
+            apply_writes(&providers, &due, &mut schedule, tell_owner).await;
             Ok(Next::Interval)
         });
     }
@@ -76,7 +105,7 @@ impl System {
     }
 }
 
-/// The times at which a node counts the lists that it writes.
+/// The times at which a node counts the lists of its slots.
 #[derive(Default)]
 struct CountSchedule {
     /// The lists that have changed since their last count.
@@ -85,8 +114,13 @@ struct CountSchedule {
     pauses: HashMap<Key, Instant>,
 }
 
-/// Applies the recent writes of this node to the indexes and counts.
-async fn apply_writes(store: &AccountProviders, due: &DueLists, schedule: &mut CountSchedule) {
+/// Applies the recent writes of this node to the indexes and counts. `tell_owner` returns whether another node counts a list.
+async fn apply_writes(
+    store: &AccountProviders,
+    due: &DueLists,
+    schedule: &mut CountSchedule,
+    tell_owner: impl Fn(&Key) -> bool,
+) {
     let CountSchedule { changed, pauses } = schedule;
     for (map, addresses) in store.storage().take_list_changes() {
         let list = index::list_of(&map);
@@ -94,7 +128,7 @@ async fn apply_writes(store: &AccountProviders, due: &DueLists, schedule: &mut C
             Some(addresses) => index::update(store, &list, addresses).await.is_ok(),
             None => false,
         };
-        changed.extend((list == map).then_some(map));
+        changed.extend((list == map && !tell_owner(&list)).then_some(map));
         due.borrow_mut().extend((!is_updated).then_some(list));
     }
     pauses.retain(|_, end| *end > Instant::now());
@@ -128,9 +162,12 @@ mod tests {
         let list = muster_proto::profile::USER_SEARCH.key("x");
         let user = |number| Write::SetField(list.clone(), format!("u{number}@x"), br#"{"nick":"n"}"#.into());
         let terms = async || store.query(Query::Count(muster_proto::lists::LIST_TERMS.key("x"))).await;
-        let follow = async || apply_writes(&store, &due, &mut CountSchedule::default()).await;
+        let follow = async || apply_writes(&store, &due, &mut CountSchedule::default(), |_| false).await;
 
         store.write((0..1_001).map(user).collect()).await.unwrap();
+        apply_writes(&store, &due, &mut CountSchedule::default(), |_| true).await;
+        assert!(due.take().is_empty(), "another node counts the list");
+        store.write(vec![user(0)]).await.unwrap();
         follow().await;
         assert_eq!(due.take(), [list.clone()].into(), "the list has become long");
         index::check(&*store, &list).await.unwrap();

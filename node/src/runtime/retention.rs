@@ -1,4 +1,4 @@
-//! Runs the daily passes of [`sweep`]. The owner of a domain's name on the ring runs those of the domain.
+//! Runs the daily passes of [`sweep`]. The owner of a domain's name on the ring lists the addresses, and their owners examine them.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn step(host: &AccountService, name: &str) -> Result<Next, StoreError> {
     let Some(domain) = domain.map(|domain| Domain::clone(&domain)) else { return Ok(Next::End) };
     let mut results = Vec::new();
     for named in domain.hosts() {
-        results.push(sweep::step(host, named, async |read| host.providers.read(read).await).await);
+        results.push(host.sweep_step(named).await);
     }
     // A failing host does not delay the others.
     if results.contains(&Ok(true)) {

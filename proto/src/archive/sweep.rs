@@ -24,7 +24,7 @@ crate::store::table! {
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip
 }
 
-/// The number of addresses in one step.
+/// The number of addresses in one step, for each node.
 pub const STEP: usize = 256;
 /// The number of archives that are checked at once.
 const AT_ONCE: usize = 16;
@@ -52,7 +52,8 @@ pub fn is_needed(options: &Options) -> bool {
 
 /// Examines the next addresses of a host, if a pass is in progress or due. Returns whether more addresses follow.
 ///
-/// `read` answers queries for the store and for the provider of accounts.
+/// `read` answers queries for the store and for the provider of accounts. `share` divides addresses among `nodes` nodes, which
+/// [`visit`] them.
 ///
 /// # Errors
 /// The store or the provider has failed. The next call repeats the step.
@@ -60,6 +61,8 @@ pub async fn step(
     host: &impl AccountEnvironment,
     (name, kind): (&str, HostKind),
     read: impl AsyncFnOnce(Read) -> Result<Reply, StoreError>,
+    nodes: usize,
+    share: impl AsyncFnOnce(Vec<BareJid>) -> Result<(), StoreError>,
 ) -> Result<bool, StoreError> {
     let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
     if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
@@ -71,20 +74,33 @@ pub async fn step(
     let mut progress =
         stored.filter(is_current).unwrap_or(Progress { limits, started: now, after: Some(String::new()) });
     let Some(after) = progress.after.take() else { return Ok(false) };
-    let range = FieldRange { after, limit: STEP, ..FieldRange::default() };
+    let limit = STEP * nodes;
+    let range = FieldRange { after, limit, ..FieldRange::default() };
     let list = match kind {
         HostKind::Users => AccountQuery::List(name.to_owned(), Selection::All, range).into(),
         _ => Query::Names(ROOMS.key(name), range).into(),
     };
     let mut page = read(list).await?.into_map()?;
-    for some in page.chunks(AT_ONCE) {
-        let addresses = some.iter().filter_map(|(address, _)| BareJid::stored(address).ok());
-        examine(host, addresses, kind).await?;
-        host.sleep(some.iter().map(|_| PAUSE).sum()).await;
-    }
-    progress.after = (page.len() >= STEP).then(|| page.pop()).flatten().map(|(last, _)| last);
+    share(page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect()).await?;
+    progress.after = (page.len() >= limit).then(|| page.pop()).flatten().map(|(last, _)| last);
     host.write(vec![ARCHIVE_SWEEP.put(name, &progress)]).await?;
     Ok(progress.after.is_some())
+}
+
+/// Examines these addresses at the rate of one node.
+///
+/// # Errors
+/// The store has failed.
+pub async fn visit(
+    host: &impl AccountEnvironment,
+    addresses: &[BareJid],
+    kind: HostKind,
+) -> Result<(), StoreError> {
+    for some in addresses.chunks(AT_ONCE) {
+        examine(host, some.iter().cloned(), kind).await?;
+        host.sleep(some.iter().map(|_| PAUSE).sum()).await;
+    }
+    Ok(())
 }
 
 /// Orders checks of the archives of these addresses, as long as the checks are needed and make progress.

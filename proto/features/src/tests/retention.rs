@@ -187,7 +187,8 @@ fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
         Read::Accounts(query) => host.query(stored::query(query)).await,
         Read::List(_) => panic!("the pass reads no index of a list"),
     };
-    finish(sweep::step(&host, (name, kind), read))
+    let share = async |addresses: Vec<jid::BareJid>| sweep::visit(&host, &addresses, kind).await;
+    finish(sweep::step(&host, (name, kind), read, 1, share))
 }
 
 /// Adds an account that is not in memory. Its archive has entries with these ids.
