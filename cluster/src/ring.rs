@@ -4,6 +4,10 @@
 //! wins. Like a ring, it moves few slots when the membership changes. It spreads the slots of a lost member over all
 //! others. With ten nodes the largest share stays below 1.08 times the mean (the worst of a hundred sets of names); on
 //! a ring with 256 points per node the shares deviate by 6 %, and the largest by twice that.
+//!
+//! The second lowest score would give small members too many backups, because a large member is often the owner already.
+//! Durbin's method of sampling (1967) corrects the scores after the first place, so backups follow the weights too.
+//! A member or zone with half of all weight, or more, has one copy of each slot.
 
 mod update;
 
@@ -14,6 +18,8 @@ use crate::slot::hash64;
 use crate::{Incarnation, Member, NodeId, Role, Slot, State, View};
 
 const NO_MEMBER: u16 = u16::MAX;
+/// Keeps [`MemberSeed::correction`] finite for a share of one half or more.
+const DIVISOR_MIN: f64 = 1e-9;
 
 /// The owner and the backup node of every slot, for one view. A lookup takes nanoseconds.
 #[derive(Debug)]
@@ -188,6 +194,8 @@ struct MemberSeed {
     zone: u16,
     seed: u64,
     weight: f64,
+    /// 1 / (1 − 2p). p is the share of the member's zone in all weight, or the member's own share if there is one zone.
+    correction: f64,
 }
 
 impl MemberSeed {
@@ -195,7 +203,7 @@ impl MemberSeed {
         let mut zones: HashMap<&str, u16> = HashMap::default();
         let members = view.members.iter().enumerate().take(usize::from(NO_MEMBER));
         let with_role = members.filter(|(_, m)| m.roles.contains(role.flag()) && m.weight > 0);
-        with_role
+        let mut seeds: Vec<MemberSeed> = with_role
             .map(|(i, m)| {
                 let count = zones.len() as u16;
                 MemberSeed {
@@ -203,9 +211,18 @@ impl MemberSeed {
                     zone: *zones.entry(&m.zone).or_insert(count),
                     seed: hash64(m.node.as_str().as_bytes()),
                     weight: f64::from(m.weight),
+                    correction: 1.0,
                 }
             })
-            .collect()
+            .collect();
+        let mut zone_weights = vec![0.0_f64; zones.len()];
+        seeds.iter().for_each(|seed| zone_weights[usize::from(seed.zone)] += seed.weight);
+        let total: f64 = zone_weights.iter().sum();
+        for seed in &mut seeds {
+            let weight = if zones.len() > 1 { zone_weights[usize::from(seed.zone)] } else { seed.weight };
+            seed.correction = 1.0 / (1.0 - 2.0 * weight / total).max(DIVISOR_MIN);
+        }
+        seeds
     }
 
     fn is_up(&self, view: &View) -> bool {
@@ -257,7 +274,15 @@ struct PreferenceIter {
 
 impl PreferenceIter {
     fn new(seeds: &[MemberSeed], slot: Slot) -> PreferenceIter {
-        PreferenceIter { left: seeds.iter().map(|d| (d.score(slot), d.member, d.zone)).collect(), zone: None }
+        let mut left: Vec<_> = seeds.iter().map(|d| (d.score(slot), d.member, d.zone)).collect();
+        let first = left.iter().map(|entry| entry.0).zip(seeds).min_by(|a, b| a.0.total_cmp(&b.0));
+        if let Some((lowest, first)) = first {
+            // The excess over the lowest score has the same exponential distribution as the score itself.
+            for (entry, seed) in left.iter_mut().zip(seeds) {
+                entry.0 = (entry.0 - lowest) / (first.correction + seed.correction);
+            }
+        }
+        PreferenceIter { left, zone: None }
     }
 }
 

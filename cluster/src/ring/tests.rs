@@ -72,6 +72,24 @@ fn weights_are_honoured() {
 }
 
 #[test]
+fn backups_follow_the_weights() {
+    for (zones, weights, shares) in [
+        (["", "", "", ""], [400, 300, 200, 100], [0.4, 0.3, 0.2, 0.1]),
+        (["a", "a", "b", "c"], [300, 100, 400, 200], [0.3, 0.1, 0.4, 0.2]),
+        // The large member backs every slot that it does not own.
+        (["", "", "", ""], [400, 100, 100, 100], [3.0 / 7.0, 4.0 / 21.0, 4.0 / 21.0, 4.0 / 21.0]),
+    ] {
+        let members = (0..4_usize).map(|i| member(&format!("n{i}"), i as u64 + 1, zones[i], weights[i]));
+        let table = RoutingTable::new(view(members));
+        for (number, expected) in (1..).zip(shares) {
+            let backed = table.share(Role::Sessions, Incarnation(number)).backed;
+            let share = f64::from(backed) / f64::from(Slot::COUNT);
+            assert!(f64::abs(share - expected) < 0.015, "{weights:?}: member {number} backs {share}");
+        }
+    }
+}
+
+#[test]
 fn the_logarithm_is_that_of_mathematics() {
     for n in [0, 1, 2, 3, 1 << 20, (1 << 63) - 1, 1 << 63, u64::MAX / 3, u64::MAX - 1, u64::MAX] {
         let expected = -(((n as f64 + 1.0) / 2f64.powi(64)).ln());
@@ -139,7 +157,7 @@ proptest! {
         count in 2usize..9, zones in 1usize..4, lost in 0usize..9, salt: u32,
     ) {
         let before_view = view((0..count).map(|i| {
-            member(&format!("n-{salt}-{i}"), i as u64 + 1, &(i % zones).to_string(), 100)
+            member(&format!("n-{salt}-{i}"), i as u64 + 1, &(i % zones).to_string(), 100 << (salt % 2 * (i as u32 % 3)))
         }));
         let lost = Incarnation((lost % count) as u64 + 1);
         let before = RoutingTable::new(before_view.clone());
