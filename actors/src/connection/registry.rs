@@ -146,7 +146,24 @@ impl SocketRegistry {
         }
     }
 
-    /// Closes up to this number of connections. The caller can limit the rate in this way.
+    /// The numbers of all connections, oldest first. Consecutive numbers belong to different threads.
+    pub fn numbers(&self) -> Vec<u64> {
+        let mut numbers: Vec<u64> = Vec::new();
+        for shard in &self.shards {
+            numbers.extend(shard.sockets().keys());
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+
+    /// Closes the connection with this number, unless it has ended.
+    pub fn close(&self, number: u64, why: &StreamError) {
+        if let Some(mailbox) = self.shard(number).sockets().get(&number) {
+            drop(mailbox.send(SocketCall::End(why.clone()), usize::MAX));
+        }
+    }
+
+    /// Closes up to this number of connections.
     pub fn close_up_to(&self, limit: usize, why: &StreamError) {
         let mut left = limit;
         for shard in &self.shards {

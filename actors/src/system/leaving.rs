@@ -10,14 +10,16 @@ use tokio::time::Instant;
 use super::System;
 use crate::connection::registry::SocketRegistry;
 
-/// How long slots may take to move away before the node stops all the same.
-const LEAVE_TIME_MAX: Duration = Duration::from_secs(20);
+/// The interval at which a drain closes connections and checks its progress.
+const STEP: Duration = Duration::from_millis(100);
 /// Interval of log lines during a drain.
 const LOG_EVERY: Duration = Duration::from_secs(2);
 /// The time that clients of a replaced node have to close their connections.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
-/// Connections that are closed in each tenth of a second during a drain. Their clients resume on other nodes.
-const CLOSED_PER_STEP: usize = 200;
+/// A drain closes at least so many connections in each step. Their clients resume on other nodes.
+const CLOSED_PER_STEP_MIN: usize = 200;
+/// A drain closes any number of connections within so many steps, because service managers limit the time of a stop.
+const CLOSE_STEPS_MAX: usize = 300;
 
 impl System {
     /// Makes the node not ready for this time before a drain, so that load balancers send clients elsewhere. The node
@@ -36,36 +38,51 @@ impl System {
 
     /// Hands all slots over and closes the connections at a limited rate. The node accepts no new ones from now on. A second call waits
     /// for the same drain.
-    pub async fn drain(&self) {
+    ///
+    /// Returns whether the node is empty. It is not if the drain was cancelled, or made no progress for `stall_time_max`.
+    pub async fn drain(&self, stall_time_max: Duration) -> bool {
         // Dialback needs incoming connections, so this comes before the node refuses them.
         self.announce_shutdown().await;
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
             tracing::info!("draining: slots move first, then connections close");
         }
-        if let Err(error) = self.cluster.drain().await {
-            tracing::warn!(%error, "other nodes could not be told in time");
+        let mut progress = Progress::new(stall_time_max);
+        match tokio::time::timeout(stall_time_max, self.cluster.drain()).await {
+            Ok(Ok(_)) => progress.last = Instant::now(),
+            Ok(Err(error)) => tracing::warn!(%error, "other nodes could not be told in time"),
+            Err(error) => tracing::warn!(%error, "other nodes could not be told in time"),
         }
         let context = &self.context;
-        let until = Instant::now() + LEAVE_TIME_MAX;
-        wait_while("slots", until, || self.slots_to_hand_over()).await;
+        progress.wait_while("slots", || self.slots_to_hand_over()).await;
         // The other nodes may have begun to stop meanwhile.
         self.announce_shutdown().await;
         let why = StreamError::with_text(
             StreamCondition::SystemShutdown,
             "this node is being stopped; please connect again",
         );
-        wait_while("connections", until, || {
-            SocketRegistry::of(context).close_up_to(CLOSED_PER_STEP, &why);
-            SocketRegistry::of(context).count()
-        })
-        .await;
+        let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
+        let (sockets, mut queue) = (SocketRegistry::of(context), CloseQueue::default());
+        let close_some = || {
+            if is_cancelled() {
+                return 0;
+            }
+            queue.next_batch(|| sockets.numbers()).into_iter().for_each(|number| sockets.close(number, &why));
+            sockets.count()
+        };
+        let mut is_empty = progress.wait_while("connections", close_some).await;
+        if is_cancelled() {
+            return false;
+        }
         // Reports of closed connections may still be on their way to other nodes.
-        wait_while("slots", until, || context.handovers.leaving_count()).await;
+        is_empty &= progress.wait_while("slots", || context.handovers.leaving_count()).await;
         // Unconfirmed messages may be lost when this node has ended.
-        wait_while("deliveries", until, || context.deliveries.count()).await;
+        is_empty &= progress.wait_while("deliveries", || context.deliveries.count()).await;
         // The new owners may not have replicas yet.
-        wait_while("copies", until, || self.needed_replicas()).await;
-        tracing::info!("drained");
+        is_empty &= progress.wait_while("copies", || self.needed_replicas()).await;
+        if is_empty {
+            tracing::info!("drained");
+        }
+        is_empty
     }
 
     /// Ends a drain: the node takes slots and connections again.
@@ -134,24 +151,80 @@ impl System {
             std::future::pending::<()>().await;
         }
         let until = Instant::now() + CLOSE_TIME_MAX;
-        wait_while("connections", until, || SocketRegistry::of(&self.context).count()).await;
+        while SocketRegistry::of(&self.context).count() > 0 && Instant::now() < until {
+            tokio::time::sleep(STEP).await;
+        }
         self.cluster.conflict().map_or(Ok(self.cluster.started()), Err)
     }
 }
 
-/// Waits until the count is zero or the time limit has passed, and logs the reason.
-async fn wait_while(what: &str, until: Instant, count: impl Fn() -> usize) {
-    let mut step = tokio::time::interval(Duration::from_millis(100));
-    let mut logged_at = Instant::now();
-    loop {
-        let count = count();
-        if count == 0 || Instant::now() >= until {
-            return;
+/// The connections that a drain has still to close. A client that closes slowly delays no other client.
+#[derive(Default)]
+struct CloseQueue {
+    numbers: Vec<u64>,
+    per_step: usize,
+}
+
+impl CloseQueue {
+    /// The connections to close in this step. `open` lists all connections.
+    fn next_batch(&mut self, open: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
+        if self.numbers.is_empty() {
+            self.numbers = open();
+            self.per_step = self.numbers.len().div_ceil(CLOSE_STEPS_MAX).max(CLOSED_PER_STEP_MIN);
         }
-        if logged_at.elapsed() >= LOG_EVERY {
-            logged_at = Instant::now();
-            tracing::warn!(count, "the drain waits for {what}");
+        self.numbers.split_off(self.numbers.len().saturating_sub(self.per_step))
+    }
+}
+
+/// The time of the last progress of a drain. Only a new minimum of a count is progress, so each drain ends.
+struct Progress {
+    last: Instant,
+    stall_time_max: Duration,
+}
+
+impl Progress {
+    fn new(stall_time_max: Duration) -> Self {
+        Self { last: Instant::now(), stall_time_max }
+    }
+
+    /// Waits until the count is zero, and logs the reason. Returns `false` if the count has stopped falling.
+    async fn wait_while(&mut self, what: &str, mut count: impl FnMut() -> usize) -> bool {
+        let (mut lowest, mut logged_at) = (count(), Instant::now());
+        while lowest > 0 {
+            tokio::time::sleep(STEP).await;
+            let count = count();
+            if count < lowest {
+                (lowest, self.last) = (count, Instant::now());
+            } else if self.last.elapsed() >= self.stall_time_max {
+                return false;
+            }
+            if logged_at.elapsed() >= LOG_EVERY {
+                logged_at = Instant::now();
+                tracing::warn!(count, "the drain waits for {what}");
+            }
         }
-        step.tick().await;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_drain_continues_only_while_it_makes_progress() {
+        let mut progress = Progress::new(STEP * 10);
+        let mut falling = (0..5_000_usize).rev().map(|step| step / 5);
+        assert!(progress.wait_while("slots", || falling.next().unwrap()).await);
+        let mut alternating = (0..20_usize).map(|step| 1 + step % 2);
+        assert!(!progress.wait_while("slots", || alternating.next().unwrap()).await);
+    }
+
+    #[test]
+    fn a_drain_closes_each_of_many_connections_once_although_none_has_ended() {
+        let (mut queue, open) = (CloseQueue::default(), || (0..200_000).collect::<Vec<u64>>());
+        let mut closed: Vec<u64> = (0..CLOSE_STEPS_MAX).flat_map(|_| queue.next_batch(open)).collect();
+        closed.sort_unstable();
+        assert!(closed == open());
     }
 }

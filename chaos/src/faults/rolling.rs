@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Fault, Injection};
 
-/// A node hands over within `node.drain_seconds_max`, and leaves within some seconds more.
+/// A stalled drain ends after `node.drain_seconds_max`, and the node leaves within some seconds more.
 const END_TIME_MAX: Duration = Duration::from_secs(40);
 
 pub(super) const ROLLING: Fault = Fault {

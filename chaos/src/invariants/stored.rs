@@ -31,7 +31,7 @@ pub(super) const OFFLINE: Invariant = Invariant {
 pub(super) const ENDS: Invariant = Invariant {
     name: "ends-when-asked",
     description: "a node that is asked to end (SIGTERM) or to hand over does so within its time",
-    source: "docs/operations.md, signals: SIGTERM drains, at most node.drain_seconds_max",
+    source: "docs/operations.md, signals: SIGTERM drains while it makes progress",
     check: |history, _| recorded_violations(history, ENDS.name),
 };
 

@@ -116,8 +116,8 @@ async fn set_draining(system: System, node: crate::config::Node, is_draining: bo
         if let Err(error) = system.cancel_drain().await {
             tracing::warn!(%error, "the drain could not be ended");
         }
-    } else if drain::drain(&system, &node).await.is_err() {
-        tracing::warn!("the drain takes longer than node.drain_seconds_max");
+    } else if !drain::drain(&system, &node).await {
+        tracing::warn!("the drain was cancelled, or stalled for node.drain_seconds_max");
     }
 }
 

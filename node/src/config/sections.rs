@@ -65,8 +65,8 @@ muster_proto::with_defaults! {
         pub threads: usize = 0,
         /// The delay before a drain, in seconds. Meanwhile the node reports that it is not ready, but still serves clients.
         pub drain_delay_seconds: u64 = 0,
-        /// Seconds that a drain may take before the node stops anyway.
-        pub drain_seconds_max: u64 = 60,
+        /// Seconds that a drain may make no progress before the node stops anyway.
+        pub drain_seconds_max: u64 = 20,
     }
 }
 

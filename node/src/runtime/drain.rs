@@ -4,7 +4,6 @@ use std::future::Future;
 use std::time::Duration;
 
 use muster_actors::System;
-use tokio::time::error::Elapsed;
 
 use crate::config::Node;
 
@@ -12,21 +11,19 @@ use crate::config::Node;
 /// the same time do so one after the other.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(25);
 
-/// Moves all slots to other nodes. The timeout starts after the delay for load balancers.
-///
-/// # Errors The time limit was exceeded; the move continues.
-pub(crate) async fn drain(system: &System, node: &Node) -> Result<(), Elapsed> {
+/// Moves all slots to other nodes, after the delay for load balancers. Returns whether the node is empty.
+pub(crate) async fn drain(system: &System, node: &Node) -> bool {
     system.announce_drain(Duration::from_secs(node.drain_delay_seconds)).await;
-    tokio::time::timeout(Duration::from_secs(node.drain_seconds_max), system.drain()).await
+    system.drain(Duration::from_secs(node.drain_seconds_max)).await
 }
 
 /// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the drain short.
 pub(crate) async fn leave(system: &System, node: &Node, abort: impl Future<Output = ()>) {
     tokio::select! {
-        drained = drain(system, node) => if drained.is_err() {
+        drained = drain(system, node) => if !drained {
             tracing::warn!(
                 seconds = node.drain_seconds_max,
-                "the drain took longer than node.drain_seconds_max; this node stops now"
+                "the drain stalled for node.drain_seconds_max; this node stops now"
             );
         },
         () = abort => tracing::warn!("second stop signal: not waiting for the drain"),

@@ -240,7 +240,7 @@ impl Nodes {
             let (system, _outside) = (run.system.clone(), enter(&run.environment));
             let local = run.local.borrow();
             local.spawn_local(async move {
-                system.drain().await;
+                system.drain(Duration::from_secs(20)).await;
                 system.stop().await;
             })
         };

@@ -166,9 +166,9 @@ pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiRe
 
 pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
     match crate::runtime::drain::drain(&system(&shared)?, &shared.node).await {
-        Ok(()) => Ok(Json(DrainResult { drained: true })),
-        Err(_) => {
-            let why = "the drain continues beyond node.drain_seconds_max";
+        true => Ok(Json(DrainResult { drained: true })),
+        false => {
+            let why = "the drain was cancelled, or stalled for node.drain_seconds_max";
             Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, why))
         }
     }
