@@ -1,7 +1,7 @@
 //! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
-//! A compressed entry is [`MAGIC`], its tag in four bytes, and a frame of Zstandard. Other entries are XML, which begins with `<`. Both
-//! kinds can be in one archive, and every node reads both, whatever its own setting is.
+//! A compressed entry is [`ZSTANDARD`] or [`PACKED`], its tag in four bytes, and the message in that format. Other entries are XML, which
+//! begins with `<`. All kinds can be in one archive, and every node reads them, whatever its own setting is.
 
 use std::cell::RefCell;
 use std::io;
@@ -14,13 +14,17 @@ use zstd::bulk::{Compressor, Decompressor};
 use zstd::dict::{DecoderDictionary, EncoderDictionary};
 use zstd::zstd_safe::get_frame_content_size;
 
-use super::{Batch, Pending, Storage};
+use super::{Batch, Pending, Storage, packing};
 
 /// The logs with messages.
 pub(super) const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
-/// The first byte of a compressed entry.
-const MAGIC: u8 = 1;
-/// The bytes before the frame.
+/// The first byte of an entry with a frame of Zstandard.
+const ZSTANDARD: u8 = 1;
+/// The first byte of an entry in the format of [`packing`].
+const PACKED: u8 = 2;
+/// Zstandard is not tried for a message that is packed into so few bytes.
+const SHORT_BYTES_MAX: usize = 128;
+/// The bytes before the message.
 const HEADER_BYTES: usize = 5;
 /// The largest entry in bytes. Stanzas are much smaller.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -46,7 +50,7 @@ pub struct CompressedArchives {
 }
 
 impl CompressedArchives {
-    /// Reads both kinds of entries, and writes compressed ones if `compresses` is set.
+    /// Reads all kinds of entries, and writes compressed ones if `compresses` is set.
     pub fn new(store: Arc<dyn Storage>, compresses: bool) -> Self {
         Self { store, compresses }
     }
@@ -55,24 +59,40 @@ impl CompressedArchives {
 /// The tag of an entry, compressed or not.
 pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
     match entry {
-        [MAGIC, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
+        [ZSTANDARD | PACKED, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
             Some(u32::from_be_bytes([*a, *b, *c, *d]))
         }
         _ => log.tag(entry),
     }
 }
 
-fn compress(log: &Key, xml: &[u8]) -> io::Result<Vec<u8>> {
-    let tag = log.tag(xml).unwrap_or_default();
+fn is_compressed(entry: &[u8]) -> bool {
+    matches!(entry, [ZSTANDARD | PACKED, ..])
+}
+
+/// The entry in the shorter format.
+fn compress(log: &Key, id: u64, xml: &[u8]) -> io::Result<Vec<u8>> {
+    let tag = log.tag(xml).unwrap_or_default().to_be_bytes();
+    let entry = |format: u8, message: &[u8]| [&[format][..], &tag[..], message].concat();
+    let packed = match packing::pack(&log.owner, id, xml) {
+        Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok(entry(PACKED, &packed)),
+        packed => packed,
+    };
     let frame = COMPRESSOR.with_borrow_mut(|compressor| match compressor {
         Some(compressor) => compressor.compress(xml),
         None => compressor.insert(Compressor::with_prepared_dictionary(&ENCODER)?).compress(xml),
     })?;
-    Ok([&[MAGIC], &tag.to_be_bytes()[..], &frame].concat())
+    Ok(match packed {
+        Some(packed) if packed.len() < frame.len() => entry(PACKED, &packed),
+        _ => entry(ZSTANDARD, &frame),
+    })
 }
 
-fn decompress(entry: &[u8]) -> io::Result<Vec<u8>> {
-    let frame = &entry[HEADER_BYTES.min(entry.len())..];
+fn decompress(owner: &str, id: u64, entry: &[u8]) -> io::Result<Vec<u8>> {
+    let frame = entry.get(HEADER_BYTES..).ok_or(io::ErrorKind::InvalidData)?;
+    if entry[0] == PACKED {
+        return packing::unpack(owner, id, frame).ok_or_else(|| io::ErrorKind::InvalidData.into());
+    }
     let bytes = get_frame_content_size(frame).ok().flatten().and_then(|bytes| usize::try_from(bytes).ok());
     let bytes = bytes.filter(|bytes| *bytes <= DECOMPRESSED_BYTES_MAX).ok_or(io::ErrorKind::InvalidData)?;
     DECOMPRESSOR.with_borrow_mut(|decompressor| match decompressor {
@@ -84,20 +104,21 @@ fn decompress(entry: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// The XML of a compressed message. `None`: the value is not compressed, or is damaged.
-pub(super) fn expanded(collection: &str, value: &[u8]) -> Option<Vec<u8>> {
-    (value.first() == Some(&MAGIC) && ARCHIVES.contains(&collection)).then(|| decompress(value).ok())?
+pub(super) fn expanded(collection: &str, owner: &str, id: u64, value: &[u8]) -> Option<Vec<u8>> {
+    (is_compressed(value) && ARCHIVES.contains(&collection)).then(|| decompress(owner, id, value).ok())?
 }
 
-fn reads_messages(query: &Query) -> bool {
-    matches!(query, Query::Page(..) | Query::Tagged(..) | Query::Search(..))
-        && ARCHIVES.contains(&query.key().collection)
+/// The owner of the archive whose messages a query reads.
+fn archive_owner(query: &Query) -> Option<Box<str>> {
+    let reads_entries = matches!(query, Query::Page(..) | Query::Tagged(..) | Query::Search(..));
+    (reads_entries && ARCHIVES.contains(&query.key().collection)).then(|| query.key().owner.clone())
 }
 
-fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
+fn decompress_page(owner: &str, reply: Reply) -> Result<Reply, StoreError> {
     let Reply::Page(mut entries) = reply else { return Ok(reply) };
-    for (id, entry) in entries.iter_mut().filter(|(_, entry)| entry.first() == Some(&MAGIC)) {
+    for (id, entry) in entries.iter_mut().filter(|(_, entry)| is_compressed(entry)) {
         let damaged = |error| StoreError::Failed(format!("the archived message {id} is damaged: {error}"));
-        *entry = decompress(entry).map_err(damaged)?;
+        *entry = decompress(owner, *id, entry).map_err(damaged)?;
     }
     Ok(Reply::Page(entries))
 }
@@ -105,25 +126,27 @@ fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
 #[async_trait]
 impl Storage for CompressedArchives {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let is_expanded = reads_messages(&query);
-        let stored = self.store.query(query);
-        if is_expanded { stored.and_then(decompress_page) } else { stored }
+        let Some(owner) = archive_owner(&query) else { return self.store.query(query) };
+        self.store.query(query).and_then(move |reply| decompress_page(&owner, reply))
     }
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        let are_expanded: Vec<_> = queries.iter().map(reads_messages).collect();
-        let expand = |(reply, is_expanded)| if is_expanded { decompress_page(reply) } else { Ok(reply) };
+        let owners: Vec<_> = queries.iter().map(archive_owner).collect();
+        let expand = |(reply, owner): (Reply, Option<Box<str>>)| match owner {
+            Some(owner) => decompress_page(&owner, reply),
+            None => Ok(reply),
+        };
         let stored = self.store.query_all(queries);
-        stored.and_then(move |replies| replies.into_iter().zip(are_expanded).map(expand).collect())
+        stored.and_then(move |replies| replies.into_iter().zip(owners).map(expand).collect())
     }
 
     fn write(&self, mut batch: Batch) -> Pending<()> {
         for write in &mut batch.writes {
-            if let Write::Append(log, _, entry) = write
+            if let Write::Append(log, id, entry) = write
                 // An entry of another site can look compressed. A read must return its bytes, and not expand them.
-                && (self.compresses || entry.first() == Some(&MAGIC))
+                && (self.compresses || is_compressed(entry))
                 && ARCHIVES.contains(&log.collection)
-                && let Ok(compressed) = compress(log, entry)
+                && let Ok(compressed) = compress(log, *id, entry)
             {
                 *entry = compressed;
             }
@@ -190,7 +213,7 @@ mod tests {
             }
             let all = || Page { limit: 9, ..Page::default() };
             let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else { panic!() };
-            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, MAGIC));
+            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, PACKED));
             assert!(stored[1].1.len() < XML.len() / 2, "{}", stored[1].1.len());
             let store = CompressedArchives::new(memory, false);
             let expected = Reply::Page((1..4).map(|id| (id, XML.to_vec())).collect());
@@ -204,12 +227,18 @@ mod tests {
     #[test]
     fn an_entry_that_arrives_compressed_is_not_expanded() {
         let log = Key::new(collection::ARCHIVE, "romeo@x");
-        let entry = compress(&log, &XML.repeat(100)).unwrap();
         let store = CompressedArchives::new(Arc::new(Memory::default()), false);
         contract::run(async {
-            store.write(Batch::unfenced(vec![Write::Append(log.clone(), 1, entry.clone())])).await.unwrap();
-            let read = store.query(Query::Page(log, Page { limit: 1, ..Page::default() })).await;
-            assert_eq!(read, Ok(Reply::Page(vec![(1, entry)])));
+            for (repeats, format) in [(1, PACKED), (20, ZSTANDARD), (100, ZSTANDARD)] {
+                let entry = compress(&log, 1, &XML.repeat(repeats)).unwrap();
+                assert_eq!(entry[0], format);
+                store
+                    .write(Batch::unfenced(vec![Write::Append(log.clone(), 1, entry.clone())]))
+                    .await
+                    .unwrap();
+                let read = store.query(Query::Page(log.clone(), Page { limit: 1, ..Page::default() })).await;
+                assert_eq!(read, Ok(Reply::Page(vec![(1, entry)])));
+            }
         });
     }
 
@@ -217,7 +246,7 @@ mod tests {
     fn the_compressed_format_stays_readable() {
         let stored = "01b95f429928b52ffd20ac0d0200f8726f6d656f40786a756c69657440782f62616c636f6e7957686572616f753f0b00302b8095650078734316770e70501e99d0451bc490076ce116d3bee68a5c40";
         let stored = data_encoding::HEXLOWER.decode(stored.as_bytes()).unwrap();
-        assert_eq!(decompress(&stored).unwrap(), XML);
-        assert!(decompress(&stored[..20]).is_err());
+        assert_eq!(decompress("romeo@x", 1, &stored).unwrap(), XML);
+        assert!(decompress("romeo@x", 1, &stored[..20]).is_err());
     }
 }

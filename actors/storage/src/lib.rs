@@ -12,6 +12,7 @@ mod contract;
 mod error;
 mod measured;
 mod memory;
+mod packing;
 #[cfg(test)]
 mod panic_tests;
 mod pending;

@@ -60,7 +60,12 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
             if config.archive.is_some() && has_flag(record.collection, Flag::WithArchives) != has_archives {
                 return ControlFlow::Continue(());
             }
-            let expanded = compression::expanded(record.collection, record.value);
+            let expanded = match record.position {
+                Position::Entry(id) => {
+                    compression::expanded(record.collection, record.owner, id, record.value)
+                }
+                Position::Document | Position::Field(_) => None,
+            };
             visit(Record { value: expanded.as_deref().unwrap_or(record.value), ..record })
         };
         let flow = match store.kind {

@@ -103,7 +103,7 @@ pub(super) fn tokens(archive: &Key, search: &Search, entries: &[(u64, Vec<u8>)])
         if count >= STEP_TOKENS_MAX {
             return None;
         }
-        let expanded = compression::expanded(archive.collection, stored);
+        let expanded = compression::expanded(archive.collection, &archive.owner, *id, stored);
         let text = (search.text_of)(expanded.as_deref().unwrap_or(stored));
         let grams: BTreeSet<_> = grams(&text).collect();
         count += grams.len();

@@ -37,7 +37,9 @@ pub(super) fn start(
         |site| (0..placements.len()).filter(|id| placements[*id].home == site).collect::<Vec<_>>();
     let mut testbeds = Vec::new();
     for site in 0..sites {
-        let config = config.for_site(site, &wan)?;
+        let mut config = config.for_site(site, &wan)?;
+        // `search_stores` cannot read compressed messages.
+        config.environment.push(("MUSTER_ARCHIVE__COMPRESSED".to_owned(), "false".to_owned()));
         let config = if site + 1 == sites { config.single_node() } else { config };
         // The primary site has its accounts before it becomes a site. A joining cluster must be empty.
         let numbers = if site == 0 { numbers_at(site) } else { Vec::new() };

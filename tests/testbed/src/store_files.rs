@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use memchr::memmem;
-use zstd::bulk::Decompressor;
-use zstd::zstd_safe::{MAGICNUMBER, find_frame_compressed_size};
 
 use super::Testbed;
 
@@ -16,11 +14,9 @@ const SQLITE_FILES: [&str; 3] = ["muster.db", "muster.db-wal", "muster.db-shm"];
 const READ_BYTES: u64 = 1024 * 1024;
 /// The dictionary with which the server compresses archived messages.
 pub const DICTIONARY: &[u8] = include_bytes!("../../../actors/storage/src/dictionary.txt");
-/// Larger compressed messages span several pages of a database, so a search cannot read them.
-const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
 impl Testbed {
-    /// Those of the texts that occur in the files of the store, also within compressed messages.
+    /// Those of the texts that occur in the files of the store. The search cannot read compressed messages.
     #[must_use]
     pub fn find_in_store(&self, texts: &[String]) -> Vec<String> {
         let mut paths: Vec<_> = SQLITE_FILES.iter().map(|file| self.directory().join(file)).collect();
@@ -86,19 +82,7 @@ fn remove_found(path: &Path, missing: &mut Vec<String>) {
     let overlap = missing.iter().map(String::len).max().unwrap_or(0);
     let mut window = Vec::new();
     while file.by_ref().take(READ_BYTES).read_to_end(&mut window).is_ok_and(|length| length > 0) {
-        for bytes in [&window, &decompressed_frames(&window)] {
-            missing.retain(|text| memmem::find(bytes, text.as_bytes()).is_none());
-        }
+        missing.retain(|text| memmem::find(&window, text.as_bytes()).is_none());
         window.drain(..window.len().saturating_sub(overlap));
     }
-}
-
-/// The contents of all complete Zstandard frames within these bytes.
-fn decompressed_frames(bytes: &[u8]) -> Vec<u8> {
-    let mut decompressor = Decompressor::with_dictionary(DICTIONARY).expect("any text is a valid dictionary");
-    let content = |start: usize| {
-        let length = find_frame_compressed_size(&bytes[start..]).ok()?;
-        decompressor.decompress(&bytes[start..start + length], MESSAGE_BYTES_MAX).ok()
-    };
-    memmem::find_iter(bytes, &MAGICNUMBER.to_le_bytes()).filter_map(content).flatten().collect()
 }

@@ -52,7 +52,7 @@ pub(crate) async fn holds(config: &Config) {
         Write::Put(document("empty"), vec![]),
         Write::SetField(map(odd), String::new(), vec![]),
         Write::Append(log(odd), (1 << 53) - 1, vec![]),
-        Write::Append(Key::new(collection::ARCHIVE, "a@x"), 1, b"<message from='b@x'/>".to_vec()),
+        Write::Append(Key::new(collection::ARCHIVE, "a@x"), 1, b"<message to='a@x' from='b@x'/>".to_vec()),
     ];
     for n in 0..MANY {
         writes.push(Write::SetField(map("large"), format!("field\n{n}"), vec![1; 80]));

@@ -109,7 +109,7 @@ impl SeededArchives {
     }
 }
 
-/// A message as Muster stores it by default. `actors/storage/src/compression.rs` defines the format.
+/// A message as Muster stores it with Zstandard. `actors/storage/src/compression.rs` defines the format.
 fn compressed(compressor: &mut Compressor<'_>, tag: Option<u32>, xml: &str) -> std::io::Result<Vec<u8>> {
     let mut entry = vec![1];
     entry.extend(tag.unwrap_or_default().to_be_bytes());
