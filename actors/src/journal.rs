@@ -24,6 +24,8 @@ const SOURCES_MAX: usize = 4_096;
 const BEHIND_MAX: u32 = 86_400_000;
 /// For so many numbers below the highest, the journal knows whether they have arrived.
 const WINDOW: u32 = 64;
+/// A journal without pending effects keeps room for at most so many steps.
+const IDLE_CAPACITY_MAX: usize = 16;
 
 /// Handled inputs and pending effects of an entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +183,9 @@ impl DeliveryJournal {
     pub fn done(&mut self, number: u32) {
         if let Some(at) = self.all_pending.iter().position(|pending| pending.number == number) {
             self.all_pending.remove(at);
+        }
+        if self.all_pending.is_empty() && self.all_pending.capacity() > IDLE_CAPACITY_MAX {
+            self.all_pending = VecDeque::new();
         }
     }
 

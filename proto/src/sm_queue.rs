@@ -171,7 +171,7 @@ impl SmQueue {
                 .extend(Some(queued.copy_group).filter(|share| *share != 0 && *share != DELIVERED_ELSEWHERE));
         }
         // A client that acknowledged many stanzas at once will soon have many again, so the queue keeps its capacity.
-        if self.queue.is_empty() && count < CAPACITY_MIN {
+        if self.queue.is_empty() && count <= CAPACITY_MIN {
             self.queue.shrink_to(CAPACITY_MIN);
         }
         AckResult { copy_groups, offline_id }

@@ -217,6 +217,7 @@ impl State for Nodes {
         let mut all = Self::default();
         for (name, mut node) in nodes {
             node.items.sort_by_key(|item| item.at);
+            node.items.shrink_to_fit();
             node.config = node.config.for_node(&name);
             all.count(&name, &node, None, true);
             all.nodes.insert(name, node);
@@ -472,6 +473,10 @@ impl Node {
         let replaced = change.added.iter().map(|item| &item.id);
         let gone: BTreeSet<&String> = change.removed.iter().chain(replaced).collect();
         self.items.retain(|item| !gone.contains(&item.id));
+        // Most nodes never have a second item.
+        if self.items.is_empty() {
+            self.items.reserve_exact(change.added.len());
+        }
         for item in change.added {
             let place = self.items.partition_point(|other| other.at <= item.at);
             self.items.insert(place, item);

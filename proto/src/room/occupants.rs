@@ -118,6 +118,7 @@ impl Occupants {
         match self.by_nick.get_mut(&nick) {
             Some(occupant) => {
                 occupant.sessions.retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
+                occupant.sessions.reserve_exact(new.sessions.len());
                 occupant.sessions.extend(new.sessions);
                 if new.affiliation < occupant.affiliation {
                     (occupant.affiliation, occupant.role) = (new.affiliation, new.role);

@@ -101,10 +101,9 @@ type StoredContact = (Option<Item>, Option<Stanza>);
 
 impl FromIterator<(BareJid, Item)> for Roster {
     fn from_iter<I: IntoIterator<Item = (BareJid, Item)>>(items: I) -> Self {
-        let mut roster = Self::default();
-        for (contact, item) in items {
-            roster.set(&contact, Some(item));
-        }
+        // Single insertions in order would leave the nodes of the tree half empty.
+        let mut roster = Self { items: items.into_iter().collect(), ..Self::default() };
+        roster.digest = roster.items.iter().fold(0, |digest, (contact, item)| digest ^ item.digest(contact));
         roster
     }
 }
