@@ -76,6 +76,7 @@ fn room(occupants: usize, bytes: usize) -> Room {
     for number in 0..occupants {
         let user = FullJid::new(&format!("witch-{number}@montague.example/cave")).unwrap();
         room.apply(room::Change::Entered(Occupant {
+            is_hidden: false,
             jid: FullJid::new(&format!("coven@conference.capulet.example/witch-{number}")).unwrap(),
             user: user.to_bare(),
             affiliation: Affiliation::None,

@@ -1,5 +1,7 @@
 //! The journal of an entity: inputs that it has handled, and effects that are not safe yet. The backup holds a copy.
 
+mod receivers;
+
 use std::collections::VecDeque;
 
 use jid::{BareJid, Jid};
@@ -32,6 +34,7 @@ const IDLE_CAPACITY_MAX: usize = 16;
 pub struct DeliveryJournal {
     /// Sorted by name. An account may have received messages from hundreds of rooms, and each input needs a look-up.
     sources: Vec<Source>,
+    #[serde(with = "receivers")]
     all_pending: VecDeque<PendingEffects>,
     last: u32,
     /// The number of owners that have died with this entity.

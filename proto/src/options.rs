@@ -311,6 +311,8 @@ crate::with_defaults! {
 
         /// Occupants of one room.
         pub room_occupants_max: usize = 2_000,
+        /// Occupants who enter a room beyond this number exchange no presence with others.
+        pub room_presence_occupants_max: usize = 2_100,
         /// Affiliations (owners, admins, members, outcasts) of one room.
         pub room_affiliations_max: usize = 5_000,
         /// Messages in the history of one room.

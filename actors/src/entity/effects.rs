@@ -1,6 +1,6 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -25,10 +25,18 @@ use crate::storage::Retry;
 /// The kind of idempotency keys for effects of a step.
 const PENDING_EFFECTS: u64 = u64::MAX;
 
+/// The number of names that [`EffectNumbering`] searches linearly.
+const LINEAR_NAMES_MAX: usize = 256;
+
 /// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
 /// the step is repeated.
 #[derive(Default)]
-pub(super) struct EffectNumbering(Vec<(u64, u64)>);
+pub(super) struct EffectNumbering {
+    /// The name of each of the first effects.
+    first: Vec<u64>,
+    /// The number of later uses of each name. A room that ends sends one stanza to each of its occupants.
+    later: BTreeMap<u64, u64>,
+}
 
 impl EffectNumbering {
     fn next(&mut self, delivery: &DeliveryContext, receiver: Option<&str>) -> u64 {
@@ -38,9 +46,14 @@ impl EffectNumbering {
 
     /// The name plus the number of its earlier uses.
     fn count(&mut self, name: u64) -> u64 {
-        // A new occupant gets thousands of stanzas in a row, so the search begins at the end.
-        let times = self.0.iter().rev().find(|(known, _)| *known == name).map_or(0, |(_, times)| times + 1);
-        self.0.push((name, times));
+        let mut times = self.first.iter().filter(|known| **known == name).count() as u64;
+        if self.first.len() < LINEAR_NAMES_MAX {
+            self.first.push(name);
+        } else {
+            let uses = self.later.entry(name).or_default();
+            times += *uses;
+            *uses += 1;
+        }
         name.wrapping_add(times)
     }
 }

@@ -239,6 +239,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
     let config = Config { name: "A Dark Cave".into(), password: Some("x".into()), ..Config::default() };
     let seat = |jid| OccupantSession { jid: full(jid), presence: presence() };
     let occupant = Occupant {
+        is_hidden: false,
         jid: full(ROOM),
         user: bare(JULIET),
         affiliation: Affiliation::Member,

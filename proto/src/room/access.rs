@@ -45,8 +45,9 @@ impl Room {
 
     /// The occupants whose presence shows a user in the room their real addresses.
     pub fn identified_occupants(&self, user: &Requester, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
-        let is_shown = self.is_inside(user, env) && self.shows_addresses(user, env);
-        self.occupants.iter().filter(move |occupant| is_shown && self.config.broadcasts(occupant.role))
+        let is_shown =
+            self.occupants_of(user, env).any(|own| !own.is_hidden) && self.shows_addresses(user, env);
+        self.occupants.visible().filter(move |occupant| is_shown && self.config.broadcasts(occupant.role))
     }
 
     /// Whether the room is listed, and every user who is not banned can enter it.

@@ -21,6 +21,8 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
 use crate::xml::{Build, el};
 
+/// The maximum number of occupants in the list of a role, which is one stanza.
+const ROLE_ITEMS_MAX: usize = 5_000;
 /// The maximum length of a reason, in bytes. The room stores reasons and sends them to all occupants.
 pub const REASON_BYTES_MAX: usize = 2_048;
 
@@ -81,14 +83,15 @@ impl Room {
         if !may {
             return step.refuse(iq, Condition::Forbidden.text("You may not see this list."));
         }
+        let has_role = |occupant: &&Occupant| Some(occupant.role) == role;
+        if affiliation.is_none() && self.occupants.iter().filter(has_role).count() > ROLE_ITEMS_MAX {
+            let text =
+                format!("More than {ROLE_ITEMS_MAX} occupants have this role, so the room cannot list them.");
+            return step.refuse(iq, Condition::ResourceConstraint.text(text));
+        }
         let items: Vec<_> = match (affiliation, role) {
             (Some(affiliation), _) => self.affiliated(affiliation).collect(),
-            (None, role) => self
-                .occupants
-                .iter()
-                .filter(|occupant| Some(occupant.role) == role)
-                .map(occupant_item)
-                .collect(),
+            (None, _) => self.occupants.iter().filter(has_role).map(occupant_item).collect(),
         };
         step.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
     }

@@ -38,7 +38,7 @@ pub(super) struct Notice {
 /// The receivers of a presence.
 #[derive(Clone, Copy)]
 pub(super) enum Audience<'a> {
-    /// All occupants except the one that the presence is about.
+    /// All visible occupants except the one that the presence is about.
     Others,
     /// All connections of the occupant.
     Own,
@@ -75,7 +75,7 @@ impl Room {
         audience: Audience<'_>,
         step: &mut Step<'_, Self>,
     ) {
-        if matches!(audience, Audience::Others) && !self.config.broadcasts(who.role) {
+        if matches!(audience, Audience::Others) && (who.is_hidden || !self.config.broadcasts(who.role)) {
             return;
         }
         let (mut with_real_jid, mut without_real_jid) = (Vec::new(), Vec::new());
@@ -98,7 +98,7 @@ impl Room {
         if own {
             add(who);
         } else {
-            self.occupants.iter().filter(|occupant| occupant.jid != who.jid).for_each(add);
+            self.occupants.visible().filter(|occupant| occupant.jid != who.jid).for_each(add);
         }
         for (to, with_jid) in [(with_real_jid, true), (without_real_jid, false)] {
             if !to.is_empty() {
@@ -132,9 +132,12 @@ impl Room {
         session: &FullJid,
         step: &mut Step<'_, Self>,
     ) {
+        if occupant.is_hidden {
+            return;
+        }
         let with_jid = self.sees_jids(occupant.role);
         let is_shown = |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
-        for other in self.occupants.iter().filter(is_shown) {
+        for other in self.occupants.visible().filter(is_shown) {
             let notice = Notice::default();
             let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false, step);
             step.route(stanza.with_to(session.clone()));

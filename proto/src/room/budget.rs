@@ -34,8 +34,13 @@ const SENT_BYTES_FREE: usize = 64 * 1024;
 const WRONG_PASSWORDS: Rate = Rate { tokens: 5, period: MINUTE };
 /// The rate of wrong passwords that all users of one remote server share, and all guests. Both can invent addresses.
 const WRONG_PASSWORDS_OF_GROUP: Rate = Rate { tokens: 20, period: MINUTE };
-/// The number of users with their own budget.
-const USERS_MAX: usize = 10_000;
+/// The lowest value of [`users_max`].
+const USERS_MIN: usize = 10_000;
+
+/// The number of users with their own budget. All occupants can enter at once, and fill at most half of the table.
+fn users_max(env: &Env<'_>) -> usize {
+    env.options.limits.room_occupants_max.saturating_mul(2).max(USERS_MIN)
+}
 
 /// The remaining budgets. They are not replicated, so a new owner starts with full budgets.
 #[derive(Clone, Debug, Default)]
@@ -99,27 +104,27 @@ impl Budget {
     fn of_user(&mut self, user: &BareJid, env: &Env<'_>) -> Option<&mut UserBudget> {
         let now = Duration::from_millis(env.now.0);
         let is_new_second = std::mem::replace(&mut self.charged, now).as_secs() != now.as_secs();
-        if self.users.len() >= USERS_MAX / 2 && is_new_second {
+        if self.users.len() >= users_max(env) / 2 && is_new_second {
             self.users.retain(|_, share| !share.is_recovered(now));
         }
         // Invented users of another server must not fill the table.
-        let has_own = self.users.len() < USERS_MAX / 2 || self.users.contains_key(user.as_str());
+        let has_own = self.users.len() < users_max(env) / 2 || self.users.contains_key(user.as_str());
         let key = if has_own { user.as_str() } else { env.options.quota_key(user) };
-        self.named(key)
+        self.named(key, env)
     }
 
     /// The budget for a stanza of a user, and the time at which it is charged.
     /// The backlog of another site has its own budget, which runs on the times at which its stanzas were written.
     fn of_sender(&mut self, user: &BareJid, env: &Env<'_>) -> Option<(&mut UserBudget, Duration)> {
         match env.backlog_time() {
-            Some(at) => Some((self.named(&format!("{user}\nbacklog"))?, Duration::from_millis(at.0))),
+            Some(at) => Some((self.named(&format!("{user}\nbacklog"), env)?, Duration::from_millis(at.0))),
             None => Some((self.of_user(user, env)?, Duration::from_millis(env.now.0))),
         }
     }
 
     /// The budget of this name, unless the table is full.
-    fn named(&mut self, key: &str) -> Option<&mut UserBudget> {
-        let is_known = self.users.len() < USERS_MAX || self.users.contains_key(key);
+    fn named(&mut self, key: &str, env: &Env<'_>) -> Option<&mut UserBudget> {
+        let is_known = self.users.len() < users_max(env) || self.users.contains_key(key);
         is_known.then(|| self.users.entry(key.to_owned()).or_default())
     }
 
@@ -168,7 +173,7 @@ impl Room {
         if self.budget.of_user(user, step).is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
             && self
                 .budget
-                .named(group)
+                .named(group, step)
                 .is_some_and(|share| passes(&mut share.group_guesses, &WRONG_PASSWORDS_OF_GROUP))
         {
             return Ok(());
@@ -188,7 +193,11 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let (user, now) = (from.to_bare(), Duration::from_millis(step.now.0));
-        let cost = self.occupants.session_count() as u64;
+        let cost = self
+            .occupants
+            .session_count()
+            .min(step.options.limits.room_presence_occupants_max)
+            .max(self.occupants.visible_session_count()) as u64;
         let share = self.budget.of_sender(&user, step);
         if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
             || self.group_budget(&user, step).presences.take(cost, &presences(step), now)
@@ -292,6 +301,7 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: the user has sent too much to too many occupants.
+    /// `policy-violation`: in a very large room, this message alone exceeds the budget of a minute.
     pub(super) fn charge_message(
         &mut self,
         message: &Stanza,
@@ -301,6 +311,11 @@ impl Room {
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
         let now = Duration::from_millis(step.now.0);
         let tokens = step.options.limits.room_sent_bytes_per_minute_max as u64;
+        if bytes as u64 > tokens
+            && self.occupants.session_count() > step.options.limits.room_presence_occupants_max
+        {
+            return Err(Condition::PolicyViolation.text("This message is too long for so many occupants."));
+        }
         let share = self.budget.of_sender(&from.to_bare(), step);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
         let rate = |tokens| Rate { tokens, period: SENT_PERIOD };

@@ -118,7 +118,7 @@ impl Room {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
             query = query.children_of(
                 self.occupants
-                    .iter()
+                    .visible()
                     .filter(|occupant| self.config.broadcasts(occupant.role))
                     .map(|occupant| item(&occupant.jid).with("name", occupant.nick())),
             );

@@ -116,15 +116,19 @@ impl Room {
             self.create_key(step);
         }
         self.notify_features(&RoomEvent::Joining(&user, stanza), step);
-        let presence = self.shown_to_others(from, stanza, step);
         let affiliation = self.affiliation(&user, step);
+        let (nick, role) = (jid.resource().as_str(), affiliation.default_role(&self.config));
+        self.reveal(nick, step);
+        let is_hidden = self.occupants.by_nickname(nick).map_or(self.hides(role, step), |it| it.is_hidden);
+        let presence = self.shown_to_others(from, stanza, is_hidden, step);
         // A weaker credential lowers the affiliation of a shared nickname, which all occupants must learn.
-        let before =
-            self.occupants.by_nickname(jid.resource().as_str()).filter(|it| it.affiliation <= affiliation);
+        let before = self.occupants.by_nickname(nick).filter(|it| it.affiliation <= affiliation);
         let before = before.map(|other| other.shown().presence.clone());
-        let role = affiliation.default_role(&self.config);
         let sessions = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
-        self.commit(Change::Entered(Occupant { jid, user: user.account, affiliation, role, sessions }), step);
+        self.commit(
+            Change::Entered(Occupant { jid, user: user.account, affiliation, role, sessions, is_hidden }),
+            step,
+        );
         let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
         if before.as_ref().is_none_or(|before| differs(before, &presence)) {
             self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, step);
@@ -203,7 +207,7 @@ impl Room {
             }
         }
         self.nick_is_free(&nick, &user)?;
-        if !self.has_capacity_for(&user, step) {
+        if !self.has_capacity_for(&user, step) || !self.has_capacity_for_addresses(&user, step) {
             return Err(room_full());
         }
         // Administrators can always enter (§7.2.9), up to the limit of the service.
@@ -236,9 +240,10 @@ impl Room {
 
     /// Handles the presence of an occupant that the budget allows.
     pub(super) fn show_update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        let presence = self.shown_to_others(from, stanza, step);
+        Self::addressee(stanza).into_iter().for_each(|nick| self.reveal(nick, step));
         let again = stanza.facts.contains(Facts::MUC);
         let Some(occupant) = self.occupants.by_session(from) else { return };
+        let presence = self.shown_to_others(from, stanza, occupant.is_hidden, step);
         let changes = differs(&occupant.shown().presence, &presence);
         self.commit(Change::Presence(from.clone(), presence.clone()), step);
         let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
@@ -261,7 +266,10 @@ impl Room {
 
     /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed
     /// once and not for each new occupant.
-    fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> Stanza {
+    fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, is_hidden: bool, env: &Env<'_>) -> Stanza {
+        if is_hidden || self.is_presence_reserve_used(env) {
+            return Stanza::presence(PresenceType::Available);
+        }
         let mut presence = reflected(stanza, env);
         let is_crowded = self.occupants.session_count() >= LARGE_ROOM_SESSIONS;
         if is_crowded && presence.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
@@ -278,6 +286,9 @@ impl Room {
         if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
             return step.refuse(stanza, error);
         }
+        if nick.len() > old.nick().len() && !self.has_capacity_for_addresses(&Requester::of(from), step) {
+            return step.refuse(stanza, room_full());
+        }
         // Two occupants of one user are not merged.
         if self.occupants.by_nickname(nick).is_some() {
             return step.refuse(stanza, nickname_taken());
@@ -290,7 +301,10 @@ impl Room {
         self.send_presence(&old, &unavailable(), &notice, Audience::Others, step);
         self.send_presence(&old, &unavailable(), &notice, Audience::Own, step);
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), step);
-        self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, step)), step);
+        self.commit(
+            Change::Presence(from.clone(), self.shown_to_others(from, stanza, old.is_hidden, step)),
+            step,
+        );
         let Some(new) = self.occupants.by_session(from).cloned() else { return };
         new.sessions.iter().for_each(|session| self.update_kept_session(&session.jid, step));
         let notice = Notice { id: stanza.id.clone(), ..Notice::default() };

@@ -121,9 +121,18 @@ impl Room {
             self.notify_features(&RoomEvent::Joining(&user, &join), step);
             self.set_restored(&jid, !step.options.is_here(&jid), step);
             let role = affiliation.default_role(&self.config);
+            let other_device = self.occupants.by_nickname(occupant.resource().as_str());
+            let is_hidden = other_device.map_or(self.hides(role, step), |it| it.is_hidden);
             let sessions = vec![OccupantSession { jid, presence: Stanza::presence(PresenceType::Available) }];
             self.commit(
-                Change::Entered(Occupant { jid: occupant, user: user.account, affiliation, role, sessions }),
+                Change::Entered(Occupant {
+                    jid: occupant,
+                    user: user.account,
+                    affiliation,
+                    role,
+                    sessions,
+                    is_hidden,
+                }),
                 step,
             );
         }

@@ -184,7 +184,14 @@ impl Room {
         };
         let sessions =
             vec![OccupantSession { jid: jid.clone(), presence: Stanza::presence(PresenceType::Available) }];
-        Some(Occupant { jid: stored.occupant.clone(), user: user.account, affiliation, role, sessions })
+        Some(Occupant {
+            jid: stored.occupant.clone(),
+            user: user.account,
+            affiliation,
+            role,
+            sessions,
+            is_hidden: true,
+        })
     }
 
     /// Handles a message of another site. A lost session is an occupant during this step, without any presence.

@@ -15,6 +15,7 @@ mod delayed_presence;
 mod disco;
 mod errors;
 mod features;
+mod hidden;
 pub mod history;
 pub mod import;
 mod invite;
@@ -144,7 +145,7 @@ pub enum Change {
         /// Whether the creator has still to configure the room.
         locked: bool,
     },
-    /// An occupant entered, or another connection of an occupant.
+    /// An occupant entered, or another connection of an occupant. Or a hidden occupant became visible.
     Entered(Occupant),
     /// The presence of a connection changed.
     Presence(FullJid, Stanza),

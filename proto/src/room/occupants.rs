@@ -13,10 +13,46 @@ use crate::stanza::Stanza;
 /// All occupants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Occupants {
+    /// The visible occupants.
     by_nick: BTreeMap<String, Occupant>,
+    #[serde(default)]
+    hidden: BTreeMap<String, Occupant>,
+    #[serde(default)]
+    totals: Totals,
     nicks: BTreeMap<FullJid, String>,
     #[serde(skip)]
     names: NickIndex,
+}
+
+/// Sums over the occupants, so that a join does not visit them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Totals {
+    address_bytes: usize,
+    hidden_sessions: usize,
+    /// The connections of hidden occupants, by their domain.
+    hidden_by_domain: BTreeMap<BareJid, usize>,
+}
+
+impl Totals {
+    fn add(&mut self, occupant: &Occupant) {
+        self.update(occupant, usize::saturating_add);
+    }
+
+    fn remove(&mut self, occupant: &Occupant) {
+        self.update(occupant, usize::saturating_sub);
+    }
+
+    fn update(&mut self, occupant: &Occupant, operation: fn(usize, usize) -> usize) {
+        let shared = occupant.jid.as_str().len() + occupant.user.as_str().len() + 2 * occupant.nick().len();
+        let bytes = occupant.sessions.iter().map(|session| shared + 2 * session.jid.as_str().len()).sum();
+        self.address_bytes = operation(self.address_bytes, bytes);
+        if occupant.is_hidden {
+            let (domain, sessions) = (occupant.user.to_domain(), occupant.sessions.len());
+            self.hidden_sessions = operation(self.hidden_sessions, sessions);
+            let count = operation(self.hidden_by_domain.remove(&domain).unwrap_or(0), sessions);
+            self.hidden_by_domain.extend((count > 0).then_some((domain, count)));
+        }
+    }
 }
 
 /// An occupant.
@@ -32,6 +68,9 @@ pub struct Occupant {
     pub role: Role,
     /// The connections. The last one's presence is shown. Never empty.
     pub sessions: Vec<OccupantSession>,
+    /// Whether the occupant exchanges no presence with others, because it has entered a very large room.
+    #[serde(default)]
+    pub is_hidden: bool,
 }
 
 /// One client of an occupant.
@@ -63,12 +102,12 @@ impl Occupant {
 impl Occupants {
     /// The number of occupants.
     pub fn len(&self) -> usize {
-        self.by_nick.len()
+        self.by_nick.len() + self.hidden.len()
     }
 
     /// Whether the room has no occupants.
     pub fn is_empty(&self) -> bool {
-        self.by_nick.is_empty()
+        self.by_nick.is_empty() && self.hidden.is_empty()
     }
 
     /// The number of connections.
@@ -76,25 +115,51 @@ impl Occupants {
         self.nicks.len()
     }
 
-    /// All occupants, ordered by nickname.
+    /// The number of connections that get the presence of others.
+    pub(super) fn visible_session_count(&self) -> usize {
+        self.nicks.len().saturating_sub(self.totals.hidden_sessions)
+    }
+
+    /// An upper bound for the bytes of all addresses and nicknames in a snapshot.
+    pub(super) fn address_bytes(&self) -> usize {
+        self.totals.address_bytes
+    }
+
+    /// The number of connections of some domains. `matches` gets a user or a domain.
+    pub(super) fn session_count_of(&self, matches: impl Fn(&BareJid) -> bool) -> usize {
+        let visible = self.visible().map(|occupant| (&occupant.user, occupant.sessions.len()));
+        let hidden = self.totals.hidden_by_domain.iter().map(|(domain, count)| (domain, *count));
+        visible
+            .chain(hidden)
+            .filter(|entry| matches(entry.0))
+            .map(|entry| entry.1)
+            .fold(0, usize::saturating_add)
+    }
+
+    /// All occupants: first the visible ones, and then the hidden ones. Both are ordered by nickname.
     pub fn iter(&self) -> impl Iterator<Item = &Occupant> {
+        self.visible().chain(self.hidden.values())
+    }
+
+    /// The occupants that are not hidden, ordered by nickname.
+    pub(super) fn visible(&self) -> impl Iterator<Item = &Occupant> {
         self.by_nick.values()
     }
 
     /// The occupant with this nickname.
     pub fn by_nickname(&self, nick: &str) -> Option<&Occupant> {
-        self.by_nick.get(nick)
+        self.by_nick.get(nick).or_else(|| self.hidden.get(nick))
     }
 
     /// The occupant with this connection.
     pub fn by_session(&self, session: &Jid) -> Option<&Occupant> {
-        self.by_nick.get(self.nicks.get(session)?)
+        self.by_nickname(self.nicks.get(session)?)
     }
 
     /// All occupants of one user.
     pub fn of_user(&self, user: &BareJid) -> impl Iterator<Item = &Occupant> {
         let nicks: BTreeSet<_> = self.nicks.range::<Jid, _>(user.resources()).map(|(_, nick)| nick).collect();
-        nicks.into_iter().filter_map(|nick| self.by_nick.get(nick))
+        nicks.into_iter().filter_map(|nick| self.by_nickname(nick))
     }
 
     /// Whether another user has this nickname, or one that looks the same.
@@ -110,45 +175,61 @@ impl Occupants {
         all
     }
 
+    fn insert(&mut self, nick: String, occupant: Occupant) {
+        self.totals.add(&occupant);
+        let map = if occupant.is_hidden { &mut self.hidden } else { &mut self.by_nick };
+        map.insert(nick, occupant);
+    }
+
+    fn take(&mut self, nick: &str) -> Option<Occupant> {
+        let occupant = self.by_nick.remove(nick).or_else(|| self.hidden.remove(nick))?;
+        self.totals.remove(&occupant);
+        Some(occupant)
+    }
+
     pub(super) fn add_session(&mut self, new: Occupant) {
         let nick = new.nick().to_owned();
         for session in &new.sessions {
             self.nicks.insert(session.jid.clone(), nick.clone());
         }
-        match self.by_nick.get_mut(&nick) {
-            Some(occupant) => {
+        match self.take(&nick) {
+            Some(mut occupant) => {
+                occupant.is_hidden &= new.is_hidden;
                 occupant.sessions.retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
                 occupant.sessions.reserve_exact(new.sessions.len());
                 occupant.sessions.extend(new.sessions);
                 if new.affiliation < occupant.affiliation {
                     (occupant.affiliation, occupant.role) = (new.affiliation, new.role);
                 }
+                self.insert(nick, occupant);
             }
             None => {
                 self.names.add(&nick, &new.user);
-                self.by_nick.insert(nick, new);
+                self.insert(nick, new);
             }
         }
     }
 
     pub(super) fn remove_session(&mut self, jid: &FullJid) {
         let Some(nick) = self.nicks.remove(jid) else { return };
-        let Some(occupant) = self.by_nick.get_mut(&nick) else { return };
+        let Some(mut occupant) = self.take(&nick) else { return };
         occupant.sessions.retain(|session| session.jid != *jid);
         if occupant.sessions.is_empty() {
             self.names.remove(&nick, &occupant.user);
-            self.by_nick.remove(&nick);
+        } else {
+            self.insert(nick, occupant);
         }
     }
 
     pub(super) fn set_presence(&mut self, jid: &FullJid, presence: &Stanza) {
-        let Some(occupant) = self.nicks.get(jid).and_then(|nick| self.by_nick.get_mut(nick)) else { return };
+        let Some(nick) = self.nicks.get(jid) else { return };
+        let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) else { return };
         occupant.sessions.retain(|session| session.jid != *jid);
         occupant.sessions.push(OccupantSession { jid: jid.clone(), presence: presence.clone() });
     }
 
     pub(super) fn rename(&mut self, nick: &str, jid: &FullJid) {
-        let Some(mut occupant) = self.by_nick.remove(nick) else { return };
+        let Some(mut occupant) = self.take(nick) else { return };
         occupant.jid = jid.clone();
         let new = occupant.nick().to_owned();
         self.names.remove(nick, &occupant.user);
@@ -156,11 +237,11 @@ impl Occupants {
         for session in &occupant.sessions {
             self.nicks.insert(session.jid.clone(), new.clone());
         }
-        self.by_nick.insert(new, occupant);
+        self.insert(new, occupant);
     }
 
     pub(super) fn set(&mut self, nick: &str, affiliation: Affiliation, role: Role) {
-        if let Some(occupant) = self.by_nick.get_mut(nick) {
+        if let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) {
             (occupant.affiliation, occupant.role) = (affiliation, role);
         }
     }

@@ -90,7 +90,7 @@ impl OccupantUpdate {
 impl Room {
     /// Broadcasts the first changes, and queues the others.
     pub(super) fn announce(&mut self, updates: Vec<OccupantUpdate>, step: &mut Step<'_, Self>) {
-        let mut updates = updates.into_iter();
+        let mut updates = updates.into_iter().filter(|update| !update.occupant.is_hidden);
         updates
             .by_ref()
             .take(self.changes_per_step())
@@ -121,7 +121,7 @@ impl Room {
     }
 
     pub(super) fn changes_per_step(&self) -> usize {
-        (STEP_PRESENCES / self.occupants.session_count().max(1)).max(1)
+        (STEP_PRESENCES / self.occupants.visible_session_count().max(1)).max(1)
     }
 
     fn broadcast_change(
@@ -146,7 +146,7 @@ impl Room {
 
     /// Broadcasts a queued change. The occupant may have changed again, so the current state is sent.
     fn broadcast_queued(&self, nick: &str, gone: Option<&DepartedOccupant>, step: &mut Step<'_, Self>) {
-        match (self.occupants.by_nickname(nick), gone) {
+        match (self.occupants.by_nickname(nick).filter(|who| !who.is_hidden), gone) {
             (Some(who), _) if self.config.broadcasts(who.role) => {
                 self.send_presence(who, &who.shown().presence, &Notice::default(), Audience::Others, step);
                 if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
@@ -158,7 +158,14 @@ impl Room {
                 let Ok(occupant) = self.address.with_resource_str(nick) else { return };
                 let sessions = vec![OccupantSession { jid: jid.clone(), presence: unavailable() }];
                 let (user, affiliation) = (jid.to_bare(), *affiliation);
-                let who = Occupant { jid: occupant, user, affiliation, role: Role::None, sessions };
+                let who = Occupant {
+                    jid: occupant,
+                    user,
+                    affiliation,
+                    role: Role::None,
+                    sessions,
+                    is_hidden: false,
+                };
                 self.send_presence(&who, &unavailable(), &Notice::codes(codes), Audience::Others, step);
             }
             (None, None) => {}

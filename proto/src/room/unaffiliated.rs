@@ -14,6 +14,8 @@ use crate::stanza::{Condition, StanzaError};
 
 /// Members have `room_occupants_max` divided by this number as additional places.
 const RESERVE_DIVISOR: usize = 20;
+/// The bytes of all addresses and nicknames in a room. Its snapshot must fit into one message of a link, which has 64 MiB.
+const ADDRESS_BYTES_MAX: usize = 16 << 20;
 
 impl Room {
     /// Checks that a user may create this room. `x` is the user's request to enter.
@@ -66,12 +68,14 @@ impl Room {
             return taken < max.saturating_add(max / RESERVE_DIVISOR);
         }
         let origin = env.options.quota_key(user);
-        let of_origin = || {
-            let related =
-                self.occupants.iter().filter(|occupant| env.options.quota_key(&occupant.user) == origin);
-            related.map(|occupant| occupant.sessions.len()).sum::<usize>()
-        };
+        let of_origin = || self.occupants.session_count_of(|other| env.options.quota_key(other) == origin);
         taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
+    }
+
+    /// Whether the room can keep a further address or a longer nickname of this user. Members have a reserve.
+    pub(super) fn has_capacity_for_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
+        let excess = self.occupants.address_bytes().saturating_sub(ADDRESS_BYTES_MAX);
+        excess == 0 || excess < ADDRESS_BYTES_MAX / RESERVE_DIVISOR && !self.is_stranger(user, env)
     }
 
     /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`, and one origin a quarter of

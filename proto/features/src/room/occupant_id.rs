@@ -24,6 +24,9 @@ use serde::{Deserialize, Serialize};
 /// XEP-0421.
 pub struct OccupantIds;
 
+/// With more generations than this, a join removes those of absent users only when they are the majority.
+const CHECKED_ALWAYS_MAX: usize = 100;
+
 /// The generations of the occupants of a room that have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Generations(BTreeMap<BareJid, u64>);
@@ -81,8 +84,10 @@ fn joining(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     }
     let element = presence.child("occupant-id", ns::OCCUPANT_ID);
     let Some(generation) = element.and_then(|element| element.attr("id")?.parse().ok()) else { return };
-    let known = room.features.get::<Generations>().into_iter().flat_map(|known| known.0.keys());
-    let left = known.filter(|user| !room.has_user(user)).cloned().collect();
+    let is_due = |count: usize| count <= CHECKED_ALWAYS_MAX || count > 2 * room.occupant_count();
+    let known = room.features.get::<Generations>().filter(|known| is_due(known.0.len()));
+    let users = known.into_iter().flat_map(|known| known.0.keys());
+    let left = users.filter(|user| !room.has_user(user)).cloned().collect();
     room.change_state::<Generations>(&(user.clone(), generation, left), step);
 }
 

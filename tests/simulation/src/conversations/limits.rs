@@ -105,3 +105,43 @@ fn presence_waits_for_a_full_link_and_keeps_its_order() {
         assert_eq!(ids, Vec::from_iter(0..50));
     });
 }
+
+#[test]
+fn a_room_with_hidden_occupants_survives_the_end_of_its_node() {
+    const OCCUPANTS: usize = 300;
+    for (seed, is_killed) in [(0, true), (1, false)] {
+        let script = Script { nodes: Some(3), slow: Duration::from_millis(10), ..Script::default() };
+        simulate(seed, script, false, async move |scene, script, mut rng| {
+            scene.nodes.configure(|options| options.limits.room_presence_occupants_max = 3);
+            start(&scene, OCCUPANTS, script.slow, &mut rng).await;
+            let other = bystander(&scene, ROOM);
+            let mut clients = Vec::new();
+            for number in 0..OCCUPANTS {
+                let mut client =
+                    Connection::open(&scene.network, other, &format!("u{number}")).await.unwrap();
+                ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+                clients.push(client);
+            }
+            enter_room(&mut clients).await;
+            let name =
+                scene.nodes.ask(0, |system| system.ring(&ROOM.parse().unwrap()).owner).flatten().unwrap();
+            let place = (0..3).find(|place| crate::environment::name(*place).to_string() == name).unwrap();
+            clients[9].send(&burst(ROOM, "groupchat", 10)).await.unwrap();
+            sleep(Duration::from_millis(50)).await;
+            match is_killed {
+                true => scene.nodes.kill(place, false),
+                false => scene.nodes.drain(place).await,
+            }
+            for client in &mut clients {
+                receives_burst(client, 10).await;
+            }
+            for number in [9_usize, 1] {
+                let leave = format!("<presence to='{ROOM}/{number}' type='unavailable'/>");
+                clients[number].send(&leave).await.unwrap();
+                wait_for(&mut clients[number], "unavailable").await;
+            }
+            let gone = wait_for(&mut clients[0], "unavailable").await;
+            assert_eq!(gone.attr("from"), Some(&*format!("{ROOM}/1")));
+        });
+    }
+}

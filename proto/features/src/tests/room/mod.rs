@@ -7,6 +7,7 @@ mod asking;
 mod budget;
 mod configuring;
 mod entering;
+mod hidden;
 mod inviting;
 mod leaving;
 mod opening;

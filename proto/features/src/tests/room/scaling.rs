@@ -19,7 +19,8 @@ fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
 }
 
 fn at(now: ClusterTime, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
-    let options = crate::testing::options();
+    let mut options = crate::testing::options();
+    (options.limits.room_occupants_max, options.limits.room_presence_occupants_max) = (60_000, CROWD + 1);
     options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
     let features = Features::new(vec![]);
     let env = Env {
@@ -205,4 +206,49 @@ fn strangers_leave_at_once_and_the_others_are_told_in_steps() {
     assert!(told.len() > 2 && told.iter().all(|sent| *sent <= 10_000 + CROWD), "{told:?}");
     // Each stranger is told itself; all get the message about the configuration.
     assert_eq!(told.iter().sum::<usize>(), strangers * rest + strangers + rest + 1);
+}
+
+/// Lets so many users of three other servers ask to enter. Each address and each nickname contains `padding`.
+fn fill(room: &mut Room, count: usize, padding: &str) {
+    let request = crate::testing::stanza(&join("any", "any"));
+    at(ClusterTime(1_700_000_000_000), |step| {
+        for number in 0..count {
+            let mut request = request.clone();
+            request.from =
+                Some(format!("v{number}{padding}@s{}.lit/r{padding}", number % 3).parse().unwrap());
+            request.to = Some(format!("{ROOM}/v{number}{padding}").parse().unwrap());
+            room.handle(Input::Stanza(request), step);
+            step.out = Out::default();
+        }
+    });
+}
+
+#[test]
+fn fifty_thousand_occupants_enter_at_once_and_each_gets_a_message() {
+    let mut room = crowd();
+    fill(&mut room, 49_999 - CROWD, "");
+    let late = join("late", "late").replace("<x ", "<status>Not kept</status><x ");
+    assert_eq!(sent(&step(&mut room, &late)), 2, "its own presence and the subject");
+    let snapshot = serde_json::to_string(&room).unwrap();
+    assert!(snapshot.len() < 64 << 20 && !snapshot.contains("Not kept"));
+    let mut room: Room = serde_json::from_str(&snapshot).unwrap();
+    for (bytes, receivers) in [(20_000, 1), (100, 50_000)] {
+        let head = format!("type='groupchat' from='late@shakespeare.lit/r' to='{ROOM}'");
+        let out = step(&mut room, &format!("<message {head}><body>{}</body></message>", "x".repeat(bytes)));
+        assert_eq!((out.effects.len(), sent(&out)), (1, receivers));
+    }
+    let query = format!("<query xmlns='{}'><item role='participant'/></query>", ns::MUC_ADMIN);
+    let out = step(
+        &mut room,
+        &format!("<iq type='get' id='q' from='u0@shakespeare.lit/r' to='{ROOM}'>{query}</iq>"),
+    );
+    let [Effect::Route(answer)] = out.effects.as_slice() else { panic!("no answer") };
+    assert_eq!(brief(answer), "iq error resource-constraint");
+}
+
+#[test]
+fn long_addresses_fill_a_room_before_its_snapshot_is_too_large() {
+    let mut room = crowd();
+    fill(&mut room, 2_200, &"x".repeat(1_000));
+    assert!((2_000..2_200).contains(&(room.occupant_count() - CROWD)));
 }
