@@ -24,6 +24,7 @@ use crate::diagnostics::Diagnostics;
 use crate::executor::Executor;
 use crate::kinds::{EntityKind, KindId};
 use crate::membership::Membership;
+use crate::message::draft::Link;
 use crate::message::{NodeMessage, with_condition};
 use crate::metrics::count_dropped;
 use crate::moving_slots::Handovers;
@@ -162,7 +163,7 @@ impl NodeContext {
                 kinds: kinds(context, &parts.executors),
                 sockets: parts.sockets,
                 handovers: Handovers::default(),
-                deliveries: Deliveries::new(parts.executors[0].clone()),
+                deliveries: Deliveries::default(),
                 backpressure: Backpressure::default(),
                 panic_guard,
                 quarantine: Quarantine::default(),
@@ -265,6 +266,11 @@ impl NodeContext {
             && self.cluster().is_some_and(|cluster| cluster.is_full(Incarnation(node)))
     }
 
+    /// The link to another node.
+    pub(crate) fn link(&self, node: u64) -> Link<'_> {
+        Link { cluster: self.cluster(), node }
+    }
+
     /// Sends a message to another node.
     ///
     /// # Errors
@@ -273,6 +279,7 @@ impl NodeContext {
     /// `policy-violation`: the message is too large.
     pub fn send(&self, to: u64, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
         let Some(cluster) = self.cluster() else { return Err((message, Condition::RecipientUnavailable)) };
+        let Some(message) = self.link(to).merge(message) else { return Ok(()) };
         let sent = match message.is_new_work() {
             true => cluster.offer(Incarnation(to), message),
             false => cluster.send(Incarnation(to), message),

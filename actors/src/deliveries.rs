@@ -6,11 +6,10 @@ use jid::Jid;
 use muster_cluster::map::HashMap;
 use muster_proto::machine::Input;
 use muster_proto::session::Session;
-use parking_lot::Mutex;
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
 use crate::completion::DeliveryContext;
-use crate::executor::Executor;
 use crate::kinds::EntityKind;
 use crate::message::RoutedMessage;
 use crate::poison::INPUT_DEATHS_MAX;
@@ -18,13 +17,11 @@ use crate::poison::INPUT_DEATHS_MAX;
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
 
-/// Unconfirmed messages to other nodes, and confirmations that are due to them.
+/// Unconfirmed messages to other nodes.
+#[derive(Default)]
 pub struct Deliveries {
-    pub(crate) unconfirmed: Mutex<HashMap<u64, UnconfirmedMessages>>,
-    /// Numbers of messages that are safe here, by the node that waits for the confirmation.
-    pub(crate) confirmed: Mutex<HashMap<u64, Vec<u64>>>,
-    /// Sends confirmations after its other work, so that a busy node sends many at once.
-    pub(crate) executor: Executor,
+    /// Each node has its own lock. A change of the table locks the whole map.
+    pub(crate) unconfirmed: RwLock<HashMap<u64, Mutex<UnconfirmedMessages>>>,
     /// When writes last waited for the store.
     pub(crate) last_outage: Mutex<Option<Instant>>,
 }
@@ -47,6 +44,10 @@ pub(crate) struct InFlight {
 }
 
 impl UnconfirmedMessages {
+    fn is_half_full(&self) -> bool {
+        self.count >= UNCONFIRMED_MAX / 2 || !self.unsent.is_empty()
+    }
+
     pub(crate) fn push(&mut self, in_flight: InFlight) -> u64 {
         self.messages.push_back(Some(in_flight));
         self.count += 1;
@@ -77,31 +78,30 @@ impl UnconfirmedMessages {
 }
 
 impl Deliveries {
-    /// An empty state.
-    pub fn new(executor: Executor) -> Self {
-        Self {
-            unconfirmed: Mutex::default(),
-            confirmed: Mutex::default(),
-            executor,
-            last_outage: Mutex::default(),
-        }
+    /// The messages to one node. The table does not change while the guard exists.
+    pub(crate) fn of(&self, node: u64) -> MappedRwLockReadGuard<'_, Mutex<UnconfirmedMessages>> {
+        RwLockReadGuard::try_map(self.unconfirmed.read(), |nodes| nodes.get(&node)).unwrap_or_else(|guard| {
+            drop(guard);
+            let mut nodes = self.unconfirmed.write();
+            nodes.entry(node).or_default();
+            RwLockReadGuard::map(RwLockWriteGuard::downgrade(nodes), |nodes| &nodes[&node])
+        })
     }
 
     /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
     pub fn is_any_half_full(&self) -> bool {
-        self.unconfirmed.lock().values().any(|it| it.count >= UNCONFIRMED_MAX / 2 || !it.unsent.is_empty())
+        self.unconfirmed.read().values().any(|it| it.lock().is_half_full())
     }
 
     /// The number of unconfirmed messages.
     pub fn count(&self) -> usize {
-        self.unconfirmed.lock().values().map(|unconfirmed| unconfirmed.count).sum()
+        self.unconfirmed.read().values().map(|unconfirmed| unconfirmed.lock().count).sum()
     }
 
     /// Drops all messages, after the node was removed from the cluster.
     pub fn clear(&self) {
-        let (unconfirmed, confirmed) =
-            (std::mem::take(&mut *self.unconfirmed.lock()), std::mem::take(&mut *self.confirmed.lock()));
-        drop((unconfirmed, confirmed));
+        let unconfirmed = std::mem::take(&mut *self.unconfirmed.write());
+        drop(unconfirmed);
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::driver::Command;
-use crate::link::{Delivery, Lanes, Outbox, Receivers, Sink};
+use crate::link::{Delivery, Draft, DraftLink, Lanes, Outbox, Receivers, Sink};
 use crate::membership::DesiredState;
 use crate::shared::{Addresses, Shared};
 use crate::simulation::Environment;
@@ -33,6 +33,11 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// Runs `work`. Messages that it encodes or decodes have that version.
     fn with_version<R>(_version: u8, work: impl FnOnce() -> R) -> R {
         work()
+    }
+
+    /// Whether the message may arrive before earlier content of the link's [`Draft`].
+    fn may_overtake_draft(&self) -> bool {
+        false
     }
 }
 
@@ -262,6 +267,16 @@ impl<M: Message> Cluster<M> {
         self.push(to, message, &(), Outbox::offer)
     }
 
+    /// Edits the draft of the link to a peer. The draft is locked meanwhile, so `edit` must not use this handle.
+    /// `None`: the peer is not a member, or its draft has another type.
+    pub fn with_draft<D: Draft + Default, R>(
+        &self,
+        to: Incarnation,
+        edit: impl FnOnce(&mut D, &mut DraftLink<'_>) -> R,
+    ) -> Option<R> {
+        self.shared.remotes.load().get(&to)?.with_draft(edit)
+    }
+
     /// Encodes a message and its body for a peer. The call can take long for a large message, and can run on any thread.
     ///
     /// # Errors
@@ -296,6 +311,7 @@ impl<M: Message> Cluster<M> {
         if version != message.version {
             return Err(SendError::Unknown(message));
         }
+        remote.flush_draft(false);
         match remote.outbox.push(&message.frames, message.count) {
             true => Ok(()),
             false => {
@@ -320,6 +336,9 @@ impl<M: Message> Cluster<M> {
         else {
             return Err(SendError::Unreachable(message));
         };
+        if !message.may_overtake_draft() {
+            remote.flush_draft(false);
+        }
         // Encoding happens before the outbox is locked, so that senders encode in parallel.
         FRAME.with_borrow_mut(|frame| {
             frame.clear();
@@ -382,6 +401,7 @@ impl<M: Message> Cluster<M> {
     /// The view could not be changed in time. The thread ends nevertheless.
     pub async fn leave(&self) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
+        self.shared.remotes.load().values().for_each(|remote| remote.flush_draft(true));
         self.send_command(Command::DesiredState(DesiredState::Gone))?;
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;

@@ -40,6 +40,7 @@ pub use error::{RecoverError, SendError, StartError, TransitionError};
 pub use health::Fitness;
 pub use identity::{Conflict, Identity};
 pub use keyring::Keyring;
+pub use link::{Draft, DraftLink};
 pub use metrics::muster_link_refused_total;
 pub use node_id::{Incarnation, NodeId, NodeIdError};
 pub use register::{MemoryRegister, RegisterError, ViewRegister};

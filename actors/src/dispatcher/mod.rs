@@ -12,6 +12,7 @@ use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::handover::HandoverReport;
 use crate::kinds::KindId;
+use crate::message::batch::{Acks, Batch};
 use crate::message::body::{DecodedBody, EntitySnapshot};
 use crate::message::{Attempt, NodeMessage, ReplicaError};
 use crate::metrics::count_dropped;
@@ -32,15 +33,7 @@ impl Dispatcher {
 impl Inbox<NodeMessage> for Dispatcher {
     fn receive(&self, from: &Peer, message: NodeMessage) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
-        let now = match message.epoch() {
-            Some(epoch) => {
-                context.handovers.defer_if_early(&context.membership, epoch, from.incarnation.0, message)
-            }
-            None => Some(message),
-        };
-        if let Some(message) = now {
-            context.handle_message(from.incarnation.0, message);
-        }
+        handle_or_defer(&context, from.incarnation.0, message);
     }
 
     fn decode_body(&self, message: &mut NodeMessage, body: Body<'_>) -> Result<(), BodyError> {
@@ -58,6 +51,34 @@ impl Inbox<NodeMessage> for Dispatcher {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         context.refuse_unreadable(from.incarnation.0, message);
     }
+}
+
+/// Handles a message, unless it must wait for a view.
+fn handle_or_defer(context: &Arc<NodeContext>, from: u64, message: NodeMessage) {
+    let now = match message.epoch() {
+        Some(epoch) => context.handovers.defer_if_early(&context.membership, epoch, from, message),
+        None => Some(message),
+    };
+    if let Some(message) = now {
+        context.handle_message(from, message);
+    }
+}
+
+fn handle_batch(context: &Arc<NodeContext>, from: u64, mut batch: Batch) {
+    if batch.unpack(|message| handle_or_defer(context, from, message)).is_none() {
+        count_dropped("unreadable");
+    }
+    handle_acks(context, from, &batch.acks);
+}
+
+fn handle_acks(context: &NodeContext, from: u64, acks: &Acks) {
+    for (kind, address, lsn) in &acks.replicas {
+        context.call_if_running(*kind, address, Call::ReplicaAck(from, Lsn(*lsn)));
+    }
+    if !acks.deliveries.is_empty() {
+        context.confirmed(from, acks.numbers());
+    }
+    context.link(from).handle_receipts(acks);
 }
 
 /// The origin of a message that the node repeats.
@@ -85,7 +106,7 @@ impl NodeContext {
                 let _origin = repeated(from, attempt);
                 self.receive(from, number, key, routed, arrival);
             }
-            NodeMessage::Confirmed { numbers } => self.confirmed(from, &numbers),
+            NodeMessage::Batch(batch) => handle_batch(self, from, batch),
             NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => {
                 self.sockets.send(self, socket, message);
             }
@@ -99,9 +120,6 @@ impl NodeContext {
             NodeMessage::RequestSlots { role, slots, .. } => self.handle_slot_request(from, role, slots),
             NodeMessage::SlotsMoved { role, slots, is_requested, .. } => {
                 self.handle_slots_moved(role, HandoverReport { from, is_requested }, &slots);
-            }
-            NodeMessage::ReplicaAck { kind, address, lsn } => {
-                self.call_if_running(kind, &address, Call::ReplicaAck(from, Lsn(lsn)));
             }
             NodeMessage::ReplicaNack { kind, address, lsn, why } => {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
@@ -158,7 +176,7 @@ impl NodeContext {
         match registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
             Some(old_holders) => {
                 self.send_drop_replica(old_holders, kind, &address);
-                self.send_replica_ack(owner, kind, address, lsn);
+                self.link(owner).confirm_replica(kind, address, lsn);
             }
             None => self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated),
         }
@@ -173,17 +191,11 @@ impl NodeContext {
         let Some(registry) = self.kinds.get(kind) else { return };
         match (registry.kind.apply)(&registry.replicas, &self.panic_guard, (owner, lsn), body, time) {
             None => {}
-            Some((address, true)) => self.send_replica_ack(owner, kind, address, lsn),
+            Some((address, true)) => self.link(owner).confirm_replica(kind, address, lsn),
             // Without an answer the owner would wait without end.
             Some((address, false)) => {
                 self.send_replica_error(owner, kind, address, lsn, ReplicaError::Changes)
             }
-        }
-    }
-
-    fn send_replica_ack(&self, owner: u64, kind: KindId, address: BareJid, lsn: u64) {
-        if self.send(owner, NodeMessage::ReplicaAck { kind, address, lsn }).is_err() {
-            count_dropped("replica_ack");
         }
     }
 }

@@ -10,20 +10,30 @@ use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
+use crate::message::batch::BatchHead;
 use crate::message::{NodeMessage, ReplicaError};
 use crate::metrics::count_dropped;
 
 impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.
     pub fn refuse_unreadable(self: &Arc<Self>, from: u64, message: &Unreadable<'_>) {
+        let refuse_delivery = |number: u64| {
+            if self.send(from, NodeMessage::Unreadable { number }).is_err() {
+                count_dropped("unreadable"); // the sender repeats the message later
+            }
+        };
         match message.kind {
             "Changes" => self.refuse_replica(from, message, ReplicaError::Changes),
             "Snapshot" => self.refuse_replica(from, message, ReplicaError::Unreadable),
             "Delivery" => {
                 let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
-                if self.send(from, NodeMessage::Unreadable { number }).is_err() {
-                    count_dropped("unreadable"); // the sender repeats the message later
-                }
+                refuse_delivery(number);
+            }
+            "Batch" => {
+                let Some((acks, sockets, numbers)) = message.head::<BatchHead>() else { return };
+                sockets.into_iter().for_each(|socket| self.interrupt(socket));
+                numbers.into_iter().for_each(refuse_delivery);
+                super::handle_acks(self, from, &acks);
             }
             "Input" => {
                 let Some((_epoch, Some((socket, _)))) = message.head::<(u64, Option<(SocketId, u64)>)>()

@@ -34,6 +34,7 @@ use super::Record;
 use crate::completion::IdempotencyKey;
 use crate::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
 use crate::kinds::EntityKind;
+use crate::message::batch::{Acks, Batch};
 use crate::message::body::DecodedBody;
 use crate::message::{Attempt, LostState, NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
@@ -396,6 +397,19 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
     ]
 }
 
+/// A batch of two messages, with acknowledgements of each kind.
+fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
+    let mut batch = Batch::default();
+    assert!(batch.add(message(1)).is_none() && batch.add(message(300)).is_none());
+    batch.acks = Acks {
+        deliveries: vec![(300, 2)],
+        replicas: vec![(Session::ID, bare(JULIET), 300)],
+        receipt: Some(4),
+        receipt_request: Some((5, true)),
+    };
+    NodeMessage::Batch(batch)
+}
+
 /// The messages with a body for one kind of entity. The machine is the result of all the changes.
 pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
     let (epoch, lsn, kind, body) = (12, 300, M::ID, DecodedBody::default);
@@ -458,9 +472,19 @@ fn without_body() -> Vec<NodeMessage> {
         all.push(NodeMessage::ReplicaNack { kind, address: address(), lsn, why });
     }
     all.extend([
-        NodeMessage::Confirmed { numbers: vec![1, 300] },
+        batch(|number| NodeMessage::Socket {
+            socket: SocketId { number, ..SOCKET },
+            message: ToSocket::Stanza(message()),
+        }),
+        batch(|number| NodeMessage::Delivery {
+            epoch,
+            number,
+            key: key(),
+            attempt: Attempt::First,
+            routed: routed().remove(0),
+            arrival: None,
+        }),
         NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], is_requested: true },
-        NodeMessage::ReplicaAck { kind, address: address(), lsn },
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
         NodeMessage::WriteQueue(QueueState::Full),

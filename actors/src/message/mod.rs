@@ -1,11 +1,13 @@
 //! The messages between nodes. [`muster_proto::wire`] has the rules for changing them.
 
+pub mod batch;
 pub mod body;
+pub mod draft;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Message, Role, SendError};
 use muster_proto::machine::{Arrival, Input, SocketId, ToSocket};
-use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
 use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
@@ -47,11 +49,8 @@ pub enum NodeMessage {
         /// The entry that has brought it from another site.
         arrival: Option<Box<Arrival>>,
     },
-    /// Messages of the receiver are safe.
-    Confirmed {
-        /// Their numbers.
-        numbers: Vec<u64>,
-    },
+    /// Related deliveries or outputs, and acknowledgements.
+    Batch(batch::Batch),
     /// For a socket of the receiver.
     Socket {
         /// The socket.
@@ -101,15 +100,6 @@ pub enum NodeMessage {
         /// A [`ChangesBody`](body::ChangesBody). Its bytes follow the message.
         #[serde(skip)]
         body: DecodedBody,
-    },
-    /// The sender's replica has every change up to this one.
-    ReplicaAck {
-        /// The kind of the entity.
-        kind: KindId,
-        /// The address.
-        address: BareJid,
-        /// The number of the change.
-        lsn: u64,
     },
     /// A replica is no longer needed.
     DropReplica {
@@ -201,6 +191,11 @@ impl Message for NodeMessage {
         let _in_force = wire::VersionGuard::new(version);
         work()
     }
+
+    /// A backup and a receiver can be different nodes, so no order holds between changes and effects.
+    fn may_overtake_draft(&self) -> bool {
+        matches!(self, Self::Changes { .. })
+    }
 }
 
 impl NodeMessage {
@@ -241,14 +236,23 @@ impl NodeMessage {
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
             Self::Handover { .. } | Self::Orphan { .. } | Self::DropReplica { .. } => Some(0),
-            Self::Socket { .. } | Self::Confirmed { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => {
-                None
-            }
-            Self::ReplicaAck { .. } | Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
+            Self::Socket { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => None,
+            Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
             Self::Request(_) => None,
+            // Each message of a batch has its own epoch.
+            Self::Batch(_) => None,
             #[cfg(feature = "next-version")]
             Self::Steps(_) => None,
         }
+    }
+}
+
+/// Whether the stanza is of a kind that an entity keeps in its journal and sends to many receivers.
+pub(crate) fn is_broadcast(stanza: &Stanza) -> bool {
+    match stanza.kind {
+        Kind::Presence(_) => true,
+        Kind::Message(MessageType::Groupchat | MessageType::Headline) => !stanza.facts.only_chat_state(),
+        _ => false,
     }
 }
 
@@ -288,6 +292,15 @@ impl RoutedMessage {
         match self {
             Self::Input(_, _, Input::Stanza(stanza)) => input::must_be_delivered(stanza),
             Self::Input(..) | Self::Fanout(..) => true,
+        }
+    }
+
+    /// Whether a client usually waits for the confirmation. Otherwise only the journal of the sending entity does.
+    pub(crate) fn is_awaited(&self) -> bool {
+        match self {
+            Self::Input(_, _, Input::Stanza(stanza)) => !matches!(stanza.kind, Kind::Presence(_)),
+            Self::Input(..) => true,
+            Self::Fanout(stanza, _) => !is_broadcast(stanza),
         }
     }
 

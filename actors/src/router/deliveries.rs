@@ -51,12 +51,12 @@ impl NodeContext {
         }
         let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());
         let number = {
-            let mut unconfirmed = self.deliveries.unconfirmed.lock();
+            let messages = self.deliveries.of(to);
             // This check happens under the lock, because a new table collects the messages of dead nodes.
             if !self.membership.is_current_table(table) {
                 return Err(DeliveryError::Moved(routed, delivery));
             }
-            let unconfirmed = unconfirmed.entry(to).or_default();
+            let mut unconfirmed = messages.lock();
             let is_link_full = !unconfirmed.unsent.is_empty();
             if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.must_be_delivered() {
                 return Err(DeliveryError::Refused(routed, delivery, Condition::ResourceConstraint));
@@ -77,8 +77,8 @@ impl NodeContext {
             Err((NodeMessage::Delivery { routed, .. }, Condition::ResourceConstraint))
                 if routed.must_be_delivered() =>
             {
-                if let Some(unconfirmed) = self.deliveries.unconfirmed.lock().get_mut(&to) {
-                    unconfirmed.unsent.push_back(number);
+                if let Some(unconfirmed) = self.deliveries.unconfirmed.read().get(&to) {
+                    unconfirmed.lock().unsent.push_back(number);
                 }
                 Ok(())
             }
@@ -127,7 +127,7 @@ impl NodeContext {
     }
 
     fn take_back(&self, from: u64, number: u64) -> Option<InFlight> {
-        self.deliveries.unconfirmed.lock().get_mut(&from).and_then(|unconfirmed| unconfirmed.take(number))
+        self.deliveries.unconfirmed.read().get(&from).and_then(|unconfirmed| unconfirmed.lock().take(number))
     }
 
     /// Answers a message that cannot be delivered with an error.
@@ -164,7 +164,8 @@ impl NodeContext {
         arrival: Option<Box<Arrival>>,
     ) {
         let context = self.clone();
-        let completion = Completion::new(move || context.confirm(from, number));
+        let is_urgent = routed.is_awaited() || arrival.is_some();
+        let completion = Completion::new(move || context.link(from).confirm(number, is_urgent));
         self.route_message(
             routed,
             DeliveryContext { is_forwarded: true, arrival, ..DeliveryContext::new(completion, key) },
@@ -188,35 +189,14 @@ impl NodeContext {
         }
     }
 
-    /// A message of that node is safe. The confirmation is sent together with others.
-    fn confirm(self: &Arc<Self>, to: u64, number: u64) {
-        let is_first = {
-            let mut confirmed = self.deliveries.confirmed.lock();
-            let numbers = confirmed.entry(to).or_default();
-            numbers.push(number);
-            numbers.len() == 1
-        };
-        if is_first {
-            let context = self.clone();
-            self.deliveries.executor.run(move || context.send_confirmations(to));
-        }
-    }
-
-    fn send_confirmations(&self, to: u64) {
-        let numbers = self.deliveries.confirmed.lock().get_mut(&to).map(std::mem::take).unwrap_or_default();
-        if !numbers.is_empty() && self.send(to, NodeMessage::Confirmed { numbers }).is_err() {
-            // The sender repeats the message later, and is answered then.
-            count_dropped("delivery_ack");
-        }
-    }
-
     /// That node confirms these messages.
-    pub fn confirmed(&self, by: u64, numbers: &[u64]) {
+    pub fn confirmed(&self, by: u64, numbers: impl Iterator<Item = u64>) {
         let messages: Vec<InFlight> = {
-            let mut unconfirmed = self.deliveries.unconfirmed.lock();
-            let Some(unconfirmed) = unconfirmed.get_mut(&by) else { return };
-            self.send_unsent(by, unconfirmed);
-            numbers.iter().filter_map(|number| unconfirmed.take(*number)).collect()
+            let nodes = self.deliveries.unconfirmed.read();
+            let Some(unconfirmed) = nodes.get(&by) else { return };
+            let mut unconfirmed = unconfirmed.lock();
+            self.send_unsent(by, &mut unconfirmed);
+            numbers.filter_map(|number| unconfirmed.take(number)).collect()
         };
         messages.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
     }
@@ -227,15 +207,15 @@ impl NodeContext {
             self.membership.table().view().member_of(Incarnation(self.membership.me())).is_none();
         let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
         {
-            let mut unconfirmed = self.deliveries.unconfirmed.lock();
+            let mut unconfirmed = self.deliveries.unconfirmed.write();
             if is_new_here {
                 // Messages of a previous incarnation of this node are void: other nodes own its sessions now.
-                void.extend(unconfirmed.values_mut().map(UnconfirmedMessages::clear));
+                void.extend(unconfirmed.values_mut().map(|it| it.get_mut().clear()));
             }
             let mut orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
-                .flat_map(|unconfirmed| unconfirmed.messages.into_iter().flatten())
+                .flat_map(|unconfirmed| unconfirmed.into_inner().messages.into_iter().flatten())
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
             exhausted.extend(orphans.extract_if(.., InFlight::count_death));
@@ -254,7 +234,7 @@ impl NodeContext {
                 };
                 let (key, is_forwarded, kept) = (delivery.key, delivery.is_forwarded, routed.clone());
                 let arrival = delivery.arrival.clone();
-                let number = unconfirmed.entry(owner).or_default().push(InFlight {
+                let number = unconfirmed.entry(owner).or_default().get_mut().push(InFlight {
                     routed: kept,
                     delivery,
                     since: Instant::now(),
@@ -289,8 +269,8 @@ impl NodeContext {
     /// Repeats messages that have waited too long for a confirmation. The time of an outage of the store does not count,
     /// because a message is confirmed only after it is stored.
     pub fn resend_unconfirmed(self: &Arc<Self>) {
-        for (to, unconfirmed) in self.deliveries.unconfirmed.lock().iter_mut() {
-            self.send_unsent(*to, unconfirmed);
+        for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
+            self.send_unsent(*to, &mut unconfirmed.lock());
         }
         let mut last_outage = self.deliveries.last_outage.lock();
         if self.store_outage.is_ongoing() {
@@ -300,10 +280,10 @@ impl NodeContext {
             return;
         }
         let late: Vec<InFlight> = {
-            let mut unconfirmed = self.deliveries.unconfirmed.lock();
+            let nodes = self.deliveries.unconfirmed.read();
             let mut late = Vec::new();
             // A repeated message would wait behind the unsent ones, which are newer.
-            for unconfirmed in unconfirmed.values_mut().filter(|unconfirmed| unconfirmed.unsent.is_empty()) {
+            for mut unconfirmed in nodes.values().map(|it| it.lock()).filter(|it| it.unsent.is_empty()) {
                 let is_late = |in_flight: &Option<InFlight>| {
                     in_flight.as_ref().is_some_and(|in_flight| in_flight.since.elapsed() > RESEND_AFTER)
                 };

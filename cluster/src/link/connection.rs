@@ -91,7 +91,7 @@ pub(super) async fn run(
     let end = tokio::select! {
         biased;
         end = read(context, remote, reader, control_stream.buffer) => end,
-        end = write(&remote.control_outbox, writer) => end,
+        end = write(&remote.control_outbox, writer, || ()) => end,
         Some(end) = lane.join_next() => end.unwrap_or(Err(LinkError::Reset)),
         () = reset => Err(LinkError::Reset),
     };
@@ -184,11 +184,15 @@ fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> 
 }
 
 /// Writes waiting frames until the connection fails.
-pub(super) async fn write(outbox: &Outbox, mut writer: WriteHalf<Stream>) -> Result<(), LinkError> {
+pub(super) async fn write(
+    outbox: &Outbox,
+    mut writer: WriteHalf<Stream>,
+    flush_draft: impl Fn() + Copy,
+) -> Result<(), LinkError> {
     let messages = metrics::muster_link_messages_total("out");
     let bytes = metrics::muster_link_bytes_total("out");
     loop {
-        let writing = outbox.take().await;
+        let writing = outbox.take(flush_draft).await;
         if !writing.control.is_empty() {
             writer.write_all(&writing.control).await?;
         }

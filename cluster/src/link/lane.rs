@@ -67,7 +67,8 @@ async fn run(context: &LinkContext, remote: &Remote, mut lane: BufferedStream) -
     tokio::select! {
         biased;
         end = read(context, remote, reader, lane.buffer) => end,
-        end = connection::write(&remote.outbox, writer) => end,
+        end = remote.flush_delayed() => end,
+        end = connection::write(&remote.outbox, writer, || remote.flush_draft(false)) => end,
     }
 }
 

@@ -4,6 +4,7 @@
 mod accept;
 mod connection;
 mod dial;
+mod draft;
 mod handshake;
 mod heartbeat;
 mod lane;
@@ -21,6 +22,7 @@ use tokio::sync::{Mutex, Notify, mpsc, watch};
 
 pub(crate) use accept::{listen, listen_simulated};
 pub(crate) use dial::maintain;
+pub use draft::{Draft, DraftLink};
 pub(crate) use heartbeat::{LARGE_CLUSTER_PEERS, send_pings};
 pub(crate) use lane::{ExpectedLanes, Lanes};
 pub(crate) use outbox::Outbox;
@@ -146,6 +148,7 @@ pub(crate) struct Remote {
     pub(crate) outbox: Outbox,
     /// Control frames that wait for the peer.
     pub(crate) control_outbox: Outbox,
+    draft: draft::DraftCell,
     up: watch::Sender<bool>,
     received: AtomicU64,
     /// The received part of a message that takes several frames.
@@ -176,6 +179,7 @@ impl Remote {
             version,
             outbox: Outbox::new(limits),
             control_outbox: Outbox::new(limits),
+            draft: draft::DraftCell::default(),
             up: watch::Sender::new(false),
             received: AtomicU64::new(0),
             parts: parking_lot::Mutex::default(),

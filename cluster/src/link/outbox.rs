@@ -44,6 +44,8 @@ struct Inner {
     bytes: usize,
     /// A connection waits for frames.
     idle: bool,
+    /// The draft of the link has urgent content.
+    has_draft: bool,
 }
 
 #[derive(Debug)]
@@ -93,6 +95,23 @@ impl Outbox {
         self.push_within(frames, count, 3)
     }
 
+    /// As [`Outbox::push`], with a further quarter. The senders of a draft can no longer be told of a full queue.
+    pub(crate) fn push_draft(&self, frames: &[u8], count: u64) -> bool {
+        self.push_within(frames, count, 5)
+    }
+
+    /// Makes [`Outbox::take`] flush the draft.
+    pub(crate) fn announce_draft(&self) {
+        let mut inner = self.inner.lock();
+        inner.has_draft = true;
+        self.wake(inner);
+    }
+
+    fn has_messages(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.bytes > 0 || inner.has_draft
+    }
+
     fn push_within(&self, frames: &[u8], count: u64, quarters: usize) -> bool {
         let mut inner = self.inner.lock();
         if self.is_full(&inner, frames.len(), quarters) {
@@ -118,14 +137,18 @@ impl Outbox {
     /// Returns the next frames to write, and waits for them if there are none.
     ///
     /// After such a wait, the other ready tasks of the thread run first. Their frames then leave in the same write.
-    pub(crate) async fn take(&self) -> NextFrames {
+    pub(crate) async fn take(&self, flush_draft: impl Fn()) -> NextFrames {
         loop {
+            let has_draft = std::mem::take(&mut self.inner.lock().has_draft);
+            if has_draft {
+                flush_draft();
+            }
             if let Some(writing) = self.try_take() {
                 return writing;
             }
             self.wake.notified().await;
             // Control frames alone do not wait, and a simulation has no system calls to save.
-            if self.bytes() > 0 && !simulation::is_active() {
+            if self.has_messages() && !simulation::is_active() {
                 // A yield in this task would end too early, because the reader of the same task may have woken it already.
                 drop(tokio::spawn(tokio::task::yield_now()).await);
             }
@@ -139,6 +162,9 @@ impl Outbox {
         let messages = inner.next_batch();
         if control.is_empty() && messages.is_empty() {
             inner.idle = true;
+            if inner.has_draft {
+                self.wake(inner);
+            }
             return None;
         }
         inner.idle = false;
@@ -336,7 +362,7 @@ mod tests {
                 assert!(lane.push(&message(1), 1));
                 deliver.send(()).unwrap();
             };
-            tokio::join!(biased; read, lane.take()).1
+            tokio::join!(biased; read, lane.take(|| ())).1
         });
         delivered.await.unwrap();
         assert!(actor.push(&message(2), 1));

@@ -1,0 +1,269 @@
+//! Related messages for one node, with their common parts stated once.
+//!
+//! A batch has either outputs that share sockets or stanzas, or stanzas for one entity. Unrelated messages are not merged.
+//! The receiver restores the single messages in their order, so keys, numbers and views apply as without a batch.
+
+use jid::BareJid;
+use muster_proto::machine::{Input, SocketId, ToSocket};
+use muster_proto::stanza::{PresenceType, Stanza};
+use serde::{Deserialize, Serialize};
+
+use super::{Attempt, NodeMessage, RoutedMessage};
+use crate::completion::IdempotencyKey;
+use crate::kinds::KindId;
+
+/// The acknowledgements that are due on a link.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acks {
+    /// Deliveries that are safe: the first number and the length of each range.
+    pub deliveries: Vec<(u64, u8)>,
+    /// The last change that each of these replicas has.
+    pub replicas: Vec<(KindId, BareJid, u64)>,
+    /// The sockets have all outputs up to the request with this number.
+    pub receipt: Option<u64>,
+    /// Requests a receipt for all outputs so far: the number of the request, and whether it is urgent.
+    pub receipt_request: Option<(u64, bool)>,
+}
+
+impl Acks {
+    pub(super) fn add_delivery(&mut self, number: u64) {
+        match self.deliveries.last_mut() {
+            Some((first, count)) if *count < u8::MAX && first.wrapping_add(u64::from(*count)) == number => {
+                *count += 1
+            }
+            _ => self.deliveries.push((number, 1)),
+        }
+    }
+
+    pub(super) fn add_replica(&mut self, kind: KindId, address: BareJid, lsn: u64) {
+        match self.replicas.iter_mut().rfind(|known| known.0 == kind && known.1 == address) {
+            Some(known) => known.2 = lsn,
+            None => self.replicas.push((kind, address, lsn)),
+        }
+    }
+
+    /// The numbers of the deliveries that are safe.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.deliveries.iter().flat_map(|&(first, count)| first..first.saturating_add(u64::from(count)))
+    }
+}
+
+/// The first fields of a [`Batch`]. A node that cannot decode the rest needs them for its answer.
+pub type BatchHead = (Acks, Vec<SocketId>, Vec<u64>);
+
+/// Related messages, and the acknowledgements that travel with them.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Batch {
+    pub(crate) acks: Acks,
+    /// The receivers of `outputs`.
+    sockets: Vec<SocketId>,
+    /// The delivery number of each of `stanzas`.
+    numbers: Vec<u64>,
+    outputs: Vec<Output>,
+    /// The epoch of the sender's view, and the receiver of `stanzas`.
+    entity: Option<(u64, KindId, BareJid)>,
+    stanzas: Vec<(Option<IdempotencyKey>, Stanza)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Output {
+    /// An index of [`Batch::sockets`].
+    socket: usize,
+    /// The index of an earlier output with the same stanza. The stanza in `message` then has only its `to`.
+    original: Option<usize>,
+    message: ToSocket,
+}
+
+/// The stanza of an output.
+pub(crate) fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
+    match message {
+        ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) | ToSocket::KeyedStanza(_, stanza) => {
+            Some(stanza)
+        }
+        _ => None,
+    }
+}
+
+/// Whether the stanzas differ at most in `to`.
+fn is_copy(one: &Stanza, other: &Stanza) -> bool {
+    (&one.trace, &one.kind, &one.id, &one.from, &one.inner)
+        == (&other.trace, &other.kind, &other.id, &other.from, &other.inner)
+        && (&one.lang, &one.extra, &one.facts, &one.payload)
+            == (&other.lang, &other.extra, &other.facts, &other.payload)
+}
+
+impl Batch {
+    /// The approximate bytes of a message. `None`: no batch takes the message, because its sender must learn of an error.
+    pub(super) fn bytes_of(message: &mut NodeMessage) -> Option<usize> {
+        match message {
+            NodeMessage::Socket { message: ToSocket::Ack(_) | ToSocket::Handled(_), .. } => Some(0),
+            NodeMessage::Socket { message, .. } => stanza_of(message).map(|stanza| stanza.bytes()),
+            NodeMessage::Delivery {
+                attempt: Attempt::First,
+                routed: RoutedMessage::Input(_, _, Input::Stanza(stanza)),
+                arrival: None,
+                ..
+            } => Some(stanza.bytes()),
+            _ => None,
+        }
+    }
+
+    /// The number of messages, without the acknowledgements.
+    pub(super) fn count(&self) -> usize {
+        self.outputs.len() + self.stanzas.len()
+    }
+
+    /// Adds a message. Gives the message back if it shares nothing with the others.
+    pub(crate) fn add(&mut self, message: NodeMessage) -> Option<NodeMessage> {
+        let is_for = |epoch: u64, kind: KindId, address: &BareJid| {
+            self.entity.as_ref().is_none_or(|it| it.0 == epoch && it.1 == kind && it.2 == *address)
+        };
+        match message {
+            NodeMessage::Socket { socket, message } if self.stanzas.is_empty() => {
+                self.add_output(socket, message)
+            }
+            NodeMessage::Delivery {
+                epoch,
+                number,
+                key,
+                attempt: Attempt::First,
+                routed: RoutedMessage::Input(kind, address, Input::Stanza(stanza)),
+                arrival: None,
+            } if self.outputs.is_empty() && is_for(epoch, kind, &address) => {
+                self.entity = Some((epoch, kind, address));
+                self.numbers.push(number);
+                self.stanzas.push((key, stanza));
+                None
+            }
+            message => Some(message),
+        }
+    }
+
+    fn add_output(&mut self, socket: SocketId, mut message: ToSocket) -> Option<NodeMessage> {
+        let known = self.sockets.iter().rposition(|known| *known == socket);
+        let original = stanza_of(&mut message).and_then(|stanza| {
+            let index = self.outputs.iter_mut().position(|output| {
+                output.original.is_none()
+                    && stanza_of(&mut output.message).is_some_and(|it| is_copy(it, stanza))
+            })?;
+            let mut copy = Stanza::presence(PresenceType::Available);
+            copy.to.clone_from(&stanza.to);
+            *stanza = copy;
+            Some(index)
+        });
+        if known.is_none() {
+            if original.is_none() && !self.outputs.is_empty() {
+                return Some(NodeMessage::Socket { socket, message });
+            }
+            self.sockets.push(socket);
+        }
+        self.outputs.push(Output { socket: known.unwrap_or(self.sockets.len() - 1), original, message });
+        None
+    }
+
+    /// Removes the messages, and passes each to `take` in order. `None`: the batch is invalid, and messages are missing.
+    pub(crate) fn unpack(&mut self, mut take: impl FnMut(NodeMessage)) -> Option<()> {
+        for index in 0..self.outputs.len() {
+            let (earlier, rest) = self.outputs.split_at_mut(index);
+            let Some(original) = rest[0].original else { continue };
+            let mut whole = stanza_of(&mut earlier.get_mut(original)?.message)?.clone();
+            let copy = stanza_of(&mut rest[0].message)?;
+            if whole.to != copy.to {
+                whole.to = copy.to.take();
+            }
+            *copy = whole;
+        }
+        for Output { socket, message, .. } in self.outputs.drain(..) {
+            take(NodeMessage::Socket { socket: *self.sockets.get(socket)?, message });
+        }
+        let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
+        for (index, ((key, stanza), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
+            let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
+            let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
+            take(NodeMessage::Delivery {
+                epoch,
+                number,
+                key,
+                attempt: Attempt::First,
+                routed,
+                arrival: None,
+            });
+        }
+        Some(())
+    }
+
+    /// Removes all content, and keeps the memory.
+    pub(super) fn clear(&mut self) {
+        self.acks.deliveries.clear();
+        self.acks.replicas.clear();
+        (self.acks.receipt, self.acks.receipt_request, self.entity) = (None, None, None);
+        self.sockets.clear();
+        self.numbers.clear();
+        self.outputs.clear();
+        self.stanzas.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::{bench, encoded_len};
+
+    use super::*;
+
+    fn stanza(to: u64, body: &str) -> Stanza {
+        let xml =
+            format!("<message xmlns='jabber:client' to='u{to}@capulet.lit'><body>{body}</body></message>");
+        Stanza::parse(xml.as_bytes()).unwrap()
+    }
+
+    fn output(number: u64, body: &str) -> NodeMessage {
+        NodeMessage::Socket {
+            socket: SocketId { node: 7, number },
+            message: ToSocket::SmStanza(3, stanza(number, body)),
+        }
+    }
+
+    fn delivery(epoch: u64, number: u64, to: &str) -> NodeMessage {
+        let routed =
+            RoutedMessage::Input(KindId(0), BareJid::new(to).unwrap(), Input::Stanza(stanza(number, "a")));
+        let key = Some(IdempotencyKey::single(number));
+        NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival: None }
+    }
+
+    /// Merges the messages, and checks that a receiver restores them.
+    fn merged(messages: Vec<NodeMessage>) -> Batch {
+        let sent: Vec<_> = messages.iter().map(bench::payload).collect();
+        let (mut batch, mut received) = (Batch::default(), Vec::new());
+        assert!(messages.into_iter().all(|message| batch.add(message).is_none()));
+        let mut decoded: Batch = bench::decode(&bench::payload(&batch).unwrap()).unwrap();
+        decoded.unpack(|message| received.push(bench::payload(&message))).unwrap();
+        assert_eq!(received, sent);
+        batch
+    }
+
+    #[test]
+    fn a_stanza_for_many_sockets_is_encoded_once() {
+        let long = "x".repeat(1_000);
+        let mut batch = merged(vec![output(1, &long), output(1, "b"), output(2, &long), output(3, &long)]);
+        assert!(encoded_len(&batch) < 2_000);
+        assert!(batch.add(output(4, "unrelated")).is_some() && batch.add(delivery(1, 1, "a@b")).is_some());
+        batch.outputs[2].original = Some(2);
+        assert!(batch.unpack(drop).is_none());
+    }
+
+    #[test]
+    fn deliveries_are_merged_only_for_one_entity_and_one_view() {
+        let mut batch = merged(vec![delivery(1, 5, "a@b"), delivery(1, 7, "a@b")]);
+        for other in [delivery(2, 8, "a@b"), delivery(1, 8, "c@b"), output(1, "a")] {
+            assert!(batch.add(other).is_some());
+        }
+    }
+
+    #[test]
+    fn ranges_confirm_no_number_in_a_gap() {
+        let (mut acks, numbers) = (Acks::default(), (1..300).chain([301, 0]));
+        numbers.clone().for_each(|number| acks.add_delivery(number));
+        assert!(acks.numbers().eq(numbers));
+        assert_eq!(acks.deliveries.len(), 4);
+    }
+}

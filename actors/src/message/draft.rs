@@ -1,0 +1,155 @@
+//! Collects the next [`Batch`] of each link until its lane writes.
+
+use std::collections::VecDeque;
+
+use jid::BareJid;
+use muster_cluster::{Cluster, Draft, DraftLink, Incarnation};
+
+use super::NodeMessage;
+use super::batch::{Acks, Batch};
+use crate::completion::Completion;
+use crate::kinds::KindId;
+use crate::metrics::count_dropped;
+
+/// A batch is sent when it has this number of messages and acknowledgements.
+const ENTRIES_MAX: usize = 128;
+/// A batch is sent when its stanzas have this size, in bytes. Each copy counts.
+const BYTES_MAX: usize = 512 << 10;
+
+#[derive(Default)]
+struct BatchDraft {
+    batch: Batch,
+    bytes: usize,
+    is_urgent: bool,
+    /// The lane will force a flush.
+    is_timer_set: bool,
+    /// The number of the last request for a receipt.
+    requested: u64,
+    /// The completions that wait for a receipt. Each has an output on the link, whose limit therefore applies.
+    awaited: VecDeque<(u64, Completion)>,
+}
+
+impl Draft for BatchDraft {
+    fn flush(&mut self, link: &mut DraftLink<'_>, is_forced: bool) {
+        self.is_timer_set &= !is_forced;
+        if self.is_urgent || is_forced {
+            self.send(link);
+        }
+    }
+}
+
+impl BatchDraft {
+    fn send(&mut self, link: &mut DraftLink<'_>) {
+        let mut is_sent = true;
+        if self.batch.count() <= 1 && self.batch.acks == Acks::default() {
+            self.batch.unpack(|message| is_sent = link.send(&message));
+        } else {
+            let message = NodeMessage::Batch(std::mem::take(&mut self.batch));
+            is_sent = link.send(&message);
+            if let NodeMessage::Batch(batch) = message {
+                self.batch = batch;
+            }
+        }
+        if !is_sent {
+            count_dropped(if self.batch.acks.replicas.is_empty() { "delivery_ack" } else { "replica_ack" });
+            // A later receipt must not cover outputs that were not sent.
+            self.awaited.clear();
+        }
+        self.batch.clear();
+        (self.bytes, self.is_urgent) = (0, false);
+    }
+
+    /// Decides when the batch leaves, after an addition.
+    fn schedule(&mut self, link: &mut DraftLink<'_>, is_urgent: bool) {
+        let acks = &self.batch.acks;
+        if self.batch.count() + acks.deliveries.len() + acks.replicas.len() >= ENTRIES_MAX
+            || self.bytes >= BYTES_MAX
+        {
+            self.send(link);
+        } else if is_urgent && !self.is_urgent {
+            self.is_urgent = true;
+            link.flush_soon();
+        } else if !self.is_urgent && !self.is_timer_set {
+            self.is_timer_set = true;
+            link.flush_later();
+        }
+    }
+}
+
+/// The draft of the link to one node. Without a link the node is no member, and needs no acknowledgements.
+#[derive(Clone, Copy)]
+pub struct Link<'a> {
+    pub(crate) cluster: Option<&'a Cluster<NodeMessage>>,
+    pub(crate) node: u64,
+}
+
+impl Link<'_> {
+    /// Adds a message to the draft. Gives the message back if the caller must send it directly.
+    pub fn merge(self, mut message: NodeMessage) -> Option<NodeMessage> {
+        let Some(bytes) = Batch::bytes_of(&mut message).filter(|bytes| *bytes < BYTES_MAX) else {
+            return Some(message);
+        };
+        let mut left = Some(message);
+        self.edit(|draft, link| {
+            if !link.has_room(draft.bytes + bytes) {
+                return;
+            }
+            if let Some(unrelated) = left.take().and_then(|message| draft.batch.add(message)) {
+                draft.send(link);
+                left = draft.batch.add(unrelated);
+            }
+            draft.bytes += bytes;
+            draft.schedule(link, true);
+        });
+        left
+    }
+
+    /// Confirms that a delivery of the node is safe.
+    pub fn confirm(self, number: u64, is_urgent: bool) {
+        self.acknowledge(is_urgent, |acks| acks.add_delivery(number));
+    }
+
+    /// Confirms that the replica here has every change up to `lsn`.
+    pub fn confirm_replica(self, kind: KindId, address: BareJid, lsn: u64) {
+        self.acknowledge(true, |acks| acks.add_replica(kind, address, lsn));
+    }
+
+    /// Settles the completion when the node has passed all earlier outputs to its sockets. Its death drops the completion.
+    pub fn request_receipt(self, completion: Completion, is_urgent: bool) {
+        self.edit(|draft, link| {
+            draft.requested += 1;
+            draft.awaited.push_back((draft.requested, completion));
+            let request = &mut draft.batch.acks.receipt_request;
+            *request = Some((draft.requested, is_urgent || matches!(*request, Some((_, true)))));
+            draft.schedule(link, is_urgent);
+        });
+    }
+
+    /// Handles the node's receipt, and answers its request for one.
+    pub fn handle_receipts(self, received: &Acks) {
+        if let Some((number, is_urgent)) = received.receipt_request {
+            self.acknowledge(is_urgent, |acks| acks.receipt = Some(number));
+        }
+        let Some(receipt) = received.receipt else { return };
+        let mut settled = Vec::new();
+        self.edit(|draft, _| {
+            let count = draft.awaited.partition_point(|(number, _)| *number <= receipt);
+            settled.extend(draft.awaited.drain(..count).map(|(_, completion)| completion));
+        });
+        // A completion can send on this link, so the draft must not be locked.
+        settled.into_iter().for_each(Completion::settle);
+    }
+
+    fn acknowledge(self, is_urgent: bool, add: impl FnOnce(&mut Acks)) {
+        self.edit(|draft, link| {
+            add(&mut draft.batch.acks);
+            draft.schedule(link, is_urgent);
+        });
+    }
+
+    fn edit(self, edit: impl FnOnce(&mut BatchDraft, &mut DraftLink<'_>)) {
+        if let Some(cluster) = self.cluster {
+            cluster.with_draft::<BatchDraft, ()>(Incarnation(self.node), edit);
+        }
+    }
+}
