@@ -38,7 +38,7 @@ const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
 /// Starts the actor for an address and its slot, from a snapshot or from the store.
 type Start = Box<dyn Fn(&Executor, BareJid, u16, Option<EntitySnapshot>) -> Recipient<Call> + Send + Sync>;
-/// [`Replicas::apply`] for a received body. It also returns the address in the body.
+/// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
 type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
 
 /// A call that no entity has received.
@@ -82,7 +82,7 @@ impl EntityRegistry {
         Self {
             kind,
             start,
-            replicas: Replicas::default(),
+            replicas: Replicas::new(executors.len()),
             shards: executors.iter().map(shard).collect(),
             count: AtomicUsize::new(0),
             sessions: AtomicUsize::new(0),
@@ -275,9 +275,11 @@ impl KindInfo {
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
+                // The owner has an acknowledgement of this number already.
+                let is_only_journal = changes.is_empty();
                 let is_applied =
                     replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
-                Some((address, is_applied))
+                (!is_applied || !is_only_journal).then_some((address, is_applied))
             },
             decode: body::decode::<M>,
         }

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -11,15 +12,29 @@ use muster_cluster::{Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use crate::executor::Executor;
 use crate::journal::{JournalDelta, JournalTime};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::body::EntitySnapshot;
 use crate::poison::panic_guard::PanicGuard;
 
-/// The replicas of one kind.
-#[derive(Default)]
+/// With so many queued changes in a shard, the thread of the link applies them itself. The link then reads more slowly.
+const QUEUED_MAX: usize = 1_024;
+
+/// Applies received changes, and answers their owner.
+type QueuedChanges = Box<dyn FnOnce() + Send>;
+
+/// The replicas of one kind, with one shard for each actor thread.
 pub struct Replicas {
+    shards: Vec<Arc<Shard>>,
+}
+
+#[derive(Default)]
+struct Shard {
     machines: Mutex<HashMap<BareJid, Replica>>,
+    queued: Mutex<Vec<QueuedChanges>>,
+    /// Locked while queued changes are applied, which keeps their order.
+    applying: Mutex<()>,
     /// Whether some replicas may be stale. If not, no search is needed.
     some_stale: AtomicBool,
 }
@@ -37,7 +52,43 @@ pub(crate) struct Replica {
     stale: Option<Instant>,
 }
 
+impl Shard {
+    fn apply_queued(&self) {
+        let _applying = self.applying.lock();
+        let queued = std::mem::take(&mut *self.queued.lock());
+        queued.into_iter().for_each(|apply| apply());
+    }
+
+    /// The replicas with all changes that have arrived. So no snapshot, handover or failover overtakes a queued change.
+    fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
+        self.apply_queued();
+        self.machines.lock()
+    }
+}
+
 impl Replicas {
+    /// No replicas, on a node with so many actor threads.
+    pub fn new(threads: usize) -> Self {
+        Self { shards: (0..threads).map(|_| Arc::default()).collect() }
+    }
+
+    /// Runs `apply` on the thread of the slot, or earlier on a thread that needs the replicas.
+    /// `apply` must use no method of this type except [`Self::apply`].
+    pub fn queue(&self, executors: &[Executor], slot: u16, apply: impl FnOnce() + Send + 'static) {
+        let shard = self.shard(slot);
+        let count = {
+            let mut queued = shard.queued.lock();
+            queued.push(Box::new(apply));
+            queued.len()
+        };
+        if count == 1 {
+            let shard = shard.clone();
+            executors[usize::from(slot) % executors.len()].run(move || shard.apply_queued());
+        } else if count >= QUEUED_MAX {
+            shard.apply_queued();
+        }
+    }
+
     /// Stores a snapshot, unless a newer one is there. Returns the nodes that can drop older replicas.
     pub fn insert(
         &self,
@@ -46,7 +97,7 @@ impl Replicas {
         address: BareJid,
         snapshot: EntitySnapshot,
     ) -> Option<Vec<u64>> {
-        let mut machines = self.machines();
+        let mut machines = self.machines(&address);
         if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
             return None;
         }
@@ -55,7 +106,7 @@ impl Replicas {
 
     /// The entity itself is on this node now. Returns the nodes that keep older replicas.
     pub fn remove(&self, address: &BareJid) -> Vec<u64> {
-        old_holders(self.machines().remove(address))
+        old_holders(self.machines(address).remove(address))
     }
 
     /// Applies changes; `lsn` is the number of the last one. Returns whether the replica has them now. After a gap it
@@ -69,7 +120,7 @@ impl Replicas {
         changes: Vec<M::Change>,
         (delta, time): (JournalDelta, JournalTime),
     ) -> bool {
-        let mut machines = self.machines();
+        let mut machines = self.shard(slot_of(address)).machines.lock();
         let follows =
             |replica: &&mut Replica| replica.owner == of && replica.lsn + changes.len() as u64 == lsn;
         let Some(replica) = machines.get_mut(address).filter(follows) else { return false };
@@ -90,62 +141,76 @@ impl Replicas {
 
     /// The replica is no longer needed. Returns the nodes that can drop older ones.
     pub fn forget(&self, of: u64, address: &BareJid) -> Vec<u64> {
-        let mut machines = self.machines();
+        let mut machines = self.machines(address);
         let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
         old_holders(is_its.then(|| machines.remove(address)).flatten())
     }
 
     /// Drops all replicas.
     pub fn clear(&self) {
-        self.machines().clear();
+        self.shards.iter().for_each(|shard| shard.machines().clear());
     }
 
     /// Removes and returns replicas, selected by owner and slot.
     pub(crate) fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
-        self.machines().extract_if(|address, replica| wanted(replica.owner, slot_of(address))).collect()
+        let mut taken = Vec::new();
+        for shard in &self.shards {
+            taken.extend(
+                shard.machines().extract_if(|address, replica| wanted(replica.owner, slot_of(address))),
+            );
+        }
+        taken
     }
 
     /// Marks replicas as stale, selected by owner and slot.
     pub fn mark_stale(&self, is_stale: impl Fn(u64, u16) -> bool) {
-        let mut some = false;
-        let mut machines = self.machines();
-        for (address, replica) in machines.iter_mut() {
-            match is_stale(replica.owner, slot_of(address)) {
-                true => drop(replica.stale.get_or_insert_with(Instant::now)),
-                false => replica.stale = None,
+        for shard in &self.shards {
+            let mut some = false;
+            let mut machines = shard.machines();
+            for (address, replica) in machines.iter_mut() {
+                match is_stale(replica.owner, slot_of(address)) {
+                    true => drop(replica.stale.get_or_insert_with(Instant::now)),
+                    false => replica.stale = None,
+                }
+                some |= replica.stale.is_some();
             }
-            some |= replica.stale.is_some();
+            shard.some_stale.store(some, Ordering::Relaxed);
         }
-        self.some_stale.store(some, Ordering::Relaxed);
     }
 
     /// Drops replicas that have been stale for that time.
     pub fn drop_stale(&self, after: Duration) {
-        if !self.some_stale.load(Ordering::Relaxed) {
-            return;
+        for shard in self.shards.iter().filter(|shard| shard.some_stale.load(Ordering::Relaxed)) {
+            let mut some = false;
+            let mut machines = shard.machines();
+            machines.retain(|_, replica| {
+                let stays = replica.stale.is_none_or(|since| since.elapsed() <= after);
+                some |= stays && replica.stale.is_some();
+                stays
+            });
+            shard.some_stale.store(some, Ordering::Relaxed);
         }
-        let mut some = false;
-        let mut machines = self.machines();
-        machines.retain(|_, replica| {
-            let stays = replica.stale.is_none_or(|since| since.elapsed() <= after);
-            some |= stays && replica.stale.is_some();
-            stays
-        });
-        self.some_stale.store(some, Ordering::Relaxed);
     }
 
     /// The number of replicas whose owners are alive.
     pub fn count_of(&self, is_alive: impl Fn(u64) -> bool) -> usize {
-        self.machines().values().filter(|replica| is_alive(replica.owner)).count()
+        self.shards
+            .iter()
+            .map(|shard| shard.machines().values().filter(|replica| is_alive(replica.owner)).count())
+            .sum()
     }
 
     /// The number of replicas.
     pub fn count(&self) -> usize {
-        self.machines().len()
+        self.shards.iter().map(|shard| shard.machines.lock().len()).sum()
     }
 
-    fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
-        self.machines.lock()
+    fn shard(&self, slot: u16) -> &Arc<Shard> {
+        &self.shards[usize::from(slot) % self.shards.len()]
+    }
+
+    fn machines(&self, address: &BareJid) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
+        self.shard(slot_of(address)).machines()
     }
 }
 
@@ -202,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_replica_takes_the_next_change_and_no_later_one() {
-        let (replicas, panic_guard) = (Replicas::default(), PanicGuard::new(None));
+        let (replicas, panic_guard) = (Replicas::new(4), PanicGuard::new(None));
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone()));
         replicas.insert(
@@ -224,13 +289,38 @@ mod tests {
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
         assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
         let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count;
-        assert_eq!(kept(replicas.machines()[&address].snapshot.machine.as_ref()), 3, "it stays as it was");
+        assert_eq!(
+            kept(replicas.machines(&address)[&address].snapshot.machine.as_ref()),
+            3,
+            "it stays as it was"
+        );
         assert!(apply(1, 9, 1));
     }
 
     #[test]
+    fn queued_changes_are_applied_in_order_at_the_limit_before_a_failover_and_by_their_thread() {
+        actix::System::new().block_on(async {
+            let (replicas, applied) = (Replicas::new(1), Arc::new(AtomicUsize::new(0)));
+            let queue = |number: usize| {
+                let applied = applied.clone();
+                replicas.queue(&[Executor::Local], 0, move || {
+                    assert_eq!(applied.fetch_add(1, Ordering::Relaxed), number)
+                });
+            };
+            (0..=QUEUED_MAX).for_each(queue);
+            assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX);
+            replicas.take(|_, _| true);
+            assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX + 1);
+            Executor::Local.barrier().await;
+            queue(QUEUED_MAX + 1);
+            Executor::Local.barrier().await;
+            assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX + 2);
+        });
+    }
+
+    #[test]
     fn unused_entries_expire_unless_they_are_used_again() {
-        let replicas = Replicas::default();
+        let replicas = Replicas::new(4);
         for name in ["romeo@montague.lit", "juliet@capulet.lit"] {
             let address = BareJid::new(name).unwrap();
             let machine = Box::new(Session::new(address.clone()));

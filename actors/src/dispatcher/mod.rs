@@ -5,7 +5,7 @@ mod unreadable;
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
@@ -18,6 +18,11 @@ use crate::message::{Attempt, NodeMessage, ReplicaError};
 use crate::metrics::count_dropped;
 use crate::moving_slots::view_acks::MessageOrigin;
 use crate::registry::EntityRegistry;
+
+/// With fewer actor threads, the thread of a link applies changes itself. That saves a wake-up.
+const QUEUE_THREADS_MIN: usize = 4;
+/// In simulations, the changes of one in so many slots are queued.
+const SIMULATED_QUEUE_SLOTS: u16 = 7;
 
 /// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so that is set later.
 #[derive(Default)]
@@ -114,7 +119,7 @@ impl NodeContext {
             NodeMessage::Snapshot { epoch, lsn, kind, body } => {
                 self.receive_snapshot(from, (epoch, lsn), kind, body)
             }
-            NodeMessage::Changes { lsn, kind, body, .. } => self.receive_changes(from, lsn, kind, body),
+            NodeMessage::Changes { lsn, kind, body, .. } => receive_changes(self, from, lsn, kind, body),
             NodeMessage::Handover { kind, body } => self.receive_handover(from, kind, body),
             NodeMessage::Orphan { kind, body } => self.receive_orphan(kind, body),
             NodeMessage::RequestSlots { role, slots, .. } => self.handle_slot_request(from, role, slots),
@@ -181,21 +186,34 @@ impl NodeContext {
             None => self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated),
         }
     }
+}
 
-    /// Receives changes from the owner `of`, and applies them to the replica.
-    fn receive_changes(&self, owner: u64, lsn: u64, kind: KindId, body: DecodedBody) {
-        if self.membership.is_dead(owner) {
-            return;
-        }
-        let time = self.store_outage.journal_time(self.now());
-        let Some(registry) = self.kinds.get(kind) else { return };
-        match (registry.kind.apply)(&registry.replicas, &self.panic_guard, (owner, lsn), body, time) {
+/// Receives changes from their owner, and applies them to the replica.
+fn receive_changes(context: &Arc<NodeContext>, owner: u64, lsn: u64, kind: KindId, body: DecodedBody) {
+    if context.membership.is_dead(owner) {
+        return;
+    }
+    let (slot, time) = (body.slot, context.store_outage.journal_time(context.now()));
+    let apply = move |context: &NodeContext| {
+        let Some(registry) = context.kinds.get(kind) else { return };
+        match (registry.kind.apply)(&registry.replicas, &context.panic_guard, (owner, lsn), body, time) {
             None => {}
-            Some((address, true)) => self.link(owner).confirm_replica(kind, address, lsn),
+            Some((address, true)) => context.link(owner).confirm_replica(kind, address, lsn),
             // Without an answer the owner would wait without end.
             Some((address, false)) => {
-                self.send_replica_error(owner, kind, address, lsn, ReplicaError::Changes)
+                context.send_replica_error(owner, kind, address, lsn, ReplicaError::Changes)
             }
         }
-    }
+    };
+    let is_queued = context.executors.len() >= QUEUE_THREADS_MIN
+        || simulation::is_active() && slot.is_multiple_of(SIMULATED_QUEUE_SLOTS);
+    let Some(registry) = context.kinds.get(kind).filter(|_| is_queued) else {
+        return apply(context.as_ref());
+    };
+    let weak = Arc::downgrade(context);
+    registry.replicas.queue(&context.executors, slot, move || {
+        if let Some(context) = weak.upgrade() {
+            apply(context.as_ref());
+        }
+    });
 }

@@ -228,6 +228,7 @@ impl NodeContext {
         loop {
             let mut ahead = self.handovers.early.lock();
             if ahead.waiting.is_empty() {
+                self.handovers.has_early.store(!later.is_empty(), Ordering::Release);
                 ahead.waiting = later;
                 ahead.is_catching_up = false;
                 return;

@@ -5,7 +5,7 @@
 use std::any::Any;
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Cluster, Incarnation};
+use muster_cluster::{Body, BodyError, Cluster, Incarnation, Slot};
 
 use crate::journal::{DeliveryJournal, JournalDelta};
 use crate::kinds::{EntityKind, KindId};
@@ -20,7 +20,11 @@ pub type ChangesBody<C> = (BareJid, Vec<C>, JournalDelta);
 
 /// A received [`ChangesBody`], or an address with its [`EntitySnapshot`]. It is empty in a message that this node sends.
 #[derive(Default)]
-pub struct DecodedBody(Option<Box<dyn Any + Send>>);
+pub struct DecodedBody {
+    content: Option<Box<dyn Any + Send>>,
+    /// The slot of the address in the content.
+    pub(crate) slot: u16,
+}
 
 impl DecodedBody {
     /// The content. `None`: the body is empty.
@@ -28,7 +32,7 @@ impl DecodedBody {
     /// # Panics
     /// [`decode`] gives the body of this message another type.
     pub fn take<T: Any>(self) -> Option<T> {
-        Some(*self.0?.downcast().expect("a message determines the type of its body"))
+        Some(*self.content?.downcast().expect("a message determines the type of its body"))
     }
 }
 
@@ -75,12 +79,14 @@ impl NodeMessage {
 /// # Errors
 /// The bytes do not have the type of that kind.
 pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<DecodedBody, BodyError> {
+    let slot_of = |address: &BareJid| Slot::of(address.as_str().as_bytes()).0;
     if let NodeMessage::Changes { .. } = message {
         let changes: ChangesBody<M::Change> = body.decode()?;
-        return Ok(DecodedBody(Some(Box::new(changes))));
+        return Ok(DecodedBody { slot: slot_of(&changes.0), content: Some(Box::new(changes)) });
     }
     let (address, machine, journal): MachineBody<M> = body.decode()?;
-    Ok(DecodedBody(Some(Box::new((address, EntitySnapshot { machine, journal, old_holders: vec![] })))))
+    let snapshot = EntitySnapshot { machine, journal, old_holders: vec![] };
+    Ok(DecodedBody { slot: slot_of(&address), content: Some(Box::new((address, snapshot))) })
 }
 
 /// A machine that was received from another node, or restored from a replica.

@@ -6,7 +6,7 @@ pub mod table_diff;
 pub mod view_acks;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -52,6 +52,8 @@ pub struct Handovers {
     pub(crate) replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
     /// Messages whose senders had a newer view than this node, in order.
     pub(crate) early: Mutex<EarlyMessages>,
+    /// Whether early messages wait or are being handled. It changes under their lock, which is not needed otherwise.
+    pub(crate) has_early: AtomicBool,
     /// The views that other nodes have applied.
     pub(crate) view_acks: view_acks::ViewAcks,
     /// The last view that this node has applied completely.
@@ -153,6 +155,9 @@ impl Handovers {
         from: u64,
         message: NodeMessage,
     ) -> Option<NodeMessage> {
+        if !self.has_early.load(Ordering::Acquire) && epoch <= self.handled_epoch_max(membership, &message) {
+            return Some(message);
+        }
         let mut ahead = self.early.lock();
         if !ahead.is_catching_up
             && ahead.waiting.is_empty()
@@ -160,6 +165,7 @@ impl Handovers {
         {
             return Some(message);
         }
+        self.has_early.store(true, Ordering::Release);
         ahead.waiting.push_back((from, message));
         None
     }
