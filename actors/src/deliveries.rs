@@ -93,6 +93,11 @@ impl Deliveries {
         self.unconfirmed.read().values().any(|it| it.lock().is_half_full())
     }
 
+    /// As [`Self::is_any_half_full`], for one node.
+    pub fn is_half_full(&self, node: u64) -> bool {
+        self.unconfirmed.read().get(&node).is_some_and(|it| it.lock().is_half_full())
+    }
+
     /// The number of unconfirmed messages.
     pub fn count(&self) -> usize {
         self.unconfirmed.read().values().map(|unconfirmed| unconfirmed.lock().count).sum()

@@ -373,6 +373,11 @@ impl<M: Message> Cluster<M> {
         self.shared.remotes.load().values().any(|remote| remote.outbox.is_half_full(more))
     }
 
+    /// As [`Cluster::is_congested`], for the outbox to one incarnation.
+    pub fn is_link_congested(&self, to: Incarnation, more: usize) -> bool {
+        self.shared.remotes.load().get(&to).is_some_and(|remote| remote.outbox.is_half_full(more))
+    }
+
     /// Waits until this node is up and owns slots. There is no time limit.
     ///
     /// # Errors

@@ -1,12 +1,12 @@
 //! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited number. A room postpones its
-//! inputs while links are loaded or while it waits for the pacer. Then it serves their senders in turn, so a flood slows
+//! inputs while its links are loaded or while it waits for the pacer. Then it serves their senders in turn, so a flood slows
 //! down its own senders most.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use muster_cluster::hash64;
+use muster_cluster::{Incarnation, Role, Slot, hash64};
 use muster_proto::machine::{Effect, Machine};
 use muster_proto::stanza::{Condition, Stanza};
 use tokio::time::Instant;
@@ -24,6 +24,8 @@ const COPIES_AT_ONCE: usize = 256;
 const COPIES_PER_UNIT: usize = 32;
 /// A message that has waited longer is refused, before the node of its sender assumes a loss and repeats it.
 const POSTPONED_TIME_MAX: Duration = Duration::from_secs(20);
+/// A room with more unconfirmed steps waits for every loaded link. Its receivers may be waiting for a link of their own.
+const PENDING_STEPS_MAX: usize = 256;
 
 /// The postponed inputs of a room.
 #[derive(Default)]
@@ -33,6 +35,39 @@ pub(super) struct PostponedInputs {
     copies: usize,
     /// The room waits for the pacer or for a link.
     is_waiting: bool,
+    links: UsedLinks,
+}
+
+/// The nodes to which a room has sent since the step with its last fan-out, in ascending order.
+#[derive(Default)]
+struct UsedLinks(Vec<u64>);
+
+impl UsedLinks {
+    fn record<M: Machine>(&mut self, context: &NodeContext, effects: &[Effect<M>]) {
+        let (table, is_fanout) =
+            (context.membership.table(), effects.iter().any(|it| matches!(it, Effect::Fanout { .. })));
+        self.0.retain(|node| !is_fanout && !context.membership.is_dead(*node));
+        let receivers = effects.iter().flat_map(|effect| match effect {
+            Effect::Route(stanza) => stanza.to.as_slice(),
+            Effect::Fanout { to, .. } => &to[..],
+            _ => &[],
+        });
+        for receiver in receivers.filter(|receiver| context.is_account(receiver)) {
+            if let Some(owner) = table.owner(Role::Sessions, Slot::of(receiver.as_bare_str().as_bytes()))
+                && let Err(index) = self.0.binary_search(&owner.incarnation.0)
+            {
+                self.0.insert(index, owner.incarnation.0);
+            }
+        }
+    }
+
+    /// Whether one of the links, or that to the backup node, would be half full with so many more bytes.
+    fn is_congested(&self, context: &NodeContext, backup: Option<u64>, more: usize) -> bool {
+        self.0.iter().copied().chain(backup).any(|node| {
+            context.deliveries.is_half_full(node)
+                || context.cluster().is_some_and(|cluster| cluster.is_link_congested(Incarnation(node), more))
+        })
+    }
 }
 
 fn copies<M: Machine>(effect: &Effect<M>) -> usize {
@@ -76,7 +111,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
     pub(super) fn charge_pacer(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
-        let postponed = self.postponed();
+        let postponed = self.postponed.get_or_insert_default();
+        if !self.context.membership.is_alone() {
+            postponed.links.record(&self.context, effects);
+        }
         postponed.copies += effects.iter().map(copies).sum::<usize>();
         if postponed.copies >= COPIES_AT_ONCE && !postponed.is_waiting {
             let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
@@ -102,6 +140,21 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Whether the load of the links that this room uses forbids new inputs.
+    pub(super) fn is_congested(&self) -> bool {
+        let context = &self.context;
+        if context.membership.is_alone() {
+            return false;
+        }
+        if self.journal.all_pending().nth(PENDING_STEPS_MAX).is_some() {
+            return context.is_congested();
+        }
+        // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with one step at a time.
+        let reserved = if self.held.is_empty() { 0 } else { context.backpressure.0.load(Ordering::Relaxed) };
+        let backup = context.membership.backup(M::ROLE, self.slot);
+        self.postponed.as_ref().is_some_and(|it| it.links.is_congested(context, backup, reserved))
+    }
+
     /// Whether inputs wait for the pacer or for a link.
     pub(super) fn has_postponed(&self) -> bool {
         self.postponed.as_ref().is_some_and(|postponed| !postponed.calls.is_empty())
@@ -116,7 +169,7 @@ impl<M: EntityKind> EntityActor<M> {
         if matches!(self.state, State::Gone) {
             return false;
         }
-        if !self.postponed().is_waiting && self.context.is_congested() {
+        if !self.postponed().is_waiting && self.is_congested() {
             crate::metrics::muster_rooms_delayed_total().increment(1);
             self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
         }
@@ -131,5 +184,37 @@ impl<M: EntityKind> EntityActor<M> {
             owner.take_postponed(ctx);
             owner.after_step(ctx);
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jid::Jid;
+    use muster_cluster::State::Up;
+    use muster_proto::hooks::Features;
+    use muster_proto::room::Room;
+    use muster_proto::stanza::PresenceType;
+
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_full_link_delays_only_the_rooms_that_use_it() {
+        actix::System::new().block_on(async {
+            let context = testing::context(Features::new(vec![]), Default::default()).await;
+            context
+                .membership
+                .set_table(testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into());
+            context.deliveries.of(8).lock().unsent.push_back(0);
+            let mut links = UsedLinks::default();
+            for (owner, backup, waits) in [(8, 9, true), (9, 9, false), (9, 8, true)] {
+                let mut names = (0..).map(|number| format!("user{number}@capulet.lit"));
+                let name = names.find(|name| context.membership.owner_of_name(name) == Some(owner)).unwrap();
+                let (stanza, to) =
+                    (Stanza::presence(PresenceType::Available), vec![Jid::new(&name).unwrap()]);
+                links.record::<Room>(&context, &[Effect::Fanout { stanza, to }]);
+                assert_eq!(links.is_congested(&context, Some(backup), 0), waits);
+            }
+        });
     }
 }

@@ -38,7 +38,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else { return };
         // The presences that a room sends in steps wait for a loaded link. The timer is set again.
-        if M::FANS_OUT && self.context.is_congested() {
+        if M::FANS_OUT && self.is_congested() {
             return;
         }
         let Some(due) = machine.next_timer().filter(|due| *due <= self.context.now()) else { return };
