@@ -22,6 +22,8 @@ pub const SILENT_SECONDS: u64 = 660;
 const PRUNE_THRESHOLD: usize = 8;
 /// The limit of sources. Beyond it the one that has been silent for longest is removed.
 const SOURCES_MAX: usize = 4_096;
+/// The limit of sources for an entity that fans out. Each occupant of a very large room is a source.
+const FANOUT_SOURCES_MAX: usize = 65_536;
 /// How far numbers may fall behind the clock, in milliseconds: one day. They wrap around after 49 days.
 const BEHIND_MAX: u32 = 86_400_000;
 /// For so many numbers below the highest, the journal knows whether they have arrived.
@@ -52,11 +54,20 @@ pub struct JournalTime {
     pub now: ClusterTime,
     /// Silent sources are not removed now.
     pub keeps_sources: bool,
+    /// The journal belongs to an entity that fans out, and keeps more sources.
+    pub fans_out: bool,
+}
+
+impl JournalTime {
+    /// This time for an entity whose kind has that value of `FANS_OUT`.
+    pub fn with_fanout(self, fans_out: bool) -> Self {
+        Self { fans_out, ..self }
+    }
 }
 
 impl From<ClusterTime> for JournalTime {
     fn from(now: ClusterTime) -> Self {
-        Self { now, keeps_sources: false }
+        Self { now, keeps_sources: false, fans_out: false }
     }
 }
 
@@ -235,10 +246,10 @@ impl DeliveryJournal {
 
     /// Whether the input was handled before. If not, it is recorded.
     pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
-        let JournalTime { now, keeps_sources } = time.into();
+        let JournalTime { now, keeps_sources, fans_out } = time.into();
         let at = u32::try_from(now.0 / 1_000).unwrap_or(u32::MAX);
         let Some(place) = self.index_of(key.source) else {
-            self.make_room(at, keeps_sources);
+            self.make_room(at, keeps_sources, if fans_out { FANOUT_SOURCES_MAX } else { SOURCES_MAX });
             let place = self.sources.partition_point(|source| source.name < key.source);
             self.sources.insert(place, Source { name: key.source, highest: key.number, at, below: 0 });
             return false;
@@ -258,7 +269,7 @@ impl DeliveryJournal {
         self.sources.binary_search_by_key(&name, |source| source.name).ok()
     }
 
-    fn make_room(&mut self, now: u32, keeps_sources: bool) {
+    fn make_room(&mut self, now: u32, keeps_sources: bool, sources_max: usize) {
         if !keeps_sources
             && self.sources.len() >= PRUNE_THRESHOLD
             && self.sources.len() == self.sources.capacity()
@@ -266,7 +277,7 @@ impl DeliveryJournal {
             let silent = u32::try_from(SILENT_SECONDS).unwrap_or(u32::MAX);
             self.sources.retain(|source| now.saturating_sub(source.at) <= silent);
         }
-        if self.sources.len() >= SOURCES_MAX {
+        if self.sources.len() >= sources_max {
             let oldest = self.sources.iter().enumerate().min_by_key(|(_, source)| source.at);
             if let Some((oldest, _)) = oldest {
                 self.sources.remove(oldest);
@@ -359,6 +370,13 @@ mod tests {
                 .all(|source| journal.contains(key(*source, 1)) && !journal.contains(key(*source, 2)))
         );
         assert!(sources.iter().all(|source| journal.record(key(*source, 1), NOW)));
+    }
+
+    #[test]
+    fn a_very_large_room_recognises_a_repeated_input_of_each_occupant() {
+        let (mut journal, time) = (DeliveryJournal::default(), JournalTime::from(NOW).with_fanout(true));
+        assert!((0..50_000).all(|source| !journal.record(key(source, 1), time)));
+        assert!((0..50_000).all(|source| journal.contains(key(source, 1))));
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl Replicas {
         match applied {
             Ok(()) => {
                 replica.lsn = lsn;
-                replica.snapshot.journal.apply(delta, time);
+                replica.snapshot.journal.apply(delta, time.with_fanout(M::FANS_OUT));
             }
             Err(_) => drop(machines.remove(address)),
         }

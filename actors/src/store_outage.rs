@@ -64,7 +64,7 @@ impl StoreOutage {
 
     /// The time for a journal. The journal forgets no idempotency keys while old messages can be repeated.
     pub fn journal_time(&self, now: ClusterTime) -> JournalTime {
-        JournalTime { now, keeps_sources: self.is_recent() }
+        JournalTime { now, keeps_sources: self.is_recent(), fans_out: false }
     }
 
     /// Reserves memory for inputs beyond the window of a socket. The account holds `account_bytes` in all. Returns `false`

@@ -70,8 +70,10 @@ mod tests {
 
     #[test]
     fn only_a_stanza_that_another_owner_has_sent_is_a_duplicate() {
-        let (mut keys, time) =
-            (WrittenKeys::default(), JournalTime { now: Default::default(), keeps_sources: false });
+        let (mut keys, time) = (
+            WrittenKeys::default(),
+            JournalTime { now: Default::default(), keeps_sources: false, fans_out: false },
+        );
         let key = |failovers, number| StanzaKey { source: 1, number, failovers };
         let mut record = |(failovers, number)| keys.record(key(failovers, number), false, time);
         assert_eq!([(0, 1), (0, 100), (0, 100), (0, 2)].map(&mut record), [false; 4], "one owner");

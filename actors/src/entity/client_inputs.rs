@@ -71,7 +71,10 @@ impl<M: EntityKind> EntityActor<M> {
             }
             _ => {
                 if delivery.key.is_some_and(|key| {
-                    self.journal.record(key, self.context.store_outage.journal_time(self.context.now()))
+                    self.journal.record(
+                        key,
+                        self.context.store_outage.journal_time(self.context.now()).with_fanout(M::FANS_OUT),
+                    )
                 }) {
                     crate::metrics::muster_deliveries_duplicate_total().increment(1);
                     return self.confirm_duplicate(delivery, ctx);
@@ -147,7 +150,10 @@ impl<M: EntityKind> EntityActor<M> {
                 // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
                 // handled.
                 Some(_) => self.journal.contains(key),
-                None => self.journal.record(key, self.context.store_outage.journal_time(self.context.now())),
+                None => self.journal.record(
+                    key,
+                    self.context.store_outage.journal_time(self.context.now()).with_fanout(M::FANS_OUT),
+                ),
             });
         delivery.is_repeated = is_known;
         if is_known && let Some(newest) = self.journal.all_pending().next_back() {

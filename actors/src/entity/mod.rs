@@ -410,7 +410,7 @@ impl<M: EntityKind> EntityActor<M> {
         if out.changed && !context.membership.is_alone() {
             let seen = client_requests::journal_key(&delivery, &out.effects);
             if let Some(key) = seen {
-                self.journal.record(key, context.store_outage.journal_time(now));
+                self.journal.record(key, context.store_outage.journal_time(now).with_fanout(M::FANS_OUT));
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
             let pending = self.journal.add_pending(&out.effects, now);

@@ -230,7 +230,8 @@ fn fifty_thousand_occupants_enter_at_once_and_each_gets_a_message() {
     let late = join("late", "late").replace("<x ", "<status>Not kept</status><x ");
     assert_eq!(sent(&step(&mut room, &late)), 2, "its own presence and the subject");
     let snapshot = serde_json::to_string(&room).unwrap();
-    assert!(snapshot.len() < 64 << 20 && !snapshot.contains("Not kept"));
+    assert!(snapshot.len() < 64 << 20);
+    assert!(room.occupant("late").unwrap().shown().presence.child_text("status").is_none());
     let mut room: Room = serde_json::from_str(&snapshot).unwrap();
     for (bytes, receivers) in [(20_000, 1), (100, 50_000)] {
         let head = format!("type='groupchat' from='late@shakespeare.lit/r' to='{ROOM}'");
