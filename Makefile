@@ -23,6 +23,7 @@ $(if $(word 2,$(abspath $(TARGET))),$(error The path "$(abspath $(TARGET))" cont
 QUICK   := $(TARGET)/quick/muster
 CHAOS   := $(TARGET)/debug/muster-chaos
 RELEASE := $(TARGET)/release/muster
+BENCH   := $(TARGET)/release/muster-bench
 TOOLS   := $(TARGET)/tools
 # The files of the chat, which builds of the server put into it.
 WEB     := $(abspath $(TARGET))/web
@@ -69,14 +70,19 @@ needs-postgres:
 	$(call need,ls /usr/lib/postgresql/*/bin/initdb,postgresql)
 
 .PHONY: build
-build: needs web ## Build the server for production: target/release/muster
+build: needs web generator ## Build the server for production, target/release/muster, and its load generator
 	cargo build --release --locked -p muster
+
+# BENCH= names a load generator that is already built.
+.PHONY: generator
+generator: needs
+	$(if $(filter file,$(origin BENCH)),cargo build --release --locked -p muster-bench)
 
 # The files of a release. MUSTER= names a program that is already built, in place of the release build.
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 ARCH    ?= $(shell dpkg --print-architecture)
 DIST    := $(TARGET)/dist
-STAGE    = node/package/stage $(or $(MUSTER),$(RELEASE)) $(OMEMO)
+STAGE    = node/package/stage $(or $(MUSTER),$(RELEASE)) $(BENCH) $(OMEMO)
 ARCHIVE_NAME = muster-$(VERSION)-linux-$(ARCH)
 DEB      = $(DIST)/muster_$(VERSION)_$(ARCH).deb
 CARGO_DEB := $(TOOLS)/bin/cargo-deb
@@ -92,7 +98,7 @@ version:
 	@echo $(VERSION)
 
 .PHONY: release-program
-release-program: web $(if $(MUSTER),,build)
+release-program: web generator $(if $(MUSTER),,build)
 	@[ "$$($(or $(MUSTER),$(RELEASE)) version)" = "muster $(VERSION)" ] || { echo "the program does not have version $(VERSION)" >&2; exit 1; }
 	@mkdir -p $(DIST)
 
@@ -350,24 +356,19 @@ IDLE  ?= 2000
 CASES ?=
 ARCHIVE ?= 100000
 HOSTED ?= 100
-BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster muster-2 muster-3 muster-5 muster-mam muster-domains muster-hosted floor \
+BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster-10-postgres muster muster-2 muster-3 muster-5 muster-mam muster-domains muster-hosted floor \
   $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
+
+# The peers are newer than those of the system, so a comparison runs in a Debian root of its own.
+WITH_PEERS = $(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $(TOOLS)/peers $(dir $(BENCH) $(or $(MUSTER),$(RELEASE))) --
 
 .PHONY: needs-peers
 needs-peers:
-ifneq ($(filter ejabberd,$(PEERS)),)
-	$(call need,command -v ejabberdctl,ejabberd)
-	$(call need,dpkg -s erlang-p1-sqlite3 erlang-p1-pgsql,erlang-p1-sqlite3 erlang-p1-pgsql)
-endif
-ifneq ($(filter prosody,$(PEERS)),)
-	$(call need,command -v prosody,prosody)
-	$(call need,dpkg -s lua-dbi-sqlite3,lua-dbi-sqlite3)
-endif
+	$(call need,command -v debootstrap && command -v unshare,debootstrap debian-archive-keyring util-linux)
 
 .PHONY: bench
-bench: $(if $(MUSTER),,build) needs-postgres needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
-	cargo build --release --locked -p muster-bench
-	@$(TARGET)/release/muster-bench compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
+bench: $(if $(MUSTER),,build) generator needs-$(if $(PEERS),peers,postgres) ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
+	@$(if $(PEERS),$(WITH_PEERS)) $(BENCH) compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
 	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
 
 .PHONY: abuse

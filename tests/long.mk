@@ -157,9 +157,6 @@ long-kubernetes: needs-helm ## Install, scale, upgrade and roll back in the clus
 	$(call need,command -v kubectl && command -v python3,kubernetes-client python3)
 	$(WITH_HELM) python3 -B tests/containers/cluster.py $(IMAGE) $(HELM_OPTIONS)
 
-N    ?= 1020000
-RATE ?= 16000
-
 .PHONY: long-bench-parts
 long-bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log
 	cargo bench --locked -p muster-proto -p muster-cluster -p muster-actors
@@ -179,11 +176,24 @@ long-bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions w
 	tests/system/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
 
 .PHONY: long-bench-sites
-long-bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
-	cargo build --release --locked -p muster-bench
-	@$(TARGET)/release/muster-bench sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
+long-bench-sites: generator needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
+	@$(BENCH) sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
+
+LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES) --out var/bench-results/$(@:long-%=%)
+PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
-long-bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing for MINUTES=5, then kill a node
-	cargo build --release --locked -p muster-bench
-	@$(TARGET)/release/muster-bench million --muster $(RELEASE) --sessions $(N) --minutes $(MINUTES) --rate $(RATE)
+long-bench-million: $(if $(MUSTER),,build) generator ## N=1020000 bare sessions talk for MINUTES=5; then a node is killed and another is added
+	$(LOAD_RUN) --pipelined --sessions $(or $(N),1020000) --rate $(or $(RATE),16000)
+
+.PHONY: long-bench-phones
+long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added
+	$(LOAD_RUN) $(PHONE_USERS) --sessions $(or $(N),40000) --sleepers $(or $(SLEEPERS),500000) --rate $(or $(RATE),167)
+
+.PHONY: long-bench-threads
+long-bench-threads: $(if $(MUSTER),,build) generator needs-postgres ## NODES=3 with 16 worker threads each; no thread may use over 15 % of its node's CPU time
+	$(LOAD_RUN) $(PHONE_USERS) --nodes $(NODES) --threads 16 --thread-percent-max 15 --sessions $(or $(N),800) --rate $(or $(RATE),150)
+
+.PHONY: long-drain
+long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 400
+	$(LOAD_RUN) --pipelined --drain --sessions $(or $(N),200000) --rate $(or $(RATE),2000)

@@ -14,6 +14,7 @@ use muster_testbed::client::{
     Targets, scram_keys,
 };
 use muster_testbed::measure::{Cores, Processes};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A larger number of clients on one machine is refused.
 const CLIENTS_MAX: usize = 1_100_000;
@@ -21,7 +22,7 @@ const SECONDS_MAX: f64 = 3_600.0;
 /// The iterations that Muster uses.
 const SCRAM_ROUNDS: u32 = 10_000;
 
-/// Measures XMPP servers on this machine: CPU time per unit of work, memory per session, latency, loss.
+/// Measures XMPP servers: CPU time per unit of work, memory per session, latency, loss.
 #[derive(Parser)]
 #[command(name = "muster-bench", version)]
 struct Cli {
@@ -123,11 +124,11 @@ enum Command {
         #[arg(long)]
         core: Option<usize>,
     },
-    /// Hold a million sessions in one domain, have messages flow, kill a node
-    Million(million::Options),
-    /// One of the processes that hold sessions for `million`
+    /// Hold bare sessions or phone-like users from one machine or several, and check that nothing is lost
+    Run(million::Options),
+    /// One of the processes that hold sessions for `run`
     #[command(hide = true)]
-    Part(million::Generator),
+    Part,
     /// Start Muster, the floor and, if asked for, other servers, and measure them side by side
     Compare(compare::Options),
     /// Start two sites with a delay between them, and measure latency, throughput and memory beside their aims
@@ -206,6 +207,8 @@ struct ClientArgs {
 }
 
 pub(super) fn run() -> anyhow::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     match Cli::parse().command {
         Command::Login(client_args) => {
             let mut storm = LoginStorm::new(client_args.parameters()?, client_args.clients);
@@ -257,8 +260,8 @@ pub(super) fn run() -> anyhow::Result<()> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             tokio::task::LocalSet::new().block_on(&runtime, baseline::serve(address))
         }
-        Command::Million(options) => million::run(&options),
-        Command::Part(part) => part.run(),
+        Command::Run(options) => million::run(&options),
+        Command::Part => million::Generator::serve(),
         Command::Compare(options) => compare::run(&options),
         Command::Sites(options) => site_bench::run(&options),
     }

@@ -1,4 +1,4 @@
-//! `muster-bench`: measures any XMPP server on this machine.
+//! `muster-bench`: measures any XMPP server.
 
 mod cli;
 

@@ -35,24 +35,14 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts `count` nodes with these settings over the default ones, and waits until they are ready.
-    pub(crate) fn start(
-        program: &Path,
-        directory: &Path,
-        count: u16,
-        domain: &str,
-        settings: &[(&str, &str)],
-    ) -> anyhow::Result<Self> {
-        Self::start_with(program, directory, count, domain, settings, &[])
-    }
-
     /// The first ports of two clusters with one node each.
     pub(crate) fn free_ports_for_two() -> anyhow::Result<(u16, u16)> {
         let first = free_range(PORTS / PORTS_PER_NODE + 3)?;
         Ok((first, first + PORTS + 2 * PORTS_PER_NODE))
     }
 
-    /// The same with more arguments for `muster up`. `--port` and its value may only be the first two.
+    /// Starts `count` nodes with these settings and these arguments for `muster up`, and waits until they are ready.
+    /// `--port` and its value may only be the first two.
     pub(crate) fn start_with(
         program: &Path,
         directory: &Path,
@@ -100,6 +90,22 @@ impl Nodes {
         Ok(nodes)
     }
 
+    /// The secret of the only component.
+    pub(crate) fn component_secret(&self) -> anyhow::Result<String> {
+        let text = std::fs::read_to_string(self.directory.join("components"))?;
+        Ok(text.split_whitespace().nth(1).context("no secret for the component")?.to_owned())
+    }
+
+    /// Starts the next node, whose files `muster up --prepare` has written. Returns its HTTP address.
+    pub(crate) fn add(&mut self, settings: &[(&str, &str)]) -> anyhow::Result<SocketAddr> {
+        let directory = self.directory.join(format!("node-{}", self.pids.len()));
+        let mut serve = Command::new(&self.program);
+        serve.args(["serve", "--config"]).arg(directory.join("muster.toml")).envs(settings.iter().copied());
+        self.pids.push(muster_dev::processes::spawn(&directory, serve)?.id());
+        let last = self.websockets.last().context("there is no node")?;
+        Ok(SocketAddr::new(last.ip(), last.port() + PORTS_PER_NODE))
+    }
+
     /// Imports accounts: through the first node if it runs, otherwise directly into the store.
     pub(crate) fn import(
         program: &Path,
@@ -107,11 +113,22 @@ impl Nodes {
         accounts: &Accounts,
         count: usize,
     ) -> anyhow::Result<()> {
+        Self::import_with(program, directory, accounts, count, &[])
+    }
+
+    /// The same with these settings over those of the first node.
+    pub(crate) fn import_with(
+        program: &Path,
+        directory: &Path,
+        accounts: &Accounts,
+        count: usize,
+        settings: &[(&str, &str)],
+    ) -> anyhow::Result<()> {
         let file = directory.join("bench-accounts");
         accounts.write(&file, count, &scram_keys(&accounts.password, SCRAM_ROUNDS)?)?;
         let mut import = Command::new(program);
         import.args(["user", "import"]).arg(&file).arg("--config").arg(directory.join("node-0/muster.toml"));
-        if !import.stdout(Stdio::null()).status()?.success() {
+        if !import.envs(settings.iter().copied()).stdout(Stdio::null()).status()?.success() {
             bail!("`muster user import` failed");
         }
         Ok(())
@@ -129,7 +146,7 @@ impl Drop for Nodes {
 }
 
 /// The start of a free range of ports for this number of nodes.
-fn free_range(nodes: u16) -> anyhow::Result<u16> {
+pub(crate) fn free_range(nodes: u16) -> anyhow::Result<u16> {
     let free = |first: u16| {
         let mut ports = first - 1..first + nodes * PORTS_PER_NODE + PORTS;
         ports.all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())

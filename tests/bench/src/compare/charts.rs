@@ -1,4 +1,4 @@
-//! Charts of a comparison: CPU time and memory as bars, latencies as curves, and cost by number of nodes.
+//! Charts of a comparison: CPU time and memory as bars, latencies as curves, and capacity by number of nodes.
 
 use muster_testbed::chart::{Anchor, Axis, Canvas, Mark, Plot, Scale, stacked};
 use muster_testbed::measure::Percentiles;
@@ -28,7 +28,7 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
         ("cpu", bars(cases, results, |case| !case.name.starts_with("scale") && !is_real_use(case), cpu)),
         ("memory", bars(cases, results, |case| !is_real_use(case), memory)),
         ("latency", latency(results)),
-        ("scale", scale(cases, results)),
+        ("capacity", capacity(results)),
     ];
     pictures.into_iter().filter_map(|(name, picture)| Some((name, picture?))).collect()
 }
@@ -121,35 +121,24 @@ fn latency(results: &Results) -> Option<String> {
     Some(stacked(&[plot.draw()]))
 }
 
-/// The cost of a message on all nodes together, by the number of nodes.
-fn scale(cases: &[Case], results: &Results) -> Option<String> {
-    const NODES: [(&str, f64); 4] =
-        [("muster", 1.0), ("muster-2", 2.0), ("muster-3", 3.0), ("muster-5", 5.0)];
-    const LINES: [(&str, &str, &str); 3] = [
-        ("scale-same-node", "both at one node", "#3a8f4d"),
-        ("scale-other-node", "at different nodes", "#1b6ca8"),
-        ("scale-managed", "the same, managed", "#b03a5b"),
+/// The users that one core for each node would serve, by the number of nodes. It follows from the measured CPU time of real use.
+fn capacity(results: &Results) -> Option<String> {
+    const LINES: [(&str, &[(&str, f64)]); 2] = [
+        ("muster", &[("muster-postgres", 1.0), ("muster-3-postgres", 3.0), ("muster-10-postgres", 10.0)]),
+        ("ejabberd", &[("ejabberd-postgres", 1.0), ("ejabberd-3-postgres", 3.0)]),
     ];
-    let mut lines = Vec::new();
-    for (name, label, colour) in LINES {
-        let Some(case) = cases.iter().find(|case| case.name == name) else { continue };
-        let found = figures(results, case, &case.metrics[0]);
-        let of = |server: &str| found.iter().find(|figures| figures.server == server);
-        let points: Vec<(f64, f64)> = NODES
-            .iter()
-            .filter_map(|(server, nodes)| of(server).map(|figures| (*nodes, figures.median)))
-            .collect();
-        lines.push((label, colour, points));
-    }
-    let most = lines.iter().flat_map(|(_, _, points)| points).map(|(_, value)| *value).fold(0.0, f64::max);
-    if most <= 0.0 {
-        return None;
-    }
-    let x = Axis::new("nodes, on one core together", Scale::linear(1.0, 5.0));
-    let y = Axis::new("CPU µs per message, all nodes together", Scale::linear(0.0, most).rounded());
-    let mut plot = Plot::new("Cost of a message by number of nodes", x, y, PLOT);
-    for (label, colour, points) in lines {
-        plot.add(label, colour, Mark::Line, points);
+    let point = |&(server, nodes): &(&str, f64)| {
+        let row = results.rows.iter().find(|row| row.case == real_use::CASE && row.server == server)?;
+        let thousands = nodes * 3_600.0 / real_use::busy_hour_ms(&row.report);
+        thousands.is_finite().then_some((nodes, thousands))
+    };
+    let lines = LINES.map(|(label, servers)| (label, servers.iter().filter_map(point).collect::<Vec<_>>()));
+    let most = lines.iter().flat_map(|(_, points)| points).map(|point| point.1).reduce(f64::max)?;
+    let x = Axis::new("nodes, with one core each", Scale::linear(0.0, 10.0));
+    let y = Axis::new("thousands of users", Scale::linear(0.0, most).rounded());
+    let mut plot = Plot::new("Capacity, computed from measured CPU time", x, y, PLOT);
+    for (label, points) in lines.into_iter().filter(|(_, points)| !points.is_empty()) {
+        plot.add(label, colour(label), Mark::Line, points);
     }
     Some(stacked(&[plot.draw()]))
 }
@@ -159,7 +148,7 @@ fn colour(server: &str) -> &'static str {
         "muster" | "muster-sqlite" | "muster-mam" => "#1b6ca8",
         "muster-2" | "muster-postgres" => "#4a8fc4",
         "muster-3" | "muster-3-postgres" => "#6aaed6",
-        "muster-5" => "#a6cfe8",
+        "muster-5" | "muster-10-postgres" => "#a6cfe8",
         "muster-hosted" => "#2a9d9d",
         "muster-domains" => "#3a8f4d",
         "floor" => "#999999",

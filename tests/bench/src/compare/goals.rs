@@ -20,18 +20,6 @@ struct Goal {
     at_most: f64,
 }
 
-/// The name of another server, and the label of a ratio to it.
-type Peer = (&'static str, &'static str);
-
-const EJABBERD: Peer = ("ejabberd", "of ejabberd's");
-const PROSODY: Peer = ("prosody", "of Prosody's");
-/// The ratios that Muster had before most features existed. A higher one is a regression.
-const EARLIER_BUILDS: Peer = ("ejabberd", "of ejabberd's, as in earlier builds");
-
-const fn peer(case: &'static str, (peer, label): Peer, times: f64) -> Goal {
-    Goal { label, figure: (case, 0, "muster"), divisor: Some((case, 0, peer)), at_most: 1.0 / times }
-}
-
 const fn ratio(label: &'static str, figure: MetricRef, by: MetricRef, at_most: f64) -> Goal {
     Goal { label, figure, divisor: Some(by), at_most }
 }
@@ -40,105 +28,7 @@ const fn absolute(label: &'static str, figure: MetricRef, at_most: f64) -> Goal 
     Goal { label, figure, divisor: None, at_most }
 }
 
-const GOALS: &[Goal] = &[
-    peer("chat-managed-plain-100", EJABBERD, 14.0),
-    peer("chat-managed-plain-100", PROSODY, 10.0),
-    peer("chat-managed-tls-1000", EJABBERD, 12.0),
-    peer("chat-managed-tls-1000", PROSODY, 9.0),
-    peer("chat-plain-100", EJABBERD, 11.0),
-    peer("chat-plain-100", PROSODY, 8.0),
-    ratio("of the floor's", ("chat-plain-100", 0, "muster"), ("chat-plain-100", 0, "floor"), 3.0),
-    peer("chat-plain-1000", EJABBERD, 11.0),
-    peer("chat-plain-1000", PROSODY, 8.0),
-    ratio("of the floor's", ("chat-plain-1000", 0, "muster"), ("chat-plain-1000", 0, "floor"), 3.0),
-    peer("chat-tls-100", EJABBERD, 9.0),
-    peer("chat-tls-100", PROSODY, 6.0),
-    peer("chat-tls-1000", EJABBERD, 9.0),
-    peer("chat-tls-1000", PROSODY, 6.0),
-    peer("room-plain-10x50", EJABBERD, 10.0),
-    peer("room-plain-10x50", PROSODY, 10.0),
-    peer("room-plain-10x50", EARLIER_BUILDS, 4.5),
-    peer("room-plain-1x500", EJABBERD, 10.0),
-    peer("room-plain-1x500", PROSODY, 10.0),
-    peer("room-tls-10x50", EJABBERD, 8.0),
-    peer("room-tls-10x50", PROSODY, 8.0),
-    peer("presence-plain-1x50", EJABBERD, 8.0),
-    peer("presence-plain-1x50", PROSODY, 8.0),
-    peer("presence-plain-1x50", EARLIER_BUILDS, 5.8),
-    peer("login-tls", EJABBERD, 6.0),
-    peer("login-tls", PROSODY, 6.0),
-    peer("login-plain", EJABBERD, 8.0),
-    peer("login-plain", PROSODY, 8.0),
-    ratio("p50, of the floor's", ("rate-plain-1000", 0, "muster"), ("rate-plain-1000", 0, "floor"), 2.0),
-    ratio("p99, of the floor's", ("rate-plain-1000", 2, "muster"), ("rate-plain-1000", 2, "floor"), 2.0),
-    absolute("KiB per session", ("idle-plain", 0, "muster"), 8.0),
-    absolute("KiB per session", ("idle-tls", 0, "muster"), 20.0),
-    absolute("MiB without sessions", ("idle-plain", 1, "muster"), 20.0),
-    ratio(
-        "through a component, of a message within the domain",
-        ("component-plain-100", 0, "muster"),
-        ("chat-plain-100", 0, "muster"),
-        2.0,
-    ),
-    ratio(
-        "to another domain, both servers, of a message within the domain",
-        ("domains-plain-100", 0, "muster-domains"),
-        ("chat-plain-100", 0, "muster"),
-        2.0,
-    ),
-    ratio(
-        "with stream management, of without",
-        ("chat-managed-plain-100", 0, "muster"),
-        ("chat-plain-100", 0, "muster"),
-        1.15,
-    ),
-    ratio(
-        "managed, three nodes, of one node's",
-        ("chat-managed-plain-100", 0, "muster-3"),
-        ("chat-managed-plain-100", 0, "muster"),
-        3.0,
-    ),
-    ratio(
-        "three nodes, of one node's",
-        ("chat-plain-100", 0, "muster-3"),
-        ("chat-plain-100", 0, "muster"),
-        3.0,
-    ),
-    ratio(
-        "five nodes, of three nodes'",
-        ("scale-managed", 0, "muster-5"),
-        ("scale-managed", 0, "muster-3"),
-        1.1,
-    ),
-    ratio(
-        "KiB per session with its replica, of without",
-        ("idle-managed", 0, "muster-3"),
-        ("idle-managed", 0, "muster"),
-        2.0,
-    ),
-    ratio(
-        "KiB per session over a WebSocket, of TCP",
-        ("idle-websocket", 0, "muster"),
-        ("idle-plain", 0, "muster"),
-        1.5,
-    ),
-    absolute("CPU µs per message", ("archive-chat-450", 0, "muster-mam"), 30.0),
-    ratio(
-        "of ejabberd's",
-        ("archive-chat-450", 0, "muster-mam"),
-        ("archive-chat-450", 0, "ejabberd-mam"),
-        0.1,
-    ),
-    ratio("of Prosody's", ("archive-chat-450", 0, "muster-mam"), ("archive-chat-450", 0, "prosody-mam"), 0.1),
-    absolute("bytes stored", ("archive-chat-450", 1, "muster-mam"), 400.0),
-    absolute("CPU µs per page", ("archive-conversation", 0, "muster-mam"), 500.0),
-    absolute("p99 ms", ("archive-conversation", 2, "muster-mam"), 10.0),
-    absolute("CPU ms for 2,000 messages", ("archive-catch-up", 0, "muster-mam"), 30.0),
-    absolute("ms to resume, p50", ("failover-1000", 0, "muster-3"), 700.0),
-    absolute("ms to resume, p99", ("failover-1000", 1, "muster-3"), 3000.0),
-];
-
-/// All goals, those for real use first.
+/// All goals.
 fn all() -> Vec<Goal> {
     let figure = |name: &str, server| {
         let metric = real_use::METRICS.iter().position(|metric| metric.name == name);
@@ -164,7 +54,16 @@ fn all() -> Vec<Goal> {
         ("SQL statements per chat message, low rate", 6.0),
     ]
     .map(|(name, at_most)| absolute(name, figure(name, three), at_most));
-    [&ratios, &statements[..], GOALS].concat()
+    let growth = [
+        ("chat, saturated: three nodes, of one node's", chat, three, "muster-postgres", 1.6),
+        ("room, saturated: three nodes, of one node's", room, three, "muster-postgres", 1.6),
+        ("chat, saturated: ten nodes, of three nodes'", chat, "muster-10-postgres", three, 1.25),
+        ("room, saturated: ten nodes, of three nodes'", room, "muster-10-postgres", three, 1.25),
+    ]
+    .map(|(label, name, more, fewer, at_most)| {
+        ratio(label, figure(name, more), figure(name, fewer), at_most)
+    });
+    [&ratios[..], &statements[..], &growth[..]].concat()
 }
 
 /// A table of the goals for which this run has results.

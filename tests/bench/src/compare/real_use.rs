@@ -2,7 +2,7 @@
 
 use super::case::{Metric, metric};
 use crate::load::Report;
-use crate::load::phase::{CHAT_HIGH, CHAT_LOW, LOGIN, ROOM_HIGH, ROOM_LOW};
+use crate::load::phase::{CHAT_HIGH, CHAT_LOW, LOGIN, PRESENCE, ROOM_HIGH, ROOM_LOW};
 
 /// The name of the case.
 pub(super) const CASE: &str = "real-use";
@@ -13,6 +13,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric("CPU ms per chat message, saturated", cpu_ms::<CHAT_HIGH>),
     metric("CPU ms per room message, low rate", cpu_ms::<ROOM_LOW>),
     metric("CPU ms per room message, saturated", cpu_ms::<ROOM_HIGH>),
+    metric("CPU ms per presence change", cpu_ms::<PRESENCE>),
     metric("SQL statements per login", statements::<LOGIN>),
     metric("SQL statements per chat message, low rate", statements::<CHAT_LOW>),
     metric("SQL statements per chat message, saturated", statements::<CHAT_HIGH>),
@@ -34,6 +35,11 @@ pub(super) const METRICS: &[Metric] = &[
     metric("p99 ms of a room message, low rate", p99_ms::<ROOM_LOW>),
     metric("p99 ms of a room message, saturated", p99_ms::<ROOM_HIGH>),
 ];
+
+/// The CPU time of a user's busiest hour in milliseconds: two logins, 20 chat messages and five room messages, near saturation.
+pub(super) fn busy_hour_ms(report: &Report) -> f64 {
+    2.0 * cpu_ms::<LOGIN>(report) + 20.0 * cpu_ms::<CHAT_HIGH>(report) + 5.0 * cpu_ms::<ROOM_HIGH>(report)
+}
 
 fn of(report: &Report, phase: usize, figure: impl Fn(&Report) -> Option<f64>) -> f64 {
     report.phases.get(phase).and_then(figure).unwrap_or(f64::NAN)

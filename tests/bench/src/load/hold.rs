@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// The backoff step. After n failures a client waits n steps, at most 10.
 const RETRY: Duration = Duration::from_millis(100);
 /// The number of attempts before a client gives up, about two minutes in total.
-const ATTEMPTS_MAX: u8 = 130;
+pub(super) const ATTEMPTS_MAX: u8 = 130;
 
 /// The present task of the sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,10 +51,24 @@ pub struct Status {
     pub refused: u64,
     /// The reason of the first lost connection.
     pub why: Option<String>,
-    /// Messages sent.
+    /// Messages sent. A message of a phone-like user counts once for each expected delivery.
     pub sent: u64,
     /// Received messages, without duplicates.
     pub delivered: u64,
+    /// All stanzas that phone-like users have received.
+    pub stanzas: u64,
+    /// Error stanzas, wrong answers and missing answers of phone-like users.
+    pub failed: u64,
+    /// Whether a generator is in [`Phase::Talk`].
+    pub is_talking: bool,
+}
+
+/// Figures that are known at the end.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct FinalFigures {
+    pub(crate) faults: SequenceErrors,
+    pub(crate) latency: Vec<(u64, u64)>,
+    pub(crate) away: Vec<(u64, u64)>,
 }
 
 /// Chooses the phase of the sessions from the time and their [`Status`].

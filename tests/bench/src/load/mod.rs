@@ -20,6 +20,7 @@ mod window;
 pub use archive::{Archive, ArchiveQuery};
 pub use chat::{Chat, Pace};
 pub use failover::Failover;
+pub(crate) use hold::FinalFigures;
 pub use hold::{HeldSessions, Phase, PhaseController, Status};
 pub use idle::Idle;
 pub use login::LoginStorm;

@@ -3,6 +3,8 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -20,6 +22,8 @@ const LOGIN_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Relay {
     stream: TcpStream,
     thread: Option<JoinHandle<()>>,
+    /// The push notifications that have arrived (XEP-0357).
+    pub(crate) notifications: Arc<AtomicUsize>,
 }
 
 impl Relay {
@@ -51,10 +55,14 @@ impl Relay {
         }
         stream.set_read_timeout(None)?;
         let (mut own, domain, accounts) = (stream.try_clone()?, domain.to_owned(), accounts.clone());
+        let notifications = Arc::new(AtomicUsize::new(0));
+        let counter = notifications.clone();
         let thread = std::thread::Builder::new().name("relay".into()).spawn(move || {
             let mut out = Vec::new();
             loop {
                 out.clear();
+                let pushes = frames.iter().filter_map(|frame| memchr::memmem::find(frame, b"<notification"));
+                counter.fetch_add(pushes.count(), Ordering::Relaxed);
                 frames.iter().for_each(|frame| answer(frame, &domain, &accounts, &mut out));
                 if own.write_all(&out).is_err() {
                     return;
@@ -63,7 +71,7 @@ impl Relay {
                 frames = more;
             }
         })?;
-        Ok(Self { stream, thread: Some(thread) })
+        Ok(Self { stream, thread: Some(thread), notifications })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Controls all load generator processes together.
 
 use std::io::{BufRead, BufReader, Write as _};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -9,8 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use muster_testbed::measure::{Latency, SequenceErrors};
 
-use super::generator::{FinalFigures, Generator, GeneratorReport};
-use crate::load::{Phase, Status};
+use super::generator::{Generator, GeneratorReport};
+use crate::load::{FinalFigures, Phase, Status};
 
 const END_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -37,14 +38,16 @@ pub(super) struct FleetResults {
 }
 
 impl Fleet {
-    /// Starts a process for each generator.
-    pub(super) fn start(parts: &[Generator]) -> anyhow::Result<Self> {
+    /// Starts a process for each generator. The commands in `via` are used in turn; without any, this program starts itself.
+    pub(super) fn start(parts: &[Generator], via: &[String]) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
         let mut fleet = Self { generators: Vec::new() };
+        let mut via = via.iter().cycle();
         for part in parts {
-            let mut child = Command::new(&program)
+            let mut words = via.next().into_iter().flat_map(|command| command.split_whitespace());
+            let mut child = Command::new(words.next().map_or(program.as_path(), Path::new))
+                .args(words)
                 .arg("part")
-                .args(part.arguments())
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()
@@ -62,6 +65,10 @@ impl Fleet {
             });
             let stdin = child.stdin.take();
             fleet.generators.push(Running { child, stdin, report, reader });
+        }
+        for (running, part) in fleet.generators.iter_mut().zip(parts) {
+            let stdin = running.stdin.as_mut().context("a generator has no input")?;
+            writeln!(stdin, "{}", serde_json::to_string(part)?).context("a generator does not listen")?;
         }
         Ok(fleet)
     }
@@ -96,6 +103,9 @@ impl Fleet {
             all.refused += one.refused;
             all.sent += one.sent;
             all.delivered += one.delivered;
+            all.stanzas += one.stanzas;
+            all.failed += one.failed;
+            all.is_talking |= one.is_talking;
             all.why = all.why.or_else(|| one.why.clone());
         }
         Ok(all)

@@ -8,35 +8,80 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_testbed::client::{
-    ClientSettings, Engine, Mechanism, PairPlacement, Purpose, Security, SourceAddresses, Targets,
+    Accounts, ClientSettings, Engine, Mechanism, PairPlacement, Purpose, Security, SourceAddresses, Targets,
 };
-use muster_testbed::measure::{Processes, SequenceErrors};
+use muster_testbed::measure::Processes;
+use muster_testbed::phones::population::MEMBERS;
 use serde::{Deserialize, Serialize};
 
-use crate::load::{HeldSessions, LoadParameters, Phase, Status};
+use crate::load::{FinalFigures, HeldSessions, LoadParameters, Phase, Population, RealUse, Status};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const MESSAGE_BYTES: usize = 260;
 const ASK_EVERY: u32 = 5;
 
 /// The sessions of a process.
-#[derive(Args, Clone, Debug)]
+#[derive(Serialize, Deserialize)]
 pub struct Generator {
-    /// Addresses of the nodes
-    #[arg(long, value_delimiter = ',')]
-    target: Vec<SocketAddr>,
-    /// The number of the first account
+    pub(super) users: Users,
+    pub(super) targets: Vec<SocketAddr>,
+    pub(super) placement: PairPlacement,
+    /// The number of the first account.
+    pub(super) first: usize,
+    pub(super) clients: usize,
+    /// Messages in a second.
+    pub(super) rate: f64,
+    /// Logins at the same time.
+    pub(super) concurrency: usize,
+}
+
+/// The accounts and the behaviour of all clients.
+#[derive(Args, Clone, Serialize, Deserialize)]
+pub(super) struct Users {
+    /// Each user has two sessions, 50 contacts, five rooms and OMEMO keys
     #[arg(long)]
-    first: usize,
-    /// Sessions
+    pub(super) phones: bool,
+    /// An earlier run with the same sessions and generators has created the contacts, rooms and keys
+    #[arg(long, requires = "phones", requires = "target")]
+    prepared: bool,
+    /// The domain of the accounts
+    #[arg(long, default_value = "localhost")]
+    pub(super) domain: String,
+    /// The service for rooms; conference.DOMAIN if not given
     #[arg(long)]
-    clients: usize,
-    /// Messages in a second
+    conference: Option<String>,
+    /// The password of all accounts
+    #[arg(long, default_value = "bench-password")]
+    password: String,
+    /// How the connections are protected. Certificates are not verified
+    #[arg(long, value_enum, default_value_t = Security::Plain)]
+    pub(super) security: Security,
+    /// Send the steps of a bare login without waiting for their answers
     #[arg(long)]
-    rate: f64,
-    /// Logins at the same time
-    #[arg(long)]
-    concurrency: usize,
+    pipelined: bool,
+}
+
+impl Users {
+    /// The accounts from this number on.
+    pub(super) fn accounts(&self, first: usize) -> Accounts {
+        let (domain, password) = (self.domain.clone(), self.password.clone());
+        Accounts { domain, password, resource: "bench".into(), first, ..Accounts::default() }
+    }
+
+    pub(super) fn population(&self, first: usize, users: usize) -> anyhow::Result<Population> {
+        let conference = self.conference.clone().unwrap_or_else(|| format!("conference.{}", self.domain));
+        Population::new(self.accounts(first), conference, users)
+    }
+
+    /// The number of accounts that have this number of sessions.
+    pub(super) fn accounts_for(&self, sessions: usize) -> usize {
+        if self.phones { sessions / 2 } else { sessions }
+    }
+
+    /// The sessions of one room or one pair. Each generator has a multiple of them.
+    pub(super) fn group_sessions(&self) -> usize {
+        if self.phones { 2 * MEMBERS } else { 2 }
+    }
 }
 
 /// The periodic report of a load generator.
@@ -47,49 +92,18 @@ pub(super) struct GeneratorReport {
     pub(super) last: Option<FinalFigures>,
 }
 
-/// Figures that are known at the end.
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct FinalFigures {
-    pub(super) faults: SequenceErrors,
-    pub(super) latency: Vec<(u64, u64)>,
-    pub(super) away: Vec<(u64, u64)>,
-}
-
 impl Generator {
-    /// The command line that starts this generator in another process.
-    pub(super) fn arguments(&self) -> Vec<String> {
-        let targets: Vec<String> = self.target.iter().map(ToString::to_string).collect();
-        let pairs = [
-            ("--target", targets.join(",")),
-            ("--first", self.first.to_string()),
-            ("--clients", self.clients.to_string()),
-            ("--rate", self.rate.to_string()),
-            ("--concurrency", self.concurrency.to_string()),
-        ];
-        pairs.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect()
-    }
-
-    pub(super) fn new(
-        target: Vec<SocketAddr>,
-        first: usize,
-        clients: usize,
-        rate: f64,
-        concurrency: usize,
-    ) -> Self {
-        Self { target, first, clients, rate, concurrency }
-    }
-
     fn parameters(&self) -> LoadParameters {
         LoadParameters {
             settings: ClientSettings {
-                accounts: super::accounts(self.first),
-                security: Security::Plain,
+                accounts: self.users.accounts(self.first),
+                security: self.users.security,
                 mechanism: Mechanism::ScramSha1,
                 managed: true,
                 resumes: true,
                 ack_request_interval: ASK_EVERY,
                 purpose: Purpose::Session,
-                pipelines: true,
+                pipelines: self.users.pipelined,
             },
             server: Processes::default(),
             warm_up_seconds: 0.0,
@@ -98,10 +112,17 @@ impl Generator {
         }
     }
 
-    /// Follows the commands on standard input until it is closed.
+    /// Reads a generator from the first line of standard input, and follows the phases in the further lines. All lines are JSON.
     ///
-    /// # Errors The engine cannot be created, or standard output cannot be written.
-    pub fn run(&self) -> anyhow::Result<()> {
+    /// # Errors
+    /// The first line is invalid, the users cannot be prepared, or standard output cannot be written.
+    pub fn serve() -> anyhow::Result<()> {
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        serde_json::from_str::<Self>(&line)?.run()
+    }
+
+    fn run(&self) -> anyhow::Result<()> {
         let phase = Arc::new(Mutex::new(Phase::Hold));
         listen(phase.clone());
         let mut next = Duration::ZERO;
@@ -111,17 +132,24 @@ impl Generator {
                 return phase;
             }
             next = now + REPORT_INTERVAL;
-            match print_report(&GeneratorReport { status: status.clone(), last: None }) {
+            let status = Status { is_talking: phase == Phase::Talk, ..status.clone() };
+            match print_report(&GeneratorReport { status, last: None }) {
                 Ok(()) => phase,
                 Err(_) => Phase::End,
             }
         };
         let parameters = self.parameters();
         let targets = Targets {
-            addresses: self.target.clone(),
+            addresses: self.targets.clone(),
             sources: SourceAddresses::Many,
-            placement: PairPlacement::Apart,
+            placement: self.placement,
         };
+        if self.users.phones {
+            let population = self.users.population(self.first, self.clients / 2)?;
+            let load = RealUse::with(&population, targets, self.users.security, self.concurrency)?;
+            let (status, last) = load.hold(self.users.prepared, self.rate, Box::new(controller))?;
+            return print_report(&GeneratorReport { status, last: Some(last) });
+        }
         let mut hold =
             HeldSessions::new(&parameters, self.clients, self.rate, MESSAGE_BYTES, Box::new(controller));
         Engine::new(&targets, parameters.settings.clone(), self.clients)?.run(&mut hold)?;

@@ -5,14 +5,14 @@ use std::fs;
 use rustix::process::{Resource, getrlimit};
 
 /// Files that a node needs besides its sessions: links, store, log, listeners.
-const NODE_FILES: usize = 400;
+pub(super) const NODE_FILES: usize = 400;
 /// Files that a generator needs besides its sessions.
 const GENERATOR_FILES: usize = 50;
 /// The maximum number of clients of a generator, which has only one thread.
 const GENERATOR_CLIENTS_MAX: usize = 60_000;
 const NODE_SESSIONS_MAX: usize = 400_000;
-/// The maximum number of nodes that `muster up` starts.
-const NODES_MAX: usize = 64;
+/// The maximum number of nodes that `muster up` starts, less the one that joins.
+const NODES_MAX: usize = 63;
 /// With three nodes, each slot still has a replica after one node has died.
 const NODES_MIN: usize = 3;
 /// KiB for each session of everything together. A run with 1,020,000 sessions measured 18.1.

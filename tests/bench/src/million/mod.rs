@@ -1,29 +1,34 @@
-//! One domain with a million sessions. The limits of the machine determine the number of nodes and generators. Messages
-//! flow, a node is killed, and its clients return.
+//! Long runs with up to millions of sessions, which several generator processes hold while messages flow.
+//!
+//! Without a target, the run starts nodes on this machine, ends one of them and adds another. It fails if anything is lost.
 
+mod cluster;
 mod fleet;
 mod generator;
 mod limits;
 mod report;
 
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
-use muster_testbed::client::Accounts;
+use muster_testbed::client::PairPlacement;
 use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
+use muster_testbed::phones::population::MEMBERS;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::load::{Phase, Status};
 use crate::nodes::Nodes;
+use cluster::Cluster;
 use fleet::Fleet;
 pub use generator::Generator;
-use limits::{OsLimits, SessionDistribution};
-use report::{Outcome, PeriodReport, ProcessMemory};
+use generator::Users;
+use limits::{NODE_FILES, OsLimits, SessionDistribution};
+use report::{Outcome, PeriodReport, ProcessMemory, ThreadReport};
 
-const DOMAIN: &str = "localhost";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of characters that are shown of a disconnect reason.
 const REASON_CHARS_MAX: usize = 80;
@@ -32,11 +37,10 @@ const PRINT_EVERY: u32 = 10;
 const STALL_MAX: Duration = Duration::from_secs(180);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// The nodes are idle when each uses at most this share of a core on average, in several consecutive samples.
-const IDLE_CPU_MAX: f64 = 0.02;
-const IDLE_SAMPLES: u32 = 3;
 /// Concurrent logins of all generators. The number is high, so that a node finds several logins each time it is scheduled.
 const CONCURRENCY: usize = 2_160;
+/// Concurrent logins of phone-like users, for each generator.
+const PHONES_CONCURRENCY: usize = 8;
 
 /// The number of sessions and the duration of a run.
 #[derive(Args)]
@@ -50,6 +54,32 @@ pub struct Options {
     /// Messages in a second, all together
     #[arg(long, default_value_t = 16_000.0)]
     rate: f64,
+    #[command(flatten)]
+    users: Users,
+    /// Addresses of any running XMPP server that has the accounts. No nodes are started or ended
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["nodes", "sleepers", "drain", "postgres"])]
+    target: Vec<SocketAddr>,
+    /// Processes of that server on this machine, whose time and memory are measured
+    #[arg(long, value_delimiter = ',', requires = "target")]
+    pids: Vec<u32>,
+    /// A command that starts this program on another machine, such as "ssh load1 muster-bench"; can be repeated
+    #[arg(long, requires = "target")]
+    via: Vec<String>,
+    /// Further accounts, each with a sleeping phone in a room of 20
+    #[arg(long, default_value_t = 0)]
+    sleepers: usize,
+    /// Connect all clients to one node, and drain that node instead of killing it
+    #[arg(long)]
+    drain: bool,
+    /// Use a private PostgreSQL instead of SQLite
+    #[arg(long)]
+    postgres: bool,
+    /// Worker threads of each node
+    #[arg(long, default_value_t = 1)]
+    threads: usize,
+    /// Fail if a thread uses more than this percentage of the CPU time of its process
+    #[arg(long, default_value_t = 100.0)]
+    thread_percent_max: f64,
     /// Nodes, instead of as many as the limits ask for
     #[arg(long)]
     nodes: Option<usize>,
@@ -65,137 +95,129 @@ pub struct Options {
     /// The working directory of the nodes; it is recreated
     #[arg(long, default_value = "var/million")]
     dir: PathBuf,
-    /// The directory for million.json and million.md
+    /// The directory for run.json and run.md
     #[arg(long, default_value = "var/bench-results")]
     out: PathBuf,
+}
+
+impl Options {
+    /// The number of the first account without a session.
+    fn first_sleeper(&self) -> usize {
+        self.users.accounts_for(self.sessions)
+    }
+
+    /// Checks that this machine can run all nodes and generators.
+    fn check_limits(&self, machine: &OsLimits, nodes: usize) -> anyhow::Result<()> {
+        let mut faults = machine.faults(self.sessions);
+        let (needed, allowed) = (self.sessions + NODE_FILES, machine.files_of_process);
+        if self.drain && allowed < needed {
+            faults.push(format!(
+                "files of the drained node: {needed} are needed, {allowed} allowed; raise ulimit -Hn"
+            ));
+        }
+        faults.iter().for_each(|fault| println!("{fault}"));
+        println!("memory allows about {} bare sessions", machine.sessions_for_memory(nodes));
+        ensure!(faults.is_empty() || self.anyway, "a limit is too low; --anyway tries nevertheless");
+        Ok(())
+    }
+
+    /// Divides the sessions among `count` generators. Users write only to users of their own generator.
+    fn parts(&self, count: usize, targets: &[SocketAddr]) -> Vec<Generator> {
+        let group = self.users.group_sessions();
+        let first = |part: usize| group * (self.sessions / group * part / count);
+        let part = |part: usize| {
+            let clients = first(part + 1) - first(part);
+            Generator {
+                users: self.users.clone(),
+                targets: targets.to_vec(),
+                placement: if self.drain { PairPlacement::Last } else { PairPlacement::Apart },
+                first: self.users.accounts_for(first(part)),
+                clients,
+                rate: self.rate * clients as f64 / self.sessions as f64,
+                concurrency: if self.users.phones { PHONES_CONCURRENCY } else { CONCURRENCY.div_ceil(count) },
+            }
+        };
+        (0..count).map(part).filter(|part| part.clients > 0).collect()
+    }
 }
 
 /// Runs the benchmark.
 ///
 /// # Errors
-/// A limit is too low, something cannot be started, or it was interrupted.
+/// A limit is too low, something cannot be started, the run was interrupted, or a session or a message was lost.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let machine = OsLimits::this();
-    let sessions = options.sessions - options.sessions % 2;
-    let mut division = machine.divide(sessions);
-    division.nodes = options.nodes.unwrap_or(division.nodes);
+    let (machine, sessions, group) = (OsLimits::this(), options.sessions, options.users.group_sessions());
+    ensure!(sessions > 0 && sessions.is_multiple_of(group), "--sessions must be a multiple of {group}");
+    ensure!(options.sleepers.is_multiple_of(MEMBERS), "--sleepers must be a multiple of {MEMBERS}");
+    ensure!(options.rate.is_finite() && options.rate >= 1.0, "--rate must be at least 1");
+    let (mut division, is_local) = (machine.divide(sessions), options.target.is_empty());
+    division.nodes = if is_local { options.nodes.unwrap_or(division.nodes) } else { options.target.len() };
+    division.generators = division.generators.next_multiple_of(options.via.len().max(1));
     println!("{sessions} sessions: {} nodes, {} generators", division.nodes, division.generators);
-    let faults = machine.faults(sessions);
-    faults.iter().for_each(|fault| println!("{fault}"));
-    if !faults.is_empty() {
-        println!("memory allows about {} sessions", machine.sessions_for_memory(division.nodes));
+    if is_local {
+        options.check_limits(&machine, division.nodes)?;
     }
     if options.check {
         return Ok(());
     }
-    if !faults.is_empty() && !options.anyway {
-        bail!("a limit is too low; --anyway tries nevertheless");
-    }
-    let dir = prepare(&options.dir)?;
     std::fs::create_dir_all(&options.out)?;
     interrupt::catch()?;
-    let outcome = MillionRun { options, sessions, division, dir }.run()?;
+    let mut cluster = is_local.then(|| Cluster::start(options, division.nodes)).transpose()?;
+    let outcome = MillionRun { options, division }.run(cluster.as_mut())?;
     let text = outcome.text();
-    std::fs::write(options.out.join("million.json"), serde_json::to_string_pretty(&outcome)?)?;
-    std::fs::write(options.out.join("million.md"), &text)?;
+    std::fs::write(options.out.join("run.json"), serde_json::to_string_pretty(&outcome)?)?;
+    std::fs::write(options.out.join("run.md"), &text)?;
     print!("{text}");
-    Ok(())
-}
-
-/// The accounts from this number on.
-fn accounts(first: usize) -> Accounts {
-    Accounts {
-        domain: DOMAIN.into(),
-        password: "bench-password".into(),
-        resource: "bench".into(),
-        first,
-        remote: Default::default(),
-    }
-}
-
-/// An empty directory; only one that an earlier run has made is removed.
-fn prepare(dir: &Path) -> anyhow::Result<PathBuf> {
-    let dir = std::path::absolute(dir)?;
-    let mark = dir.join("muster-bench");
-    if mark.exists() {
-        std::fs::remove_dir_all(&dir)?;
-    }
-    std::fs::create_dir_all(&dir)?;
-    std::fs::write(mark, "")?;
-    Ok(dir)
+    outcome.check(options.thread_percent_max)?;
+    cluster.map_or(Ok(()), |cluster| cluster.check_sleepers())
 }
 
 struct MillionRun<'a> {
     options: &'a Options,
-    sessions: usize,
     division: SessionDistribution,
-    dir: PathBuf,
 }
 
 impl MillionRun<'_> {
-    fn run(&self) -> anyhow::Result<Outcome> {
-        let nodes = self.start()?;
-        let servers = Processes::new(nodes.pids.clone());
-        let mut outcome = Outcome::new(self.sessions, self.division, self.options.rate);
+    fn run(&self, cluster: Option<&mut Cluster<'_>>) -> anyhow::Result<Outcome> {
+        let options = self.options;
+        let (targets, servers) = match &cluster {
+            Some(cluster) => (cluster.targets().to_vec(), Processes::new(cluster.nodes.pids.clone())),
+            None => (options.target.clone(), Processes::new(options.pids.clone())),
+        };
+        let mut outcome = Outcome::new(options.sessions, self.division, options.rate);
+        outcome.sleepers = options.sleepers;
         outcome.empty = ProcessMemory::now(&servers, &Processes::default());
 
         let (began, busy) = (Instant::now(), servers.cpu());
-        let mut fleet = Fleet::start(&self.parts(&nodes))?;
+        let mut fleet = Fleet::start(&options.parts(self.division.generators, &targets), &options.via)?;
         let generators = Processes::new(fleet.pids());
-        self.wait(&mut fleet, "log in", |status| {
-            // A generator that has not reported yet counts no clients.
-            status.clients >= self.sessions && status.came + usize_of(status.gone) >= status.clients
-        })?;
+        self.wait(&mut fleet, "log in", |status| status.came + usize_of(status.gone) >= options.sessions)?;
         outcome.log_in_seconds = began.elapsed().as_secs_f64();
         outcome.log_in_cpu_seconds = (servers.cpu().saturating_sub(busy)).as_secs_f64();
         outcome.held = ProcessMemory::now(&servers, &generators);
         outcome.came = fleet.status()?.came;
 
         fleet.set_phase(Phase::Talk)?;
-        outcome.talk = self.talk(&mut fleet, &servers, &generators, self.options.minutes * 60.0)?;
-        self.kill(&nodes, &mut fleet, &mut outcome)?;
-        outcome.after = self.talk(&mut fleet, &servers, &generators, 30.0)?;
+        let threads = servers.threads();
+        outcome.talk = self.talk(&mut fleet, &servers, &generators, options.minutes * 60.0)?;
+        outcome.threads = ThreadReport::between(&threads, servers.threads());
+        if let Some(cluster) = cluster.filter(|_| self.division.nodes > 1) {
+            self.end_node(&cluster.nodes, &mut fleet, &mut outcome)?;
+            cluster.add_node()?;
+            let servers = Processes::new(cluster.nodes.pids.clone());
+            outcome.after = self.talk(&mut fleet, &servers, &generators, 30.0)?;
+        }
         fleet.set_phase(Phase::Hold)?;
         let mut last = (0, Instant::now());
         self.wait(&mut fleet, "wait for what is missing", |status| {
             if status.delivered > last.0 {
                 last = (status.delivered, Instant::now());
             }
-            status.delivered >= status.sent || last.1.elapsed() > QUIET_MAX
+            let is_complete = status.delivered >= status.sent && status.connected == status.clients;
+            !status.is_talking && (is_complete || last.1.elapsed() > QUIET_MAX)
         })?;
         outcome.finish(fleet.status()?, fleet.end()?);
-        drop(nodes);
         Ok(outcome)
-    }
-
-    /// Makes the accounts before the first node runs, and starts all nodes.
-    fn start(&self) -> anyhow::Result<Nodes> {
-        let program = std::path::absolute(&self.options.muster)?;
-        let count = u16::try_from(self.division.nodes).context("too many nodes")?;
-        // One connection thread for each node, because there are more nodes than cores.
-        let settings = [("MUSTER_NODE__THREADS", "1"), ("MUSTER_LOG__LEVEL", "warn")];
-        drop(Nodes::start(&program, &self.dir, 1, DOMAIN, &settings)?);
-        let began = Instant::now();
-        Nodes::import(&program, &self.dir, &accounts(0), self.sessions)?;
-        eprintln!("{} accounts in {:.0} s", self.sessions, began.elapsed().as_secs_f64());
-        let began = Instant::now();
-        let nodes = Nodes::start(&program, &self.dir, count, DOMAIN, &settings)?;
-        wait_until_idle(&nodes)?;
-        eprintln!("{count} nodes at rest in {:.0} s", began.elapsed().as_secs_f64());
-        Ok(nodes)
-    }
-
-    fn parts(&self, nodes: &Nodes) -> Vec<Generator> {
-        let parts = self.division.generators;
-        let pairs = self.sessions / 2;
-        let first = |part: usize| 2 * (pairs * part / parts);
-        let part = |part: usize| {
-            let clients = first(part + 1) - first(part);
-            let rate = self.options.rate * clients as f64 / self.sessions.max(1) as f64;
-            let targets = nodes.plain.clone();
-            Generator::new(targets, first(part), clients, rate, CONCURRENCY.div_ceil(parts))
-        };
-        (0..parts).map(part).collect()
     }
 
     /// Polls the generators until `done` holds, and prints the progress. Fails if the run makes no progress.
@@ -211,7 +233,7 @@ impl MillionRun<'_> {
             if done(&status) {
                 return Ok(status);
             }
-            let now = (status.came, status.connected, status.delivered);
+            let now = (status.stanzas, status.connected, status.delivered);
             if now != seen {
                 (seen, moved_at) = (now, Instant::now());
             }
@@ -247,38 +269,25 @@ impl MillionRun<'_> {
         ))
     }
 
-    /// Ends the last node without a warning, and waits until its clients are back.
-    fn kill(&self, nodes: &Nodes, fleet: &mut Fleet, outcome: &mut Outcome) -> anyhow::Result<()> {
+    /// Kills or drains the last node, and waits until its clients are back.
+    fn end_node(&self, nodes: &Nodes, fleet: &mut Fleet, outcome: &mut Outcome) -> anyhow::Result<()> {
         let victim = nodes.pids.last().and_then(|pid| Pid::from_raw(i32::try_from(*pid).ok()?));
         let victim = victim.context("there is a node")?;
         let began = Instant::now();
         let before = fleet.status()?.broken;
-        eprintln!("killing process {victim:?}");
-        kill_process(victim, Signal::KILL)?;
+        let (signal, clients_min) =
+            if self.options.drain { (Signal::TERM, self.options.sessions) } else { (Signal::KILL, 1) };
+        eprintln!("ending process {victim:?}");
+        kill_process(victim, signal)?;
         self.wait(fleet, "come back", |status| {
-            let broken = status.broken > before;
             let back = status.connected + usize_of(status.gone) >= status.clients;
-            (broken && back) || (!broken && began.elapsed() > STALL_MAX)
+            let broken = usize_of(status.broken - before);
+            (broken >= clients_min && back) || (broken == 0 && began.elapsed() > STALL_MAX)
         })?;
+        ensure!(fleet.status()?.broken > before, "the end of the node has closed no connection");
         outcome.back_seconds = began.elapsed().as_secs_f64();
         Ok(())
     }
-}
-
-/// Waits until the nodes are idle. Ready nodes may still be agreeing on a view and building replicas.
-fn wait_until_idle(nodes: &Nodes) -> anyhow::Result<()> {
-    let (servers, began) = (Processes::new(nodes.pids.clone()), Instant::now());
-    let (mut busy, mut looks) = (servers.cpu(), 0);
-    while looks < IDLE_SAMPLES {
-        std::thread::sleep(POLL_INTERVAL);
-        let now = servers.cpu();
-        let used = now.saturating_sub(std::mem::replace(&mut busy, now)).as_secs_f64();
-        looks = if used <= IDLE_CPU_MAX * nodes.pids.len() as f64 { looks + 1 } else { 0 };
-        if interrupt::is_interrupted() || began.elapsed() > STALL_MAX {
-            bail!("the nodes do not come to rest: they use {used:.2} cores");
-        }
-    }
-    Ok(())
 }
 
 fn usize_of(number: u64) -> usize {
@@ -302,4 +311,21 @@ fn print_progress(what: &str, status: &Status) {
             why.chars().take(REASON_CHARS_MAX).collect::<String>()
         )),
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches;
+
+    use super::*;
+
+    #[test]
+    fn generators_get_whole_rooms_and_separate_accounts() {
+        let line = "run --phones --sessions 200 --rate 50".split(' ');
+        let matches = Options::augment_args(clap::Command::new("run")).get_matches_from(line);
+        let options = Options::from_arg_matches(&matches).unwrap();
+        let parts: Vec<_> = options.parts(2, &[]).iter().map(|it| (it.first, it.clients, it.rate)).collect();
+        assert_eq!(parts, [(0, 80, 20.0), (40, 120, 30.0)]);
+        assert_eq!((options.parts(9, &[]).len(), options.first_sleeper()), (5, 100));
+    }
 }

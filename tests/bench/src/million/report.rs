@@ -1,8 +1,10 @@
 //! The results of a run: time, memory and messages, as figures and as text.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use anyhow::ensure;
 use muster_testbed::measure::{Percentiles, Processes, SequenceErrors};
 use serde::Serialize;
 
@@ -57,6 +59,39 @@ impl PeriodReport {
     }
 }
 
+/// The text names this number of the busiest threads. The JSON has all.
+const THREADS_SHOWN: usize = 10;
+
+/// The result of [`Processes::threads`].
+type ThreadTimes = BTreeMap<(u32, u32, String), Duration>;
+
+/// The CPU time of one thread in a period.
+#[derive(Serialize)]
+pub(super) struct ThreadReport {
+    process: u32,
+    name: String,
+    seconds: f64,
+    /// Its share of the time of its process.
+    percent: f64,
+}
+
+impl ThreadReport {
+    /// The threads that exist at the end of a period, with the highest share first.
+    pub(super) fn between(before: &ThreadTimes, after: ThreadTimes) -> Vec<Self> {
+        let (mut threads, mut totals) = (Vec::new(), BTreeMap::<u32, f64>::new());
+        for (key, time) in after {
+            let seconds = time.saturating_sub(before.get(&key).copied().unwrap_or_default()).as_secs_f64();
+            *totals.entry(key.0).or_default() += seconds;
+            threads.push(Self { process: key.0, name: key.2, seconds, percent: 0.0 });
+        }
+        for thread in &mut threads {
+            thread.percent = 100.0 * (thread.seconds / totals[&thread.process].max(1e-9));
+        }
+        threads.sort_by(|one, other| other.percent.total_cmp(&one.percent));
+        threads
+    }
+}
+
 /// All results of a run.
 #[derive(Serialize)]
 pub(super) struct Outcome {
@@ -64,6 +99,8 @@ pub(super) struct Outcome {
     nodes: usize,
     generators: usize,
     rate: f64,
+    pub(super) sleepers: usize,
+    pub(super) threads: Vec<ThreadReport>,
     pub(super) came: usize,
     pub(super) log_in_seconds: f64,
     pub(super) log_in_cpu_seconds: f64,
@@ -86,6 +123,8 @@ impl Outcome {
             nodes: division.nodes,
             generators: division.generators,
             rate,
+            sleepers: 0,
+            threads: Vec::new(),
             came: 0,
             log_in_seconds: 0.0,
             log_in_cpu_seconds: 0.0,
@@ -110,8 +149,33 @@ impl Outcome {
         self.silent_generators = found.silent;
     }
 
+    /// Fails if a session or a message was lost, or a thread has more than this percentage of its process.
+    pub(super) fn check(&self, thread_percent_max: f64) -> anyhow::Result<()> {
+        let Status { ended, gone, failed, connected, delivered, .. } = self.end;
+        ensure!(self.silent_generators == 0, "{} generators sent no results", self.silent_generators);
+        ensure!(ended + gone + failed == 0 && connected == self.sessions, "clients failed: {:?}", self.end);
+        ensure!(
+            delivered > 0 && self.faults == SequenceErrors::default(),
+            "{delivered} deliveries: {:?}",
+            self.faults
+        );
+        if let Some(ThreadReport { name, percent, .. }) = self.threads.first() {
+            ensure!(*percent <= thread_percent_max, "the thread {name} has {percent:.1} % of its process");
+        }
+        Ok(())
+    }
+
     /// The results as Markdown.
     pub(super) fn text(&self) -> String {
+        let mut text =
+            self.summary() + "\n| process | thread | CPU s | % of the process |\n|---|---|---:|---:|\n";
+        for ThreadReport { process, name, seconds, percent } in self.threads.iter().take(THREADS_SHOWN) {
+            let _ = writeln!(text, "| {process} | {name} | {seconds:.2} | {percent:.1} |");
+        }
+        text
+    }
+
+    fn summary(&self) -> String {
         let mut text = String::new();
         let each = |after: u64, before: u64| (after as f64 - before as f64) / self.came.max(1) as f64;
         let _ = writeln!(
@@ -144,7 +208,8 @@ impl Outcome {
                 false => writeln!(text, "| {name} | {first:.0} | {mib:.0} | {kib:.1} |"),
             };
         }
-        for (name, account) in [("before the kill", &self.talk), ("after it", &self.after)] {
+        let periods = [("steady load", &self.talk), ("after one node ended and one joined", &self.after)];
+        for (name, account) in periods.into_iter().filter(|(_, period)| period.seconds > 0.0) {
             let _ = writeln!(
                 text,
                 "\n{name}: {:.0} messages delivered a second for {:.0} s, {:.1} µs of the nodes' CPU each ({:.2} cores), {:.1} µs \
@@ -159,7 +224,7 @@ impl Outcome {
         let Status { broken, resumed, ended, gone, refused, sent, delivered, .. } = self.end;
         let _ = writeln!(
             text,
-            "\nkilled one node: {broken} connections broke, {resumed} sessions resumed, {ended} ended, {gone} clients gave up, all \
+            "\n{broken} connections broke, {resumed} sessions resumed, {ended} ended, {gone} clients gave up, all \
              back after {:.1} s; from break to resumed p50 {:.0} ms, p99 {:.0} ms, at most {:.0} ms; {refused} attempts refused",
             self.back_seconds, self.resume_ms.p50, self.resume_ms.p99, self.resume_ms.max,
         );
@@ -171,5 +236,25 @@ impl Outcome {
             self.latency_ms.p50, self.latency_ms.p99, self.latency_ms.p999,
         );
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_fails_with_a_lost_message_a_lost_session_or_a_busy_thread() {
+        let times = |seconds: [u64; 2]| -> ThreadTimes {
+            (0..2).map(|id| (1, id, String::new())).zip(seconds.map(Duration::from_secs)).collect()
+        };
+        let mut outcome = Outcome::new(2, SessionDistribution { nodes: 3, generators: 1 }, 1.0);
+        outcome.end = Status { connected: 2, delivered: 1, ..Status::default() };
+        outcome.threads = ThreadReport::between(&times([50, 0]), times([51, 3]));
+        assert!(outcome.check(75.0).is_ok() && outcome.check(74.0).is_err());
+        for (lost, ended) in [(1, 0), (0, 1)] {
+            (outcome.faults.lost, outcome.end.ended) = (lost, ended);
+            assert!(outcome.check(100.0).is_err());
+        }
     }
 }

@@ -65,7 +65,7 @@ impl Engine {
     /// Creates `count` disconnected clients. Client i uses account i.
     ///
     /// # Errors
-    /// A target is not on this machine, or the system has no poll.
+    /// There is no target, or the system has no poll.
     pub fn new(targets: &Targets, settings: ClientSettings, count: usize) -> anyhow::Result<Self> {
         targets.check()?;
         let poll = Poll::new()?;
@@ -235,12 +235,8 @@ impl Clients {
         self.connect(id, self.settings.accounts.account(id), target, ticket);
     }
 
-    /// Connects a client to its target, and logs it in with this account and resource.
-    pub fn open_as(&mut self, id: ClientId, account: Account) {
-        self.connect(id, account, self.targets.index(id, 0), None);
-    }
-
-    fn connect(&mut self, id: ClientId, account: Account, target: usize, ticket: Option<ResumeState>) {
+    /// As [`Clients::open_at`], with this account and resource.
+    pub fn connect(&mut self, id: ClientId, account: Account, target: usize, ticket: Option<ResumeState>) {
         let target = self.targets.addresses[target];
         let from = self.targets.source(account.number);
         let connected = transport::connect(target, from).and_then(|mut stream| {

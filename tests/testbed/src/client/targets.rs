@@ -1,6 +1,6 @@
 //! Where clients connect to, and from which addresses.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::bail;
 
@@ -9,7 +9,7 @@ use anyhow::bail;
 const PER_ADDRESS_MAX: usize = 10_000;
 const ADDRESSES: usize = 250;
 
-/// Whether clients come from many addresses in 127.0.0.0/8.
+/// Whether clients come from many addresses in 127.0.0.0/8. This applies only to targets in that network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceAddresses {
     /// All from 127.0.0.1.
@@ -21,12 +21,14 @@ pub enum SourceAddresses {
 }
 
 /// Whether the two clients of a pair connect to the same node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum PairPlacement {
     /// Client i connects to target i mod n, so the clients 2k and 2k+1 of a pair use different nodes.
     Apart,
     /// Client i has the target i/2 mod n.
     Together,
+    /// All clients connect to the last target, and use the others only after a failure.
+    Last,
 }
 
 /// The addresses of a server.
@@ -47,16 +49,12 @@ impl Targets {
         Self { addresses: addresses.to_vec(), sources: SourceAddresses::One, placement: PairPlacement::Apart }
     }
 
-    /// Refuses targets on other machines. Addresses for documentation (RFC 5737) exist only in the network namespaces of tests.
+    /// Refuses an empty list.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         if self.addresses.is_empty() {
             bail!("no target is given");
         }
-        let is_near = |ip: IpAddr| ip.is_loopback() || matches!(ip, IpAddr::V4(ip) if ip.is_documentation());
-        match self.addresses.iter().find(|target| !is_near(target.ip())) {
-            Some(far) => bail!("{far} is not on this machine: only loopback addresses are measured"),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// The target of a client. Each `hop` selects another one, so that clients of a lost node spread over all others.
@@ -65,6 +63,7 @@ impl Targets {
         let place = match self.placement {
             PairPlacement::Apart => id,
             PairPlacement::Together => id / 2,
+            PairPlacement::Last => id * count + count - 1,
         };
         let further = if hop == 0 || count == 1 { 0 } else { 1 + (place / count + hop - 1) % (count - 1) };
         (place + further) % count
@@ -72,6 +71,9 @@ impl Targets {
 
     /// The source address of an account. None: the system chooses.
     pub(super) fn source(&self, account: usize) -> Option<SocketAddr> {
+        if self.addresses.iter().any(|target| target.is_ipv6() || !target.ip().is_loopback()) {
+            return None;
+        }
         let byte = |number: usize| u8::try_from(number % ADDRESSES).unwrap_or_default();
         let address = match self.sources {
             SourceAddresses::One => return None,
@@ -87,6 +89,14 @@ impl Targets {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_machine_is_reached_from_the_address_that_the_system_chooses() {
+        let targets =
+            |ip: [u8; 4]| Targets { sources: SourceAddresses::Many, ..Targets::of(&[(ip, 1).into()]) };
+        assert!(targets([10, 0, 0, 1]).check().is_ok());
+        assert!(targets([10, 0, 0, 1]).source(0).is_none() && targets([127, 0, 0, 1]).source(0).is_some());
+    }
 
     #[test]
     fn the_clients_of_a_pair_are_together_or_apart() {
@@ -111,6 +121,8 @@ mod tests {
         assert_eq!(next, [0, 1, 2]);
         let hops: Vec<usize> = (0..4).map(|hop| targets.index(3, hop)).collect();
         assert_eq!(hops, [3, 0, 1, 2]);
+        let last = Targets { placement: PairPlacement::Last, ..targets };
+        assert_eq!([0, 1, 2].map(|id| (last.index(id, 0), last.index(id, 1))), [(3, 0), (3, 1), (3, 2)]);
         assert_eq!(Targets::of(&addresses[..1]).index(3, 2), 0);
     }
 }

@@ -13,7 +13,7 @@ use super::tls_resumption::{ResumingStream, ResumptionConfig};
 use super::websocket::WebSocket;
 
 /// How a connection is protected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 pub enum Security {
     /// Unencrypted TCP.
     Plain,
@@ -55,7 +55,7 @@ pub(super) enum ReadResult {
     End,
 }
 
-/// A TLS connector that verifies no certificates, because every target is on this machine.
+/// A TLS connector that verifies no certificates, because it carries only test accounts.
 pub(super) fn connector() -> anyhow::Result<SslConnector> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     builder.set_verify(SslVerifyMode::NONE);

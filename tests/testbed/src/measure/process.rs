@@ -77,6 +77,23 @@ impl Processes {
         Duration::from_millis(ticks * 1000 / TICKS)
     }
 
+    /// The user and system time of each thread so far, by its process, its id and its name.
+    #[must_use]
+    pub fn threads(&self) -> BTreeMap<(u32, u32, String), Duration> {
+        let read = |pid: u32, task: fs::DirEntry| {
+            let text = fs::read_to_string(task.path().join("stat")).ok()?;
+            let (head, fields) = text.rsplit_once(") ")?;
+            let (id, name) = head.split_once(" (")?;
+            let ticks: u64 = fields.split(' ').skip(11).take(2).flat_map(str::parse::<u64>).sum();
+            Some((
+                (pid, id.parse::<u32>().ok()?, name.to_owned()),
+                Duration::from_millis(ticks * 1000 / TICKS),
+            ))
+        };
+        let tasks = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        self.family().into_iter().flat_map(|pid| tasks(pid).filter_map(move |task| read(pid, task))).collect()
+    }
+
     /// The present memory of the processes.
     #[must_use]
     pub fn memory(&self) -> Memory {
@@ -149,6 +166,7 @@ mod tests {
             sum = (0..100_000u64).fold(sum, |sum, n| sum.wrapping_mul(31).wrapping_add(n));
         }
         assert!(own_cpu() > begin, "{sum}");
+        assert!(own.threads().keys().any(|(pid, id, _)| *pid == std::process::id() && pid == id));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use openssl::sha::sha1;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::population::{Population, ROOMS, application, is_phone};
+use super::population::{MEMBERS, Population, ROOMS, application, is_phone};
 use crate::client::{ClientId, attribute};
 
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
@@ -18,7 +18,8 @@ const OMEMO: &str = "eu.siacs.conversations.axolotl";
 const BOOKMARKS: &str = "urn:xmpp:bookmarks:1";
 const MARKERS: &str = "urn:xmpp:chat-markers:0";
 const STORE: &str = "<store xmlns='urn:xmpp:hints'/>";
-const INACTIVE: &str = "<inactive xmlns='urn:xmpp:csi:0'/>";
+/// Tells the server that the device is inactive (XEP-0352).
+pub const INACTIVE: &str = "<inactive xmlns='urn:xmpp:csi:0'/>";
 const AVATAR_BYTES: usize = 6_000;
 /// The features of both programs, in the order in which XEP-0115 §5.1 hashes them.
 const FEATURES: [&str; 8] = [
@@ -103,7 +104,8 @@ fn query(to: &str, namespace: &str) -> Action {
     request("get", to, format!("<query xmlns='{namespace}'/>"))
 }
 
-fn ping(population: &Population) -> Action {
+/// A ping of the server.
+pub fn ping(population: &Population) -> Action {
     request("get", &population.accounts.domain, "<ping xmlns='urn:xmpp:ping'/>".into())
 }
 
@@ -156,6 +158,14 @@ fn join(population: &Population, device: ClientId, room: usize, capabilities: &s
     Action::Join { room, presence }
 }
 
+/// Makes a room persistent.
+fn configure(population: &Population, room: usize) -> Action {
+    let settings = [("muc#roomconfig_persistentroom", "1"), ("muc#roomconfig_whois", "anyone")];
+    let settings =
+        format!("<query xmlns='{MUC}#owner'>{}</query>", form(&format!("{MUC}#roomconfig"), &settings));
+    request("set", &population.room(room), settings)
+}
+
 /// Reads the newest 20 messages of an archive.
 fn catch_up(archive: &str) -> Action {
     let page = "<set xmlns='http://jabber.org/protocol/rsm'><max>20</max><before/></set>";
@@ -202,14 +212,11 @@ pub fn first_use(population: &Population, device: ClientId) -> Script {
     ));
     let bookmark =
         format!("<conference xmlns='{BOOKMARKS}' autojoin='true'><nick>{name}</nick></conference>");
-    let settings = [("muc#roomconfig_persistentroom", "1"), ("muc#roomconfig_whois", "anyone")];
-    let settings =
-        format!("<query xmlns='{MUC}#owner'>{}</query>", form(&format!("{MUC}#roomconfig"), &settings));
     for room in population.rooms_of(user) {
         actions.push(publish(BOOKMARKS, &population.room(room), &bookmark, ""));
         if population.rooms[room][0] == user {
             actions.push(join(population, device, room, ""));
-            actions.push(request("set", &population.room(room), settings.clone()));
+            actions.push(configure(population, room));
         }
     }
     actions.into_iter().map(|action| vec![action]).collect()
@@ -258,6 +265,17 @@ pub fn login(population: &Population, device: ClientId) -> Script {
         rooms.iter().map(|room| join(population, device, *room, &capabilities)).collect(),
         rooms.iter().map(|room| catch_up(&population.room(*room))).collect(),
         is_phone(device).then_some(Action::Nonza(INACTIVE)).into_iter().collect(),
+    ]
+}
+
+/// Registers at a push service (XEP-0357), and joins one room. The first of each [`MEMBERS`] users creates that room.
+pub fn register_for_push(population: &Population, device: ClientId, service: &str) -> Script {
+    let (user, name) = (device / 2, population.account(device).name);
+    let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='{name}'/>");
+    vec![
+        vec![Action::Stanza("<presence/>".into()), request("set", "", enable)],
+        vec![join(population, device, user / MEMBERS, "")],
+        user.is_multiple_of(MEMBERS).then(|| configure(population, user / MEMBERS)).into_iter().collect(),
     ]
 }
 

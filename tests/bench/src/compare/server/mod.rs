@@ -43,6 +43,9 @@ pub enum Kind {
     /// Muster with default settings, three nodes on PostgreSQL
     #[value(name = "muster-3-postgres")]
     Muster3Postgres,
+    /// Muster with default settings, ten nodes on PostgreSQL
+    #[value(name = "muster-10-postgres")]
+    Muster10Postgres,
     /// ejabberd with the modules for real use, one node on PostgreSQL
     EjabberdPostgres,
     /// ejabberd with the modules for real use, three nodes on PostgreSQL
@@ -105,6 +108,7 @@ impl Kind {
             Self::MusterSqlite => "muster-sqlite",
             Self::MusterPostgres => "muster-postgres",
             Self::Muster3Postgres => "muster-3-postgres",
+            Self::Muster10Postgres => "muster-10-postgres",
             Self::EjabberdPostgres => "ejabberd-postgres",
             Self::Ejabberd3Postgres => "ejabberd-3-postgres",
             Self::ProsodyFiles => "prosody-files",
@@ -210,6 +214,7 @@ impl Server {
             Kind::Muster2 => muster(2),
             Kind::Muster3 | Kind::Muster3Postgres => muster(3),
             Kind::Muster5 => muster(5),
+            Kind::Muster10Postgres => muster(10),
             Kind::MusterDomains => muster::start_domains(directory, testbed, fresh),
             Kind::MusterHosted => muster::start_hosted(directory, testbed, fresh),
             Kind::Floor => baseline::start(directory),

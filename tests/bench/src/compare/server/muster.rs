@@ -3,13 +3,12 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::Context;
 use muster_dev::postgres::Postgres;
 use muster_testbed::client::Accounts;
 use muster_testbed::measure::Processes;
 
 use super::super::DOMAIN;
-use super::{Kind, RELAY, Server, ServerEnvironment, ServerHandle, version};
+use super::{Kind, Server, ServerEnvironment, ServerHandle, version};
 use crate::nodes::Nodes;
 
 /// The clients that read archives read much more than people do.
@@ -46,7 +45,7 @@ pub(super) fn start(
     Ok(Server {
         kind,
         version: version(&testbed.muster.to_string_lossy(), &["--version"]),
-        component: Some((nodes.component, secret(directory)?)),
+        component: Some((nodes.component, nodes.component_secret()?)),
         plain: nodes.plain.clone(),
         starttls: nodes.starttls.clone(),
         direct: nodes.direct.clone(),
@@ -121,11 +120,3 @@ pub(super) fn start_domains(
 
 /// Where a node listens for other servers, counted from its first port.
 const SERVER: u16 = 7;
-
-/// The secret that `muster up` has made for the component.
-fn secret(directory: &Path) -> anyhow::Result<String> {
-    let all = std::fs::read_to_string(directory.join("components"))?;
-    let found =
-        all.lines().find_map(|line| line.strip_prefix(RELAY)).context("no secret for the component")?;
-    Ok(found.trim().to_owned())
-}

@@ -5,13 +5,18 @@ use std::time::Duration;
 
 use muster_testbed::client::{ClientId, Clients, attribute};
 use muster_testbed::measure::Latency;
-use muster_testbed::phones::population::{Population, desktop};
+use muster_testbed::phones::population::{Population, desktop, is_phone};
 use muster_testbed::phones::stanzas::{self, Action, Expected, Part, Script};
 
 use super::ledger::Ledger;
+use crate::load::hold::{ATTEMPTS_MAX, Phase, PhaseController, Status};
+use crate::load::resumption::ResumableSession;
 
 /// The characters of a stanza that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 600;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The devices that connect again at the same time.
+const RETRYING_MAX: usize = 32;
 
 #[derive(Default)]
 struct Device {
@@ -21,6 +26,18 @@ struct Device {
     steps: VecDeque<Vec<Action>>,
     /// The unanswered requests by their ids, and the unanswered joins by their rooms.
     unanswered: HashMap<String, Option<Expected>>,
+    session: ResumableSession,
+    broken_at: Option<Duration>,
+    /// The lost connections and failed attempts since the last login.
+    attempts: u8,
+}
+
+impl Device {
+    /// Sends a stanza, and keeps it until it is acknowledged. A disconnected device sends it when it has resumed.
+    fn send(&mut self, id: ClientId, stanza: &str, clients: &mut Clients) {
+        clients.send(id, stanza.as_bytes());
+        self.session.sent(stanza.as_bytes());
+    }
 }
 
 /// The state of all devices.
@@ -33,12 +50,15 @@ pub(super) struct Devices<'a> {
     pub(super) running: usize,
     /// The durations of the finished scripts.
     pub(super) script_times: Latency,
-    /// The number of received stanzas.
-    pub(super) received: u64,
-    /// The number of error stanzas, wrong answers and lost connections.
-    pub(super) failed: u64,
-    /// The first failure.
-    pub(super) why: Option<String>,
+    pub(super) status: Status,
+    pub(super) controller: Option<PhaseController>,
+    /// The last answer of the controller.
+    pub(super) phase: Phase,
+    pub(super) resume_latency: Latency,
+    /// The devices that wait for their next attempt, each with its time.
+    retries: VecDeque<(Duration, ClientId)>,
+    /// The repeated attempts in progress.
+    retrying: usize,
 }
 
 impl<'a> Devices<'a> {
@@ -50,9 +70,12 @@ impl<'a> Devices<'a> {
             ledger: Ledger::default(),
             running: 0,
             script_times: Latency::default(),
-            received: 0,
-            failed: 0,
-            why: None,
+            status: Status { clients: 2 * population.users, ..Status::default() },
+            controller: None,
+            phase: Phase::Hold,
+            resume_latency: Latency::default(),
+            retries: VecDeque::new(),
+            retrying: 0,
         }
     }
 
@@ -63,36 +86,111 @@ impl<'a> Devices<'a> {
         self.running += 1;
         if device.is_online {
             self.advance(id, clients);
-        } else {
-            clients.open_as(id, self.population.account(id));
+        } else if device.attempts == 0 {
+            self.connect(id, clients);
         }
     }
 
+    fn connect(&self, id: ClientId, clients: &mut Clients) {
+        let device = &self.devices[id];
+        let ticket = device.session.resume_state(clients.received(id));
+        clients.connect(
+            id,
+            self.population.account(id),
+            clients.target(id, usize::from(device.attempts)),
+            ticket,
+        );
+    }
+
     pub(super) fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        self.devices[id].is_online = true;
+        let (device, login) = (&mut self.devices[id], clients.take_login_result(id));
+        self.retrying -= usize::from(std::mem::take(&mut device.attempts) > 0);
+        self.status.connected += 1;
+        device.is_online = true;
+        match (login.resumed, device.broken_at.take()) {
+            (Some(h), Some(broken_at)) => {
+                device.session.acked(h);
+                device.session.unacked().for_each(|stanza| clients.send_raw(id, stanza));
+                if is_phone(id) {
+                    clients.send_raw(id, stanzas::INACTIVE.as_bytes());
+                }
+                self.status.resumed += 1;
+                self.resume_latency.add(clients.now().saturating_sub(broken_at));
+            }
+            (_, broken_at) => {
+                device.session = ResumableSession::new(login.id);
+                device.unanswered.clear();
+                self.status.ended += u64::from(broken_at.is_some());
+            }
+        }
         self.advance(id, clients);
     }
 
-    pub(super) fn lost(&mut self, id: ClientId, why: &str) {
-        self.running -= usize::from(std::mem::take(&mut self.devices[id]).started_at.is_some());
+    /// A device connects again if the load has a controller. Otherwise a lost connection is a failure.
+    pub(super) fn lost(&mut self, id: ClientId, why: &str, now: Duration) {
+        let device = &mut self.devices[id];
+        self.retrying -= usize::from(device.attempts > 0);
+        if std::mem::take(&mut device.is_online) {
+            device.broken_at = Some(now);
+            self.status.connected -= 1;
+            self.status.broken += 1;
+        } else {
+            self.status.refused += 1;
+        }
+        if self.controller.is_some() && device.attempts < ATTEMPTS_MAX {
+            device.attempts += 1;
+            return self.retries.push_back((now + RETRY_DELAY, id));
+        }
+        self.running -= usize::from(std::mem::take(device).started_at.is_some());
+        self.status.gone += 1;
         self.fail(why);
+    }
+
+    /// Connects the devices whose delay is over, and asks the controller for the phase.
+    pub(super) fn tick(&mut self, clients: &mut Clients) {
+        while self.retrying < RETRYING_MAX
+            && let Some(&(at, id)) = self.retries.front()
+            && at <= clients.now()
+        {
+            self.retries.pop_front();
+            self.retrying += 1;
+            self.connect(id, clients);
+        }
+        (self.status.sent, self.status.delivered) = (self.ledger.expected(), self.ledger.arrived);
+        if let Some(controller) = &mut self.controller {
+            self.phase = controller(clients.now(), &self.status);
+        }
     }
 
     /// Ends all scripts that wait for an answer.
     pub(super) fn abandon_scripts(&mut self) {
         for device in &mut self.devices {
-            *device = Device { is_online: device.is_online, ..Device::default() };
+            (device.started_at, device.steps, device.unanswered) = (None, VecDeque::new(), HashMap::new());
         }
         self.running = 0;
     }
 
+    pub(super) fn handle_sm_element(&mut self, id: ClientId, element: &[u8]) {
+        self.devices[id].session.handle_sm_element(element);
+    }
+
+    pub(super) fn send(&mut self, id: ClientId, stanza: &str, clients: &mut Clients) {
+        self.devices[id].send(id, stanza, clients);
+    }
+
+    /// Sends a message, and requests its acknowledgement (XEP-0198 §4).
+    pub(super) fn send_message(&mut self, id: ClientId, message: &str, clients: &mut Clients) {
+        self.send(id, message, clients);
+        clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
+    }
+
     pub(super) fn fail(&mut self, why: &str) {
-        self.failed += 1;
-        self.why.get_or_insert_with(|| why.chars().take(QUOTED_CHARS_MAX).collect());
+        self.status.failed += 1;
+        self.status.why.get_or_insert_with(|| why.chars().take(QUOTED_CHARS_MAX).collect());
     }
 
     pub(super) fn receive(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        self.received += 1;
+        self.status.stanzas += 1;
         let (text, kind) = (String::from_utf8_lossy(stanza), attribute(stanza, "type"));
         let is_error = kind.as_deref() == Some("error");
         if is_error {
@@ -100,7 +198,7 @@ impl<'a> Devices<'a> {
         }
         if text.starts_with("<iq") {
             if matches!(kind.as_deref(), Some("get" | "set")) {
-                clients.send(id, stanzas::answer(id, &text).as_bytes());
+                self.send(id, &stanzas::answer(id, &text), clients);
             } else {
                 self.answered(id, &attribute(stanza, "id").unwrap_or_default(), &text, clients);
             }
@@ -119,7 +217,7 @@ impl<'a> Devices<'a> {
                 self.population.account(desktop(sender)).resource
             );
             for confirmation in stanzas::confirmations(&to, number) {
-                send_message(id, &confirmation, clients);
+                self.send_message(id, &confirmation, clients);
             }
         }
     }
@@ -145,28 +243,21 @@ impl<'a> Devices<'a> {
             };
             for action in step {
                 match action {
-                    Action::Stanza(stanza) => clients.send(id, stanza.as_bytes()),
+                    Action::Stanza(stanza) => device.send(id, &stanza, clients),
                     Action::Nonza(element) => clients.send_raw(id, element.as_bytes()),
                     Action::Join { room, presence } => {
-                        clients.send(id, presence.as_bytes());
+                        device.send(id, &presence, clients);
                         device.unanswered.insert(room, None);
                     }
                     Action::Request { kind, to, payload, expected } => {
                         self.requests += 1;
                         let key = format!("q{}", self.requests);
                         let to = if to.is_empty() { to } else { format!(" to='{to}'") };
-                        clients
-                            .send(id, format!("<iq type='{kind}' id='{key}'{to}>{payload}</iq>").as_bytes());
+                        device.send(id, &format!("<iq type='{kind}' id='{key}'{to}>{payload}</iq>"), clients);
                         device.unanswered.insert(key, expected);
                     }
                 }
             }
         }
     }
-}
-
-/// Sends a message, and requests its acknowledgement (XEP-0198 §4).
-pub(super) fn send_message(id: ClientId, message: &str, clients: &mut Clients) {
-    clients.send(id, message.as_bytes());
-    clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
 }

@@ -32,7 +32,9 @@ pub(super) struct Ledger {
     /// The newest message that a device has received from a sender for a destination.
     newest: HashMap<(ClientId, usize, Destination), usize>,
     reordered: u64,
-    latency: Latency,
+    pub(super) latency: Latency,
+    /// The expected deliveries that have arrived.
+    pub(super) arrived: u64,
     /// The messages with a missing delivery to a desktop.
     pub(super) in_flight: usize,
 }
@@ -92,6 +94,7 @@ impl Ledger {
         if *arrivals > 1 {
             return None;
         }
+        self.arrived += 1;
         if !is_phone(device) {
             message.missing -= 1;
             self.in_flight -= usize::from(message.missing == 0);
@@ -106,6 +109,11 @@ impl Ledger {
             self.latency.add(now.saturating_sub(message.due_at));
         }
         (is_phone(device) && message.destination == Destination::User(device / 2)).then_some(message.sender)
+    }
+
+    /// The number of expected deliveries.
+    pub(super) fn expected(&self) -> u64 {
+        self.arrivals.len() as u64
     }
 
     /// The deliveries that are missing, repeated or out of order.
@@ -144,6 +152,7 @@ mod tests {
         assert_eq!(ledger.record(2, Part::Body, phone(6), now), None);
         assert_eq!(ledger.record(1, Part::Body, phone(6), now), Some(5));
         assert_eq!(ledger.faults(), SequenceErrors { lost: 17, doubled: 1, reordered: 1 });
+        assert_eq!((ledger.expected(), ledger.arrived), (20, 3));
         for part in Part::ALL {
             assert_eq!(ledger.in_flight, 2);
             for user in [5, 6] {

@@ -17,8 +17,8 @@ use muster_testbed::phones::stanzas::{self, Script};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::Report;
-use devices::{Devices, send_message};
+use super::{FinalFigures, Phase, PhaseController, Report, Status};
+use devices::Devices;
 use ledger::Ledger;
 
 /// The devices that run a script at the same time.
@@ -35,12 +35,14 @@ pub mod phase {
     pub const LOGIN: usize = 0;
     /// 40 chat messages a second.
     pub const CHAT_LOW: usize = 1;
-    /// As many chat messages in flight as there are users.
+    /// As many chat messages in flight as there are users, for each node.
     pub const CHAT_HIGH: usize = 2;
     /// 20 room messages a second.
     pub const ROOM_LOW: usize = 3;
-    /// As many room messages in flight as there are rooms.
+    /// As many room messages in flight as there are rooms, for each node.
     pub const ROOM_HIGH: usize = 4;
+    /// 20 presence changes a second.
+    pub const PRESENCE: usize = 5;
 }
 
 /// The counters of a store at one time.
@@ -79,17 +81,29 @@ pub struct RealUse<'a> {
     rng: StdRng,
     /// The messages of all phases so far.
     sent: usize,
+    concurrency: usize,
+    nodes: usize,
 }
 
 impl<'a> RealUse<'a> {
     /// Creates disconnected devices. They use STARTTLS, SCRAM and resumable sessions, and each account has its own IP address.
     ///
     /// # Errors
-    /// A target is not on this machine.
+    /// There is no target.
     pub fn new(population: &'a Population, targets: &[std::net::SocketAddr]) -> anyhow::Result<Self> {
+        Self::with(population, Targets::of(targets), Security::Starttls, CONCURRENCY)
+    }
+
+    /// As [`RealUse::new`], with this transport. `concurrency` devices run a script at the same time.
+    pub(crate) fn with(
+        population: &'a Population,
+        targets: Targets,
+        security: Security,
+        concurrency: usize,
+    ) -> anyhow::Result<Self> {
         let settings = ClientSettings {
             accounts: population.accounts.clone(),
-            security: Security::Starttls,
+            security,
             mechanism: Mechanism::ScramSha1,
             managed: true,
             resumes: true,
@@ -98,28 +112,74 @@ impl<'a> RealUse<'a> {
             purpose: Purpose::Session,
             pipelines: false,
         };
-        let targets = Targets { sources: SourceAddresses::PerAccount, ..Targets::of(targets) };
+        let targets = Targets { sources: SourceAddresses::PerAccount, ..targets };
         let engine = Engine::new(&targets, settings, 2 * population.users)?;
-        Ok(Self { engine, devices: Devices::new(population), rng: StdRng::seed_from_u64(1), sent: 0 })
+        Ok(Self {
+            engine,
+            devices: Devices::new(population),
+            rng: StdRng::seed_from_u64(1),
+            sent: 0,
+            concurrency,
+            nodes: targets.addresses.len(),
+        })
     }
 
     /// Gives the empty accounts their keys, avatars, rooms and contacts.
     ///
     /// # Errors
     /// The server refuses a request or does not answer.
-    pub fn prepare(mut self) -> anyhow::Result<()> {
+    pub fn prepare(&mut self) -> anyhow::Result<()> {
         self.play_on_phones(stanzas::first_use)?;
         for round in 0..3 {
             self.play_on_phones(|population, id| stanzas::subscriptions(population, id, round))?;
             self.wait_until_quiet()?;
         }
+        self.log_out()
+    }
+
+    /// Ends all sessions. Fails if a request has failed since they began.
+    pub(crate) fn log_out(&mut self) -> anyhow::Result<()> {
         self.engine.close();
-        match self.devices.why {
-            Some(why) => {
-                bail!("{} requests for the first use of the accounts failed: {why}", self.devices.failed)
-            }
+        let fresh = Devices::new(self.devices.population);
+        let old = std::mem::replace(&mut self.devices, fresh);
+        self.devices.controller = old.controller;
+        match old.status.why {
+            Some(why) => bail!("{} requests failed: {why}", old.status.failed),
             None => Ok(()),
         }
+    }
+
+    /// Logs in, and follows the controller. The users send `rate` messages and presence changes in a second, and resume broken sessions.
+    pub(crate) fn hold(
+        mut self,
+        is_prepared: bool,
+        rate: f64,
+        controller: PhaseController,
+    ) -> anyhow::Result<(Status, FinalFigures)> {
+        self.devices.controller = Some(controller);
+        if !is_prepared {
+            self.prepare()?;
+        }
+        self.log_in()?;
+        self.devices.status.came = self.devices.status.clients;
+        while self.devices.phase != Phase::End {
+            if self.devices.phase == Phase::Talk {
+                self.send(usize::MAX, Schedule::PerSecond(rate), send_any)?;
+            }
+            self.wait_until_quiet()?;
+            if self.devices.phase == Phase::Hold && self.devices.status.delivered < self.devices.status.sent {
+                self.play_on_phones(stanzas::wake)?;
+            }
+        }
+        self.engine.close();
+        let Devices { status, ledger, resume_latency, .. } = self.devices;
+        let (latency, away) = (ledger.latency.recorded(), resume_latency.recorded());
+        Ok((status, FinalFigures { faults: ledger.faults(), latency, away }))
+    }
+
+    fn log_in(&mut self) -> anyhow::Result<()> {
+        let users = self.devices.population.users;
+        self.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::login)
     }
 
     /// Runs all phases on a newly started server with prepared accounts.
@@ -131,19 +191,21 @@ impl<'a> RealUse<'a> {
         let before = meters.server.memory();
         let mut latency_ms = None;
         let login = self.measure("login", 2 * users, meters, |load| {
-            load.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::login)?;
+            load.log_in()?;
             latency_ms = Some(load.devices.script_times.percentiles());
             Ok(())
         })?;
         let mut phases = vec![Report { latency_ms, ..login }];
-        let plans: [(_, _, _, SendMessage); 4] = [
+        let plans: [(_, _, _, SendMessage); 5] = [
             ("chat-low", 3 * users, Schedule::PerSecond(40.0), send_chat),
-            ("chat-high", 10 * users, Schedule::InFlight(users), send_chat),
+            ("chat-high", 10 * users * self.nodes, Schedule::InFlight(users * self.nodes), send_chat),
             ("room-low", users, Schedule::PerSecond(20.0), send_to_room),
-            ("room-high", 5 * users, Schedule::InFlight(rooms), send_to_room),
+            ("room-high", 5 * users * self.nodes, Schedule::InFlight(rooms * self.nodes), send_to_room),
+            ("presence", users, Schedule::PerSecond(20.0), send_status),
         ];
         let mut faults = SequenceErrors::default();
         for (name, count, schedule, send) in plans {
+            self.devices.ledger = Ledger::default();
             let phase = self.measure(name, count, meters, |load| load.send(count, schedule, send))?;
             let (found, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
             faults.lost += found.lost;
@@ -159,8 +221,8 @@ impl<'a> RealUse<'a> {
             faults: Some(faults),
             before: Some(before),
             memory: meters.server.memory(),
-            failed: self.devices.failed,
-            why: self.devices.why,
+            failed: self.devices.status.failed,
+            why: self.devices.status.why,
             phases,
             ..Report::default()
         })
@@ -176,7 +238,7 @@ impl<'a> RealUse<'a> {
     ) -> anyhow::Result<Report> {
         let cpu = || [meters.server.cpu(), meters.database.cpu(), own_cpu()];
         // Reading the store costs CPU time, so it happens outside of the measurement.
-        let (store_before, cpu_before, received) = ((meters.store)()?, cpu(), self.devices.received);
+        let (store_before, cpu_before, received) = ((meters.store)()?, cpu(), self.devices.status.stanzas);
         let started_at = std::time::Instant::now();
         work(self)?;
         let seconds = started_at.elapsed().as_secs_f64();
@@ -198,22 +260,24 @@ impl<'a> RealUse<'a> {
             own_cpu_us: each(own * 1e6),
             server_cores: (server + database) / all_seconds,
             statements: statements.map(|(after, before)| each(after.saturating_sub(before) as f64)),
-            stanzas: Some(each((self.devices.received - received) as f64)),
+            stanzas: Some(each((self.devices.status.stanzas - received) as f64)),
             stored_bytes: Some(each(store.bytes.saturating_sub(store_before.bytes) as f64)),
             memory: meters.server.memory(),
             ..Report::default()
         })
     }
 
-    /// Sends messages, and waits until the desktops have received them.
+    /// Sends messages, and waits until the desktops have received them. A controller can end this earlier.
     fn send(&mut self, count: usize, schedule: Schedule, send: SendMessage) -> anyhow::Result<()> {
-        let Self { engine, devices, rng, sent } = self;
-        devices.ledger = Ledger::default();
+        let Self { engine, devices, rng, sent, .. } = self;
         let (first, mut started_at) = (*sent, None);
         drive(engine, devices, |devices, clients, _| {
             let now = clients.now();
             let started_at = *started_at.get_or_insert(now);
-            while *sent < first + count {
+            if devices.controller.is_some() && devices.phase != Phase::Talk {
+                return None;
+            }
+            while *sent - first < count {
                 let due_at = match schedule {
                     Schedule::PerSecond(rate) => {
                         started_at + Duration::from_secs_f64((*sent - first) as f64 / rate)
@@ -232,13 +296,14 @@ impl<'a> RealUse<'a> {
     }
 
     /// Runs a script on each of these devices, a few at a time.
-    fn play(
+    pub(crate) fn play(
         &mut self,
         mut waiting: impl Iterator<Item = ClientId>,
         script: impl Fn(&Population, ClientId) -> Script,
     ) -> anyhow::Result<()> {
+        let concurrency = self.concurrency;
         drive(&mut self.engine, &mut self.devices, |devices, clients, _| {
-            while devices.running < CONCURRENCY
+            while devices.running < concurrency
                 && let Some(id) = waiting.next()
             {
                 devices.start(id, script(devices.population, id), clients);
@@ -251,8 +316,10 @@ impl<'a> RealUse<'a> {
         self.play((0..self.devices.population.users).map(phone), script)
     }
 
-    fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
-        drive(&mut self.engine, &mut self.devices, |_, _, quiet| QUIET_TIME.checked_sub(quiet))
+    pub(crate) fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
+        drive(&mut self.engine, &mut self.devices, |devices, _, quiet| {
+            QUIET_TIME.checked_sub(quiet).filter(|_| devices.phase != Phase::Talk)
+        })
     }
 }
 
@@ -270,8 +337,8 @@ fn send_chat(
     let receiver = contacts[rng.random_range(0..contacts.len())];
     let to = population.accounts.bare(receiver);
     devices.ledger.expect_chat(number, sender, receiver, due_at);
-    clients.send(desktop(sender), stanzas::typing(&to, number).as_bytes());
-    send_message(desktop(sender), &stanzas::chat(&to, number), clients);
+    devices.send(desktop(sender), &stanzas::typing(&to, number), clients);
+    devices.send_message(desktop(sender), &stanzas::chat(&to, number), clients);
 }
 
 /// A random member sends a message to a random room.
@@ -287,7 +354,35 @@ fn send_to_room(
     let members = &population.rooms[room];
     let sender = members[rng.random_range(0..members.len())];
     devices.ledger.expect_room(number, sender, room, members, due_at);
-    send_message(desktop(sender), &stanzas::groupchat(&population.room(room), number), clients);
+    devices.send_message(desktop(sender), &stanzas::groupchat(&population.room(room), number), clients);
+}
+
+/// A random user changes the status of the desktop.
+fn send_status(
+    devices: &mut Devices<'_>,
+    rng: &mut StdRng,
+    number: usize,
+    _: Duration,
+    clients: &mut Clients,
+) {
+    let device = desktop(rng.random_range(0..devices.population.users));
+    devices.send(device, &stanzas::status(device, number), clients);
+}
+
+/// Four chat messages for each room message and presence change.
+fn send_any(
+    devices: &mut Devices<'_>,
+    rng: &mut StdRng,
+    number: usize,
+    due_at: Duration,
+    clients: &mut Clients,
+) {
+    let send: SendMessage = match number % 6 {
+        0 => send_to_room,
+        3 => send_status,
+        _ => send_chat,
+    };
+    send(devices, rng, number, due_at, clients);
 }
 
 /// Polls until `step` returns `None` or the server stalls. `step` gets the time since the last stanza, and returns the longest wait.
@@ -316,11 +411,19 @@ impl<'a, F: FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>>
         self.devices.receive(id, stanza, clients);
     }
 
-    fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
-        self.devices.lost(id, why);
+    fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients) {
+        self.devices.lost(id, why, clients.now());
+    }
+
+    fn handle_sm_element(&mut self, id: ClientId, element: &[u8], _: &mut Clients) {
+        self.devices.handle_sm_element(id, element);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
+        self.devices.tick(clients);
+        if self.devices.phase == Phase::End {
+            return None;
+        }
         let now = clients.now();
         let quiet = now.saturating_sub(*self.last_stanza_at.get_or_insert(now));
         if quiet > STALL_TIME_MAX {
