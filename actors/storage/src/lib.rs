@@ -67,7 +67,7 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Writes a batch atomically. The answer means that it is durable.
     ///
-    /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster), the slot of the fence is
+    /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster, Citus), the slot of the fence is
     /// written first, and the others only if the fence holds.
     fn write(&self, batch: Batch) -> Pending<()>;
 

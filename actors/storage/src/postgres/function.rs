@@ -4,6 +4,7 @@
 //! connection has no prepared statements or settings, and works behind any pooler.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use futures_util::TryStreamExt;
 use muster_cluster::hash64;
@@ -12,6 +13,7 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error, Row};
 
 use super::super::{compression, slots};
+use super::citus::{self, Placement};
 use super::schema;
 use super::session::{STARTED, Value, run};
 
@@ -25,6 +27,8 @@ pub(super) struct Call<'a> {
     /// The index of the query, or the first slot of the batch.
     pub(super) request: usize,
     pub(super) slot: u16,
+    /// With Citus: the id of the shard of the slot. [`Function::execute`] sets it.
+    pub(super) shard: i64,
     pub(super) owner: &'a str,
     pub(super) collection: &'a str,
     pub(super) field: &'a str,
@@ -55,11 +59,12 @@ impl<'a> Call<'a> {
 type Parameter = (&'static str, &'static str, Type, for<'a> fn(&Call<'a>) -> Value<'a>);
 
 /// A function has only those parameters that its text uses.
-static PARAMETERS: [Parameter; 15] = [
+static PARAMETERS: [Parameter; 16] = [
     ("_statement", "INT", Type::INT4_ARRAY, |call| Value::index(call.statement)),
     ("_joined", "INT", Type::INT4_ARRAY, |call| Value::index(call.joined)),
     ("_request", "INT", Type::INT4_ARRAY, |call| Value::index(call.request)),
     ("_slot", "INT", Type::INT4_ARRAY, |call| Value::Int(Some(call.slot.into()))),
+    ("_shard", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.shard))),
     ("_owner", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.owner.as_bytes())),
     ("_collection", "TEXT", Type::TEXT_ARRAY, |call| Value::Text(call.collection)),
     ("_field", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.field.as_bytes())),
@@ -104,7 +109,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    fn body(&self) -> String {
+    fn body(&self, placement: Option<&Placement>) -> String {
         let is_archive = format!("_collection[i] IN ('{}')", compression::ARCHIVES.join("', '"));
         let mut cases = "CASE _statement[i]".to_owned();
         for (number, text) in self.statements.iter().enumerate() {
@@ -114,7 +119,15 @@ impl Source {
                 branch(&code, "$log", &is_archive, [ARCHIVE, "entries WHERE $key"]).replace("$key", KEY);
             let _ = write!(cases, "\nWHEN {number} THEN {code}");
         }
-        let body = self.body.replace("$statement", &(cases + "\nEND CASE"));
+        cases += "\nEND CASE";
+        let body = match placement {
+            None => self.body.replace("$statement", &cases),
+            Some(placement) => {
+                let lock = if self.returns.ends_with("STABLE") { "" } else { citus::LOCK };
+                let body = self.body.replace("$statement", &placement.on_shard(&cases));
+                format!("{lock} {} {body}", citus::CHECK)
+            }
+        };
         format!(
             "BEGIN IF {STARTED} <> _started THEN
                 RAISE connection_exception USING MESSAGE = 'another server has taken over';
@@ -131,46 +144,80 @@ fn branch(code: &str, placeholder: &str, condition: &str, replacements: [&str; 2
 
 /// A function that exists in the database.
 pub(super) struct Function {
-    select: String,
+    name: String,
+    placeholders: String,
+    started: i64,
+    placement: Option<Arc<Placement>>,
     parameters: Vec<&'static Parameter>,
 }
 
 impl Function {
     /// Creates the function unless it exists. Its name has a hash of its text, so each version of Muster uses its own.
-    /// Its calls succeed only on the server with this start time.
-    pub(super) async fn create(client: &Client, source: &Source, started: i64) -> Result<Self, Error> {
-        let body = source.body();
+    /// Its calls succeed only on the server with this start time, or on the workers of the placement.
+    pub(super) async fn create(
+        client: &Client,
+        source: &Source,
+        started: i64,
+        placement: Option<Arc<Placement>>,
+    ) -> Result<Self, Error> {
+        let body = source.body(placement.as_deref());
         let parameters: Vec<_> =
             PARAMETERS.iter().filter(|(name, ..)| body.contains(&format!("{name}["))).collect();
         let declared: Vec<_> = parameters.iter().map(|(name, kind, ..)| format!("{name} {kind}[]")).collect();
         let (declared, returns) = (declared.join(", "), source.returns);
+        let routing = if placement.is_some() { "_route INT, _shards BIGINT[], " } else { "" };
         let text = format!(
-            "(_started BIGINT, {declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$"
+            "(_started BIGINT, {routing}{declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$"
         );
         let name = format!("{}_{:016x}", source.name, hash64(text.as_bytes()));
         if run(client, "SELECT to_regproc($1) IS NULL", &[Value::Text(&name)]).await?[0].get(0) {
-            client
-                .batch_execute(&format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK))
-                .await?;
+            let mut create = format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK);
+            if placement.is_some() {
+                let _ = write!(
+                    create,
+                    "; SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')"
+                );
+            }
+            client.batch_execute(&create).await?;
         }
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
-        Ok(Self {
-            select: format!("SELECT * FROM {name}({started}, {})", placeholders.join(", ")),
-            parameters,
-        })
+        Ok(Self { name, placeholders: placeholders.join(", "), started, placement, parameters })
     }
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.
+    ///
+    /// With Citus, each worker has a transaction, and the order holds within a shard. Joined calls must have one shard.
     pub(super) async fn execute(&self, client: &Client, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
         if calls.is_empty() {
             return Ok(Vec::new());
         }
+        let Some(placement) = &self.placement else {
+            return self.select(client, &self.started.to_string(), calls).await;
+        };
+        let worker = |call: &Call<'_>| placement.shard(call.slot).worker;
+        let mut calls =
+            Vec::from_iter(calls.iter().map(|call| Call { shard: placement.shard(call.slot).id, ..*call }));
+        calls.sort_by_key(|call| (worker(call), call.shard));
+        let of_workers: Vec<_> = calls.chunk_by(|a, b| worker(a) == worker(b)).collect();
+        let mut rows = Vec::new();
+        for calls in of_workers {
+            let (slot, mut shards) = (calls[0].slot, Vec::from_iter(calls.iter().map(|call| call.shard)));
+            shards.dedup();
+            let first = format!("{}, {slot}, ARRAY{shards:?}::BIGINT[]", placement.shard(slot).started);
+            rows.extend(self.select(client, &first, calls).await?);
+        }
+        Ok(rows)
+    }
+
+    /// Calls the function once. `first` has the arguments before those of the calls.
+    async fn select(&self, client: &Client, first: &str, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
+        let select = format!("SELECT * FROM {}({first}, {})", self.name, self.placeholders);
         let arrays = self
             .parameters
             .iter()
             .map(|(_, _, kind, element)| (calls.iter().map(element).collect::<Vec<_>>(), kind.clone()));
         let arrays: Vec<_> = arrays.collect();
-        client.query_typed_raw(&self.select, arrays).await?.try_collect().await
+        client.query_typed_raw(&select, arrays).await?.try_collect().await
     }
 }
 

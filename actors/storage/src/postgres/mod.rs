@@ -3,6 +3,7 @@
 //! A group of writes is one statement, and so is a group of queries. A few connections serve the slots in parallel; each slot
 //! always uses the same one. Only messages for archives share one connection, after they were collected for a short time.
 
+mod citus;
 mod errors;
 mod function;
 mod maintenance;
@@ -32,7 +33,7 @@ use server::Server;
 pub use standbys::{Standbys, standbys};
 use worker::StoreWorker;
 
-/// Connects, creates or updates the schema, and starts the thread.
+/// Connects, creates or updates the schema, and starts the threads.
 ///
 /// # Errors
 /// The settings are invalid, or PostgreSQL refuses them or cannot be reached. The error names the fix.
@@ -41,19 +42,15 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let (connections, has_index) = (config.connections.max(1), config.indexes_archives);
     let recent = remote::recent_writes::RecentWrites::new(config, connections);
     let connect = move || async move {
-        schema::prepare(&server, has_index).await?;
+        let is_distributed = schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
-        let mut workers: Vec<_> =
+        let workers: Vec<_> =
             (0..connections).map(|_| StoreWorker::new(server.clone(), recent.clone())).collect();
-        // Each slot uses one connection, so a node must not start with only some of them.
-        for worker in &mut workers {
-            worker.connect().await.map_err(StartError::PostgresUnreachable)?;
-        }
         tokio::spawn(muster_cluster::critical::task(
             "store-maintenance",
             maintenance::repeat(server.clone()),
         ));
-        Ok::<_, StartError>((workers, true))
+        Ok::<_, StartError>((workers, !is_distributed))
     };
     let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio_postgres::{Client, Error};
 
 use super::super::remote::LEASE_KEY_TIME_MAX;
-use super::session::{Value, run, signed};
+use super::session::{PostgresSession, Value, run, signed};
 
 const FIRST_VIEW: &str = "INSERT INTO register (key, epoch, value) VALUES ('view', $2, $3)
     ON CONFLICT (key) DO NOTHING RETURNING epoch";
@@ -22,10 +22,17 @@ fn number(number: impl TryInto<i64>) -> Value<'static> {
     Value::Number(Some(signed(number)))
 }
 
-/// Reads the view.
-pub(super) async fn load(client: &Client) -> Result<Option<Vec<u8>>, Error> {
-    let rows = run(client, "SELECT value FROM register WHERE key = 'view'", &[]).await?;
-    Ok(rows.first().map(|row| row.get(0)))
+/// Reads the view. The server sends it only if it has changed, which can happen within an epoch.
+pub(super) async fn load(session: &PostgresSession) -> Result<Option<Vec<u8>>, Error> {
+    let digest = openssl::sha::sha256(&session.view.lock());
+    let text = "SELECT CASE WHEN sha256(value) <> $1 THEN value END FROM register WHERE key = 'view'";
+    let rows = run(&session.client, text, &[Value::Bytes(&digest)]).await?;
+    let Some(row) = rows.first() else { return Ok(None) };
+    let mut view = session.view.lock();
+    if let Some(changed) = row.get::<_, Option<Vec<u8>>>(0) {
+        *view = changed;
+    }
+    Ok(Some(view.clone()))
 }
 
 /// Replaces the view if it has the expected epoch. 0 expects no view. Returns whether it was replaced.

@@ -5,9 +5,9 @@ use tokio_postgres::{Client, Error};
 use super::super::error::StartError;
 use super::errors::{self, RetryAction};
 use super::partitions::{self, IDS};
-use super::search;
 use super::server::Server;
 use super::session::{PostgresSession, Value, run};
+use super::{citus, search};
 
 /// The version of the tables.
 const VERSION: i64 = 3;
@@ -58,23 +58,31 @@ async fn version(client: &Client) -> Result<i64, Error> {
 async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
     if !exists(client, "register").await? {
         let (start, end) = (IDS.start, IDS.end);
+        let distribute = citus::distribute(TABLES);
         let text = format!(
             "{TABLES}
             CREATE TABLE archives_before_2010 PARTITION OF archives FOR VALUES FROM (MINVALUE) TO ({start});
             CREATE TABLE archives_from_2100 PARTITION OF archives FOR VALUES FROM ({end}) TO (MAXVALUE);
+            {distribute};
             INSERT INTO register (key, epoch, value) VALUES ('schema', {VERSION}, '')"
         );
         client.batch_execute(&text).await?;
     }
     let found = version(client).await?;
-    if has_index && found == VERSION { search::create(client).await } else { Ok(()) }
+    // Citus does not support the triggers of the index.
+    if has_index && found == VERSION && !citus::is_distributed(client).await? {
+        search::create(client).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates missing tables, functions and partitions, and the full-text index if `has_index` is set.
+/// Returns whether Citus has distributed the tables.
 ///
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or the tables have another version.
-pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), StartError> {
+pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, StartError> {
     let client = server.connect().await.map_err(|error| unavailable(&error))?;
     for attempt in 1.. {
         match create(&client, has_index).await {
@@ -88,7 +96,10 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), Star
         }
     }
     check_version(&client).await?;
-    let rest = async { partitions::create_ahead(&PostgresSession::new(client).await?).await };
+    let rest = async {
+        let session = PostgresSession::new(client).await?;
+        partitions::create_ahead(&session).await.map(|()| session.placement.is_some())
+    };
     rest.await.map_err(|error| unavailable(&error))
 }
 

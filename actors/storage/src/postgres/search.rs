@@ -89,8 +89,8 @@ pub(super) async fn find(
     search: &Search,
 ) -> Result<Entries, Error> {
     let index = Index { client: &session.client, archive };
-    let indexed =
-        if search::uses_index(search) { index.extend(search, search::step(page)).await? } else { None };
+    let uses_index = session.placement.is_none() && search::uses_index(search);
+    let indexed = if uses_index { index.extend(search, search::step(page)).await? } else { None };
     let Some(indexed) = indexed else { return Ok(search::merge(page, index.page(page).await?)) };
     let mut unfiltered = index.page(&search::unindexed(page, &indexed)).await?;
     if page.newest && unfiltered.len() >= page.limit {

@@ -1,10 +1,10 @@
 //! Connects to PostgreSQL: the settings, TLS, and the search for the primary.
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicI64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openssl::ssl::{SslConnector, SslMethod};
+use parking_lot::{Mutex, RwLock};
 use postgres_openssl::MakeTlsConnector;
 use tokio_postgres::Client;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
@@ -19,8 +19,10 @@ pub(super) struct Server {
     password_file: Option<PathBuf>,
     tls: MakeTlsConnector,
     timeout: Duration,
-    /// The start time of the server that a worker has connected to last. See [`super::session::STARTED`].
-    pub(super) started: AtomicI64,
+    /// The identity of the newest session of a worker.
+    pub(super) identity: RwLock<i64>,
+    /// When a connection has last begun to check the workers of Citus.
+    pub(super) checked_at: Mutex<Instant>,
 }
 
 impl Server {
@@ -52,7 +54,8 @@ impl Server {
             password_file: config.password_file.clone(),
             tls: connector(config)?,
             timeout,
-            started: AtomicI64::new(0),
+            identity: RwLock::new(0),
+            checked_at: Instant::now().into(),
         })
     }
 

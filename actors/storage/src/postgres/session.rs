@@ -1,10 +1,13 @@
 //! A connection that serves requests, and the parameters of statements.
 
+use std::sync::Arc;
+
 use futures_util::TryStreamExt;
 use tokio_postgres::types::private::BytesMut;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error, Row};
 
+use super::citus::Placement;
 use super::function::Function;
 use super::{queries, writes};
 
@@ -14,8 +17,14 @@ pub(super) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()
 /// A connection to a database that has the tables and the functions.
 pub(super) struct PostgresSession {
     pub(super) client: Client,
-    /// See [`STARTED`]. Both functions fail on any other server.
+    /// See [`STARTED`]. Without Citus, both functions fail on any other server.
     pub(super) started: i64,
+    /// Identifies the server together with the workers of Citus.
+    pub(super) identity: i64,
+    /// `None`: the tables are not distributed.
+    pub(super) placement: Option<Arc<Placement>>,
+    /// The view that this connection has read last.
+    pub(super) view: parking_lot::Mutex<Vec<u8>>,
     pub(super) read: Function,
     pub(super) write: Function,
 }
@@ -24,9 +33,11 @@ impl PostgresSession {
     /// Creates missing functions. A standby that has taken over can lack them.
     pub(super) async fn new(client: Client) -> Result<Self, Error> {
         let started = started(&client).await?;
-        let read = Function::create(&client, &queries::SOURCE, started).await?;
-        let write = Function::create(&client, &writes::SOURCE, started).await?;
-        Ok(Self { client, started, read, write })
+        let placement = Placement::read(&client).await?.map(Arc::new);
+        let identity = started ^ placement.as_deref().map_or(0, Placement::identity);
+        let read = Function::create(&client, &queries::SOURCE, started, placement.clone()).await?;
+        let write = Function::create(&client, &writes::SOURCE, started, placement.clone()).await?;
+        Ok(Self { client, started, identity, placement, view: parking_lot::Mutex::default(), read, write })
     }
 }
 

@@ -3,14 +3,14 @@
 //! Several workers write to one slot, so they share their recent writes. When one has found another server, all follow it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use muster_store::{Query, Reply, StoreError};
 use tokio::time::{self, Instant};
-use tokio_postgres::{Client, Error, Row};
+use tokio_postgres::{Error, Row};
 
+use super::super::StartError;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
-use super::super::remote::worker::{BACKOFF, Worker};
+use super::super::remote::worker::{BACKOFF, PROBE_TIME, Worker};
 use super::super::remote::{Request, RequestBody};
 use super::errors::{self, RetryAction};
 use super::server::Server;
@@ -43,6 +43,13 @@ impl Worker for StoreWorker {
     type Outcome = Outcome;
     const SERVER: &str = "PostgreSQL";
 
+    /// Each slot uses one connection, so a node must not start with only some of them.
+    async fn start(&mut self) -> Result<(), StartError> {
+        let session = self.take_session(Instant::now() + FIRST_CONNECT_TIME_MAX).await;
+        self.session = Some(session.map_err(StartError::PostgresUnreachable)?);
+        Ok(())
+    }
+
     async fn execute(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
         let (mut pause, longest) = BACKOFF;
         loop {
@@ -69,7 +76,6 @@ impl Worker for StoreWorker {
             matches!(it, Outcome::Written(Ok(()))) || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
         });
         for (request, outcome) in group.into_iter().zip(outcomes) {
-            let slot = request.slot;
             match (request.into_body(), outcome) {
                 (RequestBody::Query(query, answer), Outcome::Rows(rows)) => {
                     answer.send(queries::reply(&query, &rows));
@@ -77,12 +83,7 @@ impl Worker for StoreWorker {
                 (RequestBody::Query(_, answer), Outcome::Found(entries)) => {
                     answer.send(entries.map(Reply::Page));
                 }
-                (RequestBody::Write(batch, batch_id, answer), Outcome::Written(written)) => {
-                    if let (Some(batch_id), Ok(())) = (batch_id, &written) {
-                        self.recent.push(slot, batch, batch_id, now);
-                    }
-                    answer.send(written);
-                }
+                (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
                 (RequestBody::Load(answer), Outcome::View(view)) => answer.send(Ok(view)),
                 (
                     RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. },
@@ -117,27 +118,62 @@ impl StoreWorker {
         Self { server, recent, session: None }
     }
 
-    /// Opens the connection now.
-    pub(super) async fn connect(&mut self) -> Result<(), String> {
-        self.session = Some(self.take_session(Instant::now() + FIRST_CONNECT_TIME_MAX).await?);
-        Ok(())
+    /// Checks once in [`PROBE_TIME`] that each worker of Citus is still the same server.
+    /// Otherwise the recent writes of a worker without requests would expire unnoticed after its failover.
+    async fn has_same_workers(&self, session: &PostgresSession, deadline: Instant) -> bool {
+        let Some(placement) = &session.placement else { return true };
+        if self.server.checked_at.lock().elapsed() < PROBE_TIME {
+            return true;
+        }
+        *self.server.checked_at.lock() = std::time::Instant::now();
+        let keys: Vec<MarkKey> = placement.sample_slots().into_iter().map(|slot| (slot, 0)).collect();
+        let is_same = within(deadline, queries::marks(session, &keys)).await.is_ok();
+        if !is_same {
+            // All connections stop until they have checked the recent writes.
+            *self.server.identity.write() = 0;
+        }
+        is_same
     }
 
     fn is_current(&self, session: &PostgresSession) -> bool {
-        session.started == self.server.started.load(Ordering::Relaxed)
+        session.identity == *self.server.identity.read()
     }
 
     /// Takes the connection, or opens one. The replay of recent writes may exceed the deadline.
     async fn take_session(&mut self, deadline: Instant) -> Result<PostgresSession, String> {
         if let Some(session) = self.session.take().filter(|it| !it.client.is_closed() && self.is_current(it))
+            && self.has_same_workers(&session, deadline).await
         {
             return Ok(session);
         }
         let client = within(deadline, self.server.connect()).await?;
         let mut session = within(deadline, PostgresSession::new(client)).await?;
-        self.server.started.store(session.started, Ordering::Relaxed);
+        *self.server.identity.write() = session.identity;
         self.recent.replay(&mut session, std::time::Instant::now()).await?;
         Ok(session)
+    }
+
+    /// Adds the written batches to the recent writes. Fails if a replay to another server has begun without them.
+    fn record(
+        &self,
+        session: &PostgresSession,
+        group: &[Request],
+        outcomes: &[Outcome],
+    ) -> Result<(), String> {
+        // The lock keeps a replay on another thread from beginning between the check and the last batch.
+        let identity = self.server.identity.read();
+        if session.identity != *identity {
+            return Err(REPLACED.to_owned());
+        }
+        let now = std::time::Instant::now();
+        for (request, outcome) in group.iter().zip(outcomes) {
+            if let (RequestBody::Write(batch, Some(id), _), Outcome::Written(Ok(()))) =
+                (&request.body, outcome)
+            {
+                self.recent.push(request.slot, batch.clone(), *id, now);
+            }
+        }
+        Ok(())
     }
 
     async fn attempt(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
@@ -147,10 +183,7 @@ impl StoreWorker {
             return Err(LATE.to_owned());
         }
         let served = time::timeout_at(deadline, serve(&session, group)).await.map_err(|_| LATE)?;
-        // The replay to the new server has not included these writes.
-        if !self.is_current(&session) {
-            return Err(REPLACED.to_owned());
-        }
+        self.record(&session, group, served.as_deref().unwrap_or_default())?;
         // `serve` has already handled errors that a single request caused.
         if served.as_ref().err().is_none_or(|error| errors::retry_action(error) == RetryAction::Retry) {
             self.session = Some(session);
@@ -179,7 +212,7 @@ async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outco
     let mut outcomes: Vec<Option<Outcome>> = group.iter().map(|_| None).collect();
     let (rounds, register) = plan::rounds(group);
     for at in register {
-        outcomes[at] = Some(register_call(&session.client, &group[at].body).await?);
+        outcomes[at] = Some(register_call(session, &group[at].body).await?);
     }
     for mut round in rounds {
         // A search has several statements of its own.
@@ -238,7 +271,8 @@ async fn write(
     Ok(outcomes)
 }
 
-async fn register_call(client: &Client, body: &RequestBody) -> Result<Outcome, Error> {
+async fn register_call(session: &PostgresSession, body: &RequestBody) -> Result<Outcome, Error> {
+    let client = &session.client;
     Ok(match body {
         RequestBody::Swap { expected, epoch, view, .. } => {
             Outcome::Succeeded(register::swap(client, *expected, *epoch, view).await?)
@@ -246,6 +280,6 @@ async fn register_call(client: &Client, body: &RequestBody) -> Result<Outcome, E
         RequestBody::Claim { holder, epoch, time, .. } => {
             Outcome::Succeeded(register::claim(client, *holder, *epoch, *time).await?)
         }
-        _ => Outcome::View(register::load(client).await?),
+        _ => Outcome::View(register::load(session).await?),
     })
 }

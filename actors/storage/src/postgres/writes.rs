@@ -2,11 +2,14 @@
 //!
 //! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, and then records.
 
+use std::collections::BTreeMap;
+
 use muster_store::{StoreError, Write};
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
 use super::super::{Batch, BatchId, compression, slots};
+use super::citus::Placement;
 use super::function::{Call, Source, statements};
 use super::partitions;
 use super::session::{PostgresSession, signed};
@@ -86,11 +89,15 @@ statements! {
 ///
 /// # Errors
 /// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
+/// With Citus, other workers can have written their batches.
 pub(super) async fn write(
     session: &PostgresSession,
     batches: &[(&Batch, Option<BatchId>)],
 ) -> Result<Vec<Result<(), StoreError>>, Error> {
-    let calls = calls(batches);
+    let calls = match &session.placement {
+        None => calls(batches),
+        Some(placement) => calls_by_shard(placement, batches),
+    };
     let stale = match session.write.execute(&session.client, &calls).await {
         // No partition exists for an id, for example for that of an imported message.
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
@@ -107,6 +114,16 @@ pub(super) async fn write(
         _ => Ok(()),
     };
     Ok(batches.iter().map(|(batch, _)| outcome(batch)).collect())
+}
+
+/// The calls for each shard in turn. With Citus, a batch has one slot.
+fn calls_by_shard<'a>(placement: &Placement, batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
+    let mut shards = BTreeMap::<_, Vec<_>>::new();
+    for batch in batches {
+        let shard = slots::of_batch(batch.0).first().map(|slot| placement.shard(*slot).id);
+        shards.entry(shard).or_default().push(*batch);
+    }
+    shards.values().flat_map(|batches| calls(batches)).collect()
 }
 
 /// The calls for these batches, in the order of their locks.

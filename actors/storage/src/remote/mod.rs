@@ -1,6 +1,6 @@
 //! The shared part of the Redis and PostgreSQL stores: it passes requests to workers.
 //!
-//! One dedicated thread runs all workers, so no arbiter blocks. A worker serves its requests in order. Requests that arrive
+//! The workers run on dedicated threads, so no arbiter blocks. A worker serves its requests in order. Requests that arrive
 //! during a round trip form the next group. All requests of a slot use the same worker, except collected messages.
 
 mod multi_slot;

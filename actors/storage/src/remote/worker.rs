@@ -1,4 +1,4 @@
-//! The thread of a store on a database server, and the request loop of its workers.
+//! The threads of a store on a database server, and the request loop of its workers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ use crate::{Config, StartError};
 /// A group ends when it has this number of requests.
 const GROUP_MAX: usize = 512;
 /// After this idle time a worker checks whether the server is reachable.
-const PROBE_TIME: Duration = Duration::from_secs(1);
+pub(crate) const PROBE_TIME: Duration = Duration::from_secs(1);
 /// The shortest and the longest pause before another attempt.
 pub(crate) const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
@@ -28,6 +28,11 @@ pub(crate) trait Worker: Send + 'static {
     type Outcome: Send;
     /// The name of the product, for log lines.
     const SERVER: &str;
+
+    /// Runs on the thread of the worker, before its first request. An error keeps the store from opening.
+    fn start(&mut self) -> impl Future<Output = Result<(), StartError>> + Send {
+        std::future::ready(Ok(()))
+    }
 
     /// Retries until the server has answered all requests or the deadline has passed.
     fn execute(
@@ -46,46 +51,79 @@ pub(crate) trait Worker: Send + 'static {
     fn probe(&mut self) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-/// Starts the thread of a store. `connect` runs there, and returns the workers and whether a batch may contain several slots.
-pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), StartError>>>(
+/// Starts the threads of a store. `connect` runs on the first, and returns the workers and whether a batch may contain several slots.
+pub(crate) async fn open<
+    W: Worker,
+    F: Future<Output = Result<(Vec<W>, bool), StartError>> + Send + 'static,
+>(
     config: &Config,
     thread_name: &str,
     of_slot: fn(u16, usize) -> usize,
     connect: impl FnOnce() -> F + Send + 'static,
 ) -> Result<RemoteStore, StartError> {
-    let (started, ready) = oneshot::channel();
-    let (timeout, budget) = (config.timeout(), Budget::new(config.queue_bytes_max));
-    let serve = move || {
-        let runtime = match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => return drop(started.send(Err(StartError::Thread(error)))),
-        };
-        runtime.block_on(async move {
-            let (workers, allows_multi_slot) = match connect().await {
-                Ok(connected) => connected,
-                Err(error) => return drop(started.send(Err(error))),
-            };
-            let (mut all, mut running) = (Vec::new(), Vec::new());
-            for worker in workers {
-                let (requests, queue) = mpsc::unbounded_channel();
-                let state = Arc::new(WorkerState {
-                    is_reachable: AtomicBool::new(true),
-                    unanswered: AtomicUsize::new(0),
-                    recent: worker.recent_writes(),
-                });
-                all.push(WorkerHandle { requests, state: Arc::clone(&state) });
-                running.push(tokio::spawn(critical::task("store", run(worker, queue, state, timeout))));
-            }
-            let (workers, runtime) = (WorkerPool { all, of_slot, allows_multi_slot }, Handle::current());
-            let closed = AtomicBool::new(false);
-            let _ = started.send(Ok(RemoteStore { budget, closed, workers, runtime, commit_delay: None }));
-            for worker in running {
-                let _ = worker.await;
-            }
+    let first = Arc::new(RuntimeThread::start(thread_name).await?);
+    let runtime = first.runtime.clone();
+    let (mut workers, allows_multi_slot) = first.run(connect()).await?;
+    let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut threads = vec![Arc::clone(&first)];
+    for _ in 1..workers.len().min(threads_max) {
+        threads.push(Arc::new(RuntimeThread::start(thread_name).await?));
+    }
+    let (mut all, timeout) = (Vec::new(), config.timeout());
+    // The last worker takes the collected messages, so it shares the first thread with the timer of the commit delay.
+    while let Some(mut worker) = workers.pop() {
+        let thread = &threads[all.len() % threads.len()];
+        let worker = thread
+            .run(async move {
+                let started = worker.start().await;
+                started.map(|()| worker)
+            })
+            .await?;
+        let (requests, queue) = mpsc::unbounded_channel();
+        let state = Arc::new(WorkerState {
+            is_reachable: AtomicBool::new(true),
+            unanswered: AtomicUsize::new(0),
+            recent: worker.recent_writes(),
         });
-    };
-    critical::thread(thread_name, serve).map_err(StartError::Thread)?;
-    ready.await.expect("the thread answers before it ends")
+        all.insert(0, WorkerHandle { requests, state: Arc::clone(&state) });
+        let needed_threads = [Arc::clone(thread), Arc::clone(&first)];
+        thread.runtime.spawn(critical::task("store", async move {
+            run(worker, queue, state, timeout).await;
+            drop(needed_threads);
+        }));
+    }
+    let (workers, budget) =
+        (WorkerPool { all, of_slot, allows_multi_slot }, Budget::new(config.queue_bytes_max));
+    Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, runtime, commit_delay: None })
+}
+
+/// A thread that runs tasks until this value is dropped.
+struct RuntimeThread {
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
+}
+
+impl RuntimeThread {
+    async fn start(name: &str) -> Result<Self, StartError> {
+        let (started, ready) = oneshot::channel();
+        let serve = move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let (stop, stopped) = oneshot::channel();
+                let _ = started.send(Ok(Self { runtime: runtime.handle().clone(), _stop: stop }));
+                let _ = runtime.block_on(stopped);
+            }
+            Err(error) => drop(started.send(Err(StartError::Thread(error)))),
+        };
+        critical::thread(name, serve).map_err(StartError::Thread)?;
+        ready.await.expect("the thread answers before it ends")
+    }
+
+    /// Runs `work` on the thread. The connections that it opens stay there.
+    async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        let (done, result) = oneshot::channel();
+        self.runtime.spawn(critical::task("store", async move { drop(done.send(work.await)) }));
+        result.await.expect("the thread runs as long as `self` exists")
+    }
 }
 
 /// Serves requests until the worker is closed or its sender is dropped.
