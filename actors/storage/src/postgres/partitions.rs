@@ -80,9 +80,12 @@ pub(super) async fn drop_empty(session: &PostgresSession) -> Result<(), Error> {
         let name: &str = row.get(0);
         let is_empty = format!("SELECT min(slot) IS NULL FROM {name}");
         if run(&session.client, &is_empty, &[]).await?[0].get(0) {
+            // The lock does not cover the shards of Citus. The constraint locks them, and fails if one has a row.
             let text = format!(
                 "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500; LOCK TABLE ONLY archives, {name};
-                DO $$ BEGIN IF ({is_empty}) THEN DROP TABLE {name}; END IF; END $$"
+                DO $$ BEGIN IF ({is_empty}) THEN
+                    ALTER TABLE {name} ADD CONSTRAINT is_empty CHECK (false); DROP TABLE {name};
+                END IF; END $$"
             );
             session.client.batch_execute(&text).await?;
         }

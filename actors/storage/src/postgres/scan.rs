@@ -1,4 +1,5 @@
 //! Reads all records in one transaction with a snapshot. The server sends rows no faster than they are taken.
+//! With Citus, each worker has its own snapshot.
 
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -9,9 +10,10 @@ use tokio::time::timeout;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Error, Row};
 
+use super::super::slots::SLOTS;
 use super::super::{Config, Position, Record, ScanError, StartError, Visitor};
 use super::server::Server;
-use super::{errors, schema};
+use super::{citus, errors, schema};
 
 /// How long the server may send nothing. It can sort a large table before the first row.
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(1_800);
@@ -28,6 +30,25 @@ const TABLES: [&str; 4] = [
         WHERE number = archive AND number >= 0 ORDER BY slot, archive, id",
 ];
 
+/// The coordinator of Citus stores a whole result before it sends a row. So one statement reads only so many slots.
+const CITUS_SLOTS: usize = 256;
+
+/// The statements for all records.
+fn statements(is_distributed: bool) -> Vec<String> {
+    if !is_distributed {
+        return TABLES.map(str::to_owned).into();
+    }
+    let mut statements = Vec::new();
+    for sql in TABLES {
+        let word = if sql.contains("WHERE") { "AND" } else { "WHERE" };
+        for first in (0..SLOTS).step_by(CITUS_SLOTS) {
+            let range = format!("{word} slot >= {first} AND slot < {} ORDER BY", first + CITUS_SLOTS);
+            statements.push(sql.replace("ORDER BY", &range));
+        }
+    }
+    statements
+}
+
 /// Visits the records of one snapshot.
 pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlFlow<()>, ScanError> {
     let server = Server::new(config)?;
@@ -39,15 +60,27 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
         return Ok(ControlFlow::Continue(()));
     }
     schema::check_version(&client).await?;
+    let placement = answer(citus::newest_placement(&client)).await?;
+    if placement.is_some() {
+        // Each further connection to a worker would have another snapshot.
+        answer(client.batch_execute("SET LOCAL citus.multi_shard_modify_mode = sequential")).await?;
+    }
     // A snapshot does not keep the rows of a partition that is dropped later.
     answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
-    for sql in TABLES {
-        let mut rows = pin!(answer(client.query_typed_raw(sql, std::iter::empty::<(i32, Type)>())).await?);
+    for sql in statements(placement.is_some()) {
+        let mut rows = pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
         while let Some(row) = answer(rows.try_next()).await? {
             let malformed = || ScanError::Interrupted("a row is malformed".to_owned());
             if visit(record(&row).ok_or_else(malformed)?).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
+        }
+    }
+    if placement.is_some() {
+        answer(client.batch_execute("COMMIT")).await?;
+        // The snapshot of a worker lacks the rows of a shard that has arrived later.
+        if answer(citus::newest_placement(&client)).await? != placement {
+            return Err(ScanError::Interrupted("Citus has moved a shard meanwhile".to_owned()));
         }
     }
     Ok(ControlFlow::Continue(()))
