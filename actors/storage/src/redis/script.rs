@@ -1,4 +1,4 @@
-//! The scripts that Redis executes atomically: a fenced batch, the compare-and-set of the register, its lease key, the size of a
+//! The scripts that Redis executes atomically: a fenced batch, the load and the compare-and-set of the register, its lease key, the size of a
 //! part of a log, and a page of the names of a map.
 
 use std::sync::LazyLock;
@@ -69,6 +69,12 @@ const NAMES: &str = "
 if redis.call('ZCARD', KEYS[2]) ~= redis.call('HLEN', KEYS[1]) then return redis.call('HKEYS', KEYS[1]) end
 return redis.call(ARGV[1], KEYS[2], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])";
 
+/// The view in `KEYS[1]`, or the number 1 if its SHA-1 is `ARGV[1]`.
+const LOAD: &str = "
+local view = redis.call('HGET', KEYS[1], 'view')
+if view and redis.sha1hex(view) == ARGV[1] then return 1 end
+return view";
+
 /// How a script is referenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScriptReference {
@@ -83,6 +89,8 @@ pub(super) enum ScriptReference {
 pub(super) enum ScriptKind {
     /// A fenced batch.
     Batch,
+    /// The view, unless the caller has it.
+    Load,
     /// The register's compare-and-set.
     Swap,
     /// The lease key.
@@ -96,12 +104,14 @@ pub(super) enum ScriptKind {
 /// A call of a script, without its keys and arguments.
 pub(super) fn call(which: ScriptKind, by: ScriptReference) -> Cmd {
     static BATCH_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(BATCH));
+    static LOAD_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(LOAD));
     static SWAP_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SWAP));
     static CLAIM_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(CLAIM));
     static SIZE_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SIZE));
     static NAMES_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(NAMES));
     let (script, text) = match which {
         ScriptKind::Batch => (&BATCH_SCRIPT, BATCH),
+        ScriptKind::Load => (&LOAD_SCRIPT, LOAD),
         ScriptKind::Swap => (&SWAP_SCRIPT, SWAP),
         ScriptKind::Claim => (&CLAIM_SCRIPT, CLAIM),
         ScriptKind::Size => (&SIZE_SCRIPT, SIZE),

@@ -32,6 +32,8 @@ pub(super) struct StoreWorker {
     recent: Arc<RecentWrites>,
     /// The server may lack recent writes.
     needs_replay: bool,
+    /// The view that this worker has read last.
+    view: Arc<[u8]>,
     /// In a cluster: the time at which the masters of all expired writes have last answered.
     confirmed_at: std::time::Instant,
 }
@@ -99,6 +101,7 @@ impl Worker for StoreWorker {
 
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Vec<Value>>) {
         let now = std::time::Instant::now();
+        let known_view = Arc::clone(&self.view);
         for (request, values) in group.into_iter().zip(outcomes) {
             let slot = request.slot;
             match request.into_body() {
@@ -111,7 +114,12 @@ impl Worker for StoreWorker {
                     answer.send(held.and_then(|held| if held { Ok(()) } else { Err(StoreError::Stale) }));
                 }
                 RequestBody::Load(answer) => {
-                    answer.send(commands::optional(values.into_iter().next().unwrap_or(Value::Nil)))
+                    let view = match values.into_iter().next().unwrap_or(Value::Nil) {
+Value::Int(_) => Ok(Some(known_view.to_vec())),
+value => commands::optional(value),
+};
+if let Ok(Some(view)) = &view { self.view = view.as_slice().into(); }
+answer.send(view);
                 }
                 RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
                     answer.send(commands::succeeded(values))
@@ -179,7 +187,7 @@ impl StoreWorker {
     pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
         Self {
             recent: RecentWrites::new(server.config(), 1),
-            needs_replay: false,
+            needs_replay: false, view: Arc::default(),
             server,
             slot,
             link: None,
@@ -193,7 +201,7 @@ impl StoreWorker {
         let config = self.server.config();
         let commands = group
             .iter()
-            .map(|request| (request.slot, commands::of_request(request, &config.prefix, by)))
+            .map(|request| (request.slot, commands::of_request(request, &config.prefix, by, &self.view)))
             .collect();
         let replicas = if group.iter().any(is_write) { config.replicas_min } else { 0 };
         self.exchange(commands, replicas).await
