@@ -21,7 +21,7 @@ use muster_store::{Query, QueueState, Reply, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{Backend, Batch, Pending, StartError, Storage, query_each};
+use super::{Backend, Batch, Pending, StartError, Storage, query_each, slots};
 use queue::{Queue, SentRequest};
 
 /// Interval at which waiting requests are checked, and the interval while there are none.
@@ -39,6 +39,7 @@ pub struct RetryingStorage(Arc<Shared>);
 struct Shared {
     store: Arc<dyn Backend>,
     queue: Mutex<Queue>,
+    busy_slots: Arc<[AtomicBool]>,
     /// The state of the queue, as an index into [`STATES`]. It is read for each stanza, so it needs no lock.
     state: AtomicU8,
     /// Requests may be waiting, so the shorter interval applies.
@@ -64,6 +65,7 @@ impl RetryingStorage {
         let queue = Queue::new(bytes_max, time_max, store.commit_delay().is_some());
         Self(Arc::new(Shared {
             store,
+busy_slots: Arc::clone(&queue.busy_slots),
             queue: Mutex::new(queue),
             state: AtomicU8::default(),
             has_waiting: AtomicBool::new(false),
@@ -80,16 +82,13 @@ impl RetryingStorage {
 #[async_trait]
 impl Storage for RetryingStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let passes = self.0.queue().can_bypass(&query);
+        let passes = self.0.can_bypass(&query);
         if passes { self.0.store.query(query) } else { self.0.queue_query(query) }
     }
 
     /// Behind a write of their slot, the queries wait as single requests.
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        let passes = {
-            let queue = self.0.queue();
-            queries.iter().all(|query| queue.can_bypass(query))
-        };
+let passes = queries.iter().all(|query| self.0.can_bypass(query));
         if passes { self.0.store.query_all(queries) } else { query_each(self, queries) }
     }
 
@@ -143,6 +142,11 @@ impl Storage for RetryingStorage {
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock()
+    }
+
+    /// As [`Queue::can_bypass`]. Takes the lock only if a request of the slot waits.
+    fn can_bypass(&self, query: &Query) -> bool {
+        !self.busy_slots[usize::from(slots::of_query(query))].load(Ordering::Acquire) || self.queue().can_bypass(query)
     }
 
     /// Sends the requests that are ready, and publishes the state of the queue.

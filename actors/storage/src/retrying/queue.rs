@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_cluster::simulation;
@@ -32,6 +33,10 @@ pub(super) struct Queue {
     bytes: usize,
     entries: BTreeMap<u64, Entry>,
     slots: HashMap<u16, VecDeque<u64>>,
+    /// For each slot, whether `slots` has it. Queries read this without the lock of the queue.
+    pub(super) busy_slots: Arc<[AtomicBool]>,
+    /// Slots that have become empty. They stay busy until the store has their last query.
+    idle_slots: Vec<u16>,
     /// Requests that may be first in all their slots now.
     ready: Vec<u64>,
     /// Requests that have a timeout or were sent. Only these need a periodic check.
@@ -124,6 +129,8 @@ impl Queue {
             bytes: 0,
             entries: BTreeMap::new(),
             slots: HashMap::new(),
+busy_slots: (0..slots::SLOTS).map(|_| AtomicBool::new(false)).collect(),
+idle_slots: Vec::new(),
             ready: Vec::new(),
             timed: BTreeSet::new(),
             delay: has_delay.then(Delay::default),
@@ -152,9 +159,6 @@ impl Queue {
     /// Whether a query can be sent at once, because no write of its slot waits. In a stalled queue only writes to its key
     /// count, because a store with a full disk still answers queries.
     pub(super) fn can_bypass(&self, query: &Query) -> bool {
-        if self.slots.is_empty() {
-            return true;
-        }
         self.slots.get(&slots::of_query(query)).is_none_or(|waiting| {
             let batches = waiting.iter().filter_map(|id| self.entries.get(id)?.body.batch());
             self.is_stalled && batches.flat_map(|batch| &batch.writes).all(|write| write.key() != query.key())
@@ -206,6 +210,7 @@ impl Queue {
         self.last_id += 1;
         for slot in &slots {
             self.slots.entry(*slot).or_default().push_back(self.last_id);
+self.busy_slots[usize::from(*slot)].store(true, Ordering::Release);
             // The new request can end the delay of its slot.
             self.ready.extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
         }
@@ -240,6 +245,7 @@ impl Queue {
                 RequestBody::Started { retry_at: None, .. } => {}
             }
         }
+for slot in self.idle_slots.drain(..) { self.busy_slots[usize::from(slot)].store(self.slots.contains_key(&slot), Ordering::Release); }
         sent
     }
 
@@ -403,7 +409,7 @@ impl Queue {
             }
             match queue.front() {
                 Some(next) => self.ready.push(*next),
-                None => drop(self.slots.remove(slot)),
+                None => { self.slots.remove(slot); self.idle_slots.push(*slot); }
             }
         }
         if self.entries.is_empty() {
