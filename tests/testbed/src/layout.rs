@@ -40,6 +40,8 @@ pub enum Store {
     RedisCluster,
     /// A PostgreSQL server.
     Postgres,
+    /// The empty PostgreSQL or Citus database at the URL in the variable `STORE_URL`. It gets no faults.
+    External,
 }
 
 /// Files and ports.

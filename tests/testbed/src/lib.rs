@@ -167,7 +167,7 @@ pub trait StoreServer: Send {
 fn start_store(store: Store, testbed: &Path) -> anyhow::Result<Option<(Table, Box<dyn StoreServer>)>> {
     let directory = testbed.join("redis");
     Ok(Some(match store {
-        Store::Sqlite => return Ok(None),
+        Store::Sqlite | Store::External => return Ok(None),
         Store::Redis => {
             let redis = Redis::start(testbed, "redis", "")?;
             (redis.storage(), Box::new(redis))
@@ -214,6 +214,8 @@ impl Testbed {
     pub fn start(config: TestbedConfig, accounts: &Accounts, numbers: &[usize]) -> anyhow::Result<Self> {
         let layout = Layout::write(&config)?;
         let (storage, server) = start_store(config.store, &layout.directory)?.unzip();
+        let storage =
+            if config.store == Store::External { Some(postgres::external(&config)?) } else { storage };
         layout.configure(&config, storage.as_ref())?;
         let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
         let network = Network::start(&layout.addresses(), pids.clone())?;

@@ -9,7 +9,25 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use toml::{Table, Value};
 
-use super::StoreServer;
+use super::{StoreServer, TestbedConfig};
+
+/// The `[storage]` section for the database at `STORE_URL`.
+pub(super) fn external(config: &TestbedConfig) -> anyhow::Result<Table> {
+    anyhow::ensure!(
+        config.site.is_none() && config.peer.is_none(),
+        "an external store serves only one cluster"
+    );
+    let url =
+        std::env::var("STORE_URL").map_err(|_| anyhow::anyhow!("set STORE_URL to an empty database"))?;
+    Ok(storage_at(url))
+}
+
+fn storage_at(url: String) -> Table {
+    let mut storage = Table::new();
+    storage.insert("kind".into(), Value::String("postgres".into()));
+    storage.insert("url".into(), Value::String(url));
+    storage
+}
 
 /// A primary and its standby. Their data is in the directory for temporary files, which their own user can read.
 pub(crate) struct PostgresPair {
@@ -37,11 +55,8 @@ impl PostgresPair {
 
     /// The `[storage]` section of the nodes.
     pub(super) fn storage(&self) -> Table {
-        let mut storage = Table::new();
-        storage.insert("kind".into(), Value::String("postgres".into()));
         let hosts = format!("{},{}", self.primary.address, self.standby.address);
-        storage.insert("url".into(), Value::String(format!("postgres://muster@{hosts}/postgres")));
-        storage
+        storage_at(format!("postgres://muster@{hosts}/postgres"))
     }
 }
 

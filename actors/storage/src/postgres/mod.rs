@@ -18,7 +18,7 @@ mod server;
 mod session;
 mod standbys;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod worker;
 mod writes;
 

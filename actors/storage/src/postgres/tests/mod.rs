@@ -1,5 +1,6 @@
 //! The store against real PostgreSQL servers: the contract, restarts, and failover to a standby.
 
+pub(crate) mod citus;
 mod concurrency;
 mod failover;
 mod tables;

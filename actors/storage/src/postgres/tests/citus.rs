@@ -1,0 +1,58 @@
+//! Checks for a Citus of the operator. `contract::external` runs them.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use futures_util::future::{join, join_all};
+use muster_store::Write;
+
+use super::super::{Server, citus, scan};
+use super::open;
+use crate::contract::log;
+use crate::{Batch, BatchId, Config, Record};
+
+/// Moves one shard to another worker, if there is one.
+const MOVE: &str = "SELECT citus_move_shard_placement(shardid, source, target, 'block_writes')
+    FROM (SELECT shardid, own.nodeid AS source, other.nodeid AS target
+        FROM pg_dist_shard JOIN pg_dist_placement USING (shardid) JOIN pg_dist_node AS own USING (groupid), pg_dist_node AS other
+        WHERE logicalrelid = 'slots'::regclass AND other.groupid <> own.groupid AND other.shouldhaveshards
+        AND own.noderole = 'primary' AND other.noderole = 'primary' LIMIT 1) AS chosen";
+/// Enough logs for all shards.
+const LOGS: u64 = 500;
+
+/// A scan finds all writes from before, during and after the move of a shard. Does nothing without Citus.
+pub(crate) async fn a_move_loses_no_write(config: &Config) {
+    let client = Server::new(config).unwrap().connect().await.unwrap();
+    if !citus::is_distributed(&client).await.unwrap() {
+        return;
+    }
+    let (store, rounds, has_moved) = (open(config).await, Cell::new(0_u64), Cell::new(false));
+    let write_round = async || {
+        rounds.set(rounds.get() + 1);
+        let writes = (0..LOGS).map(|n| {
+            let number = rounds.get() * LOGS + n;
+            let batch = Batch::unfenced(vec![Write::Append(log(&format!("{n}@moved")), number, vec![])]);
+            store.write_once(BatchId { writer: u64::MAX - 1, number }, batch.into())
+        });
+        join_all(writes).await.into_iter().for_each(Result::unwrap);
+    };
+    write_round().await;
+    let moving = async {
+        client.batch_execute(MOVE).await.unwrap();
+        has_moved.set(true);
+    };
+    let writing = async {
+        while !has_moved.get() {
+            write_round().await;
+        }
+    };
+    join(moving, writing).await;
+    write_round().await;
+    let mut found = 0;
+    let mut count = |record: Record<'_>| {
+        found += u64::from(record.owner.ends_with("@moved"));
+        ControlFlow::Continue(())
+    };
+    assert!(scan(config, &mut count).await.unwrap().is_continue());
+    assert_eq!((found, store.take_rollback()), (rounds.get() * LOGS, None));
+}
