@@ -50,5 +50,7 @@ fn the_store_at_a_url_holds_the_contract() {
         config.prefix = format!("muster-contract-{:08x}", rand::random::<u32>());
     }
     super::run(async { super::backend_holds(open_if_unused(&config).await.unwrap()).await });
-if matches!(config.kind, Kind::Postgres) { super::run(postgres::tests::citus::a_move_loses_no_write(&config)); }
+    if matches!(config.kind, Kind::Postgres) {
+        super::run(postgres::tests::citus::a_move_loses_no_write(&config));
+    }
 }

@@ -13,7 +13,7 @@ pub(super) async fn play(store: &StoreUnderTest) {
     assert_eq!(register.compare_and_set(0, 1, b"one".to_vec()).await, Ok(true));
     assert_eq!(register.compare_and_set(0, 1, b"another".to_vec()).await, Ok(false));
     assert_eq!(register.load().await, Ok(Some(b"one".to_vec())));
-    assert_eq!(register.load().await, Ok(Some(b"one".to_vec()))), "an unchanged view");
+    assert_eq!(register.load().await, Ok(Some(b"one".to_vec())), "an unchanged view");
     assert_eq!(register.compare_and_set(1, 1, b"probe".to_vec()).await, Ok(true), "the epoch may stay");
     assert_eq!(register.load().await, Ok(Some(b"probe".to_vec())));
     assert_eq!(register.compare_and_set(1, 2, vec![0, 255, 0]).await, Ok(true));

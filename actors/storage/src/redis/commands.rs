@@ -34,14 +34,19 @@ pub(super) fn mark_key(prefix: &str, slot: u16, writer: u64) -> String {
 }
 
 /// The commands of a request, in order. `known_view` is the view that the worker has read last.
-pub(super) fn of_request(request: &Request, prefix: &str, by: ScriptReference, known_view: &[u8]) -> Vec<Cmd> {
+pub(super) fn of_request(
+    request: &Request,
+    prefix: &str,
+    by: ScriptReference,
+    known_view: &[u8],
+) -> Vec<Cmd> {
     match &request.body {
         RequestBody::Query(query, _) => of_query(query, prefix, by),
         RequestBody::Write(batch, batch_id, _) => vec![write(batch, *batch_id, prefix, by)],
         RequestBody::Load(_) => {
-let digest = openssl::sha::sha1(known_view).map(|byte| format!("{byte:02x}")).concat();
-let mut load = script::call(ScriptKind::Load, by);
-load.arg(1).arg(register::key(prefix)).arg(digest);
+            let digest = openssl::sha::sha1(known_view).map(|byte| format!("{byte:02x}")).concat();
+            let mut load = script::call(ScriptKind::Load, by);
+            load.arg(1).arg(register::key(prefix)).arg(digest);
             vec![load]
         }
         RequestBody::Swap { expected, epoch, view, .. } => {

@@ -115,11 +115,13 @@ impl Worker for StoreWorker {
                 }
                 RequestBody::Load(answer) => {
                     let view = match values.into_iter().next().unwrap_or(Value::Nil) {
-Value::Int(_) => Ok(Some(known_view.to_vec())),
-value => commands::optional(value),
-};
-if let Ok(Some(view)) = &view { self.view = view.as_slice().into(); }
-answer.send(view);
+                        Value::Int(_) => Ok(Some(known_view.to_vec())),
+                        value => commands::optional(value),
+                    };
+                    if let Ok(Some(view)) = &view {
+                        self.view = view.as_slice().into();
+                    }
+                    answer.send(view);
                 }
                 RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
                     answer.send(commands::succeeded(values))
@@ -187,7 +189,8 @@ impl StoreWorker {
     pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
         Self {
             recent: RecentWrites::new(server.config(), 1),
-            needs_replay: false, view: Arc::default(),
+            needs_replay: false,
+            view: Arc::default(),
             server,
             slot,
             link: None,

@@ -65,7 +65,7 @@ impl RetryingStorage {
         let queue = Queue::new(bytes_max, time_max, store.commit_delay().is_some());
         Self(Arc::new(Shared {
             store,
-busy_slots: Arc::clone(&queue.busy_slots),
+            busy_slots: Arc::clone(&queue.busy_slots),
             queue: Mutex::new(queue),
             state: AtomicU8::default(),
             has_waiting: AtomicBool::new(false),
@@ -88,7 +88,7 @@ impl Storage for RetryingStorage {
 
     /// Behind a write of their slot, the queries wait as single requests.
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-let passes = queries.iter().all(|query| self.0.can_bypass(query));
+        let passes = queries.iter().all(|query| self.0.can_bypass(query));
         if passes { self.0.store.query_all(queries) } else { query_each(self, queries) }
     }
 
@@ -146,7 +146,8 @@ impl Shared {
 
     /// As [`Queue::can_bypass`]. Takes the lock only if a request of the slot waits.
     fn can_bypass(&self, query: &Query) -> bool {
-        !self.busy_slots[usize::from(slots::of_query(query))].load(Ordering::Acquire) || self.queue().can_bypass(query)
+        !self.busy_slots[usize::from(slots::of_query(query))].load(Ordering::Acquire)
+            || self.queue().can_bypass(query)
     }
 
     /// Sends the requests that are ready, and publishes the state of the queue.

@@ -129,8 +129,8 @@ impl Queue {
             bytes: 0,
             entries: BTreeMap::new(),
             slots: HashMap::new(),
-busy_slots: (0..slots::SLOTS).map(|_| AtomicBool::new(false)).collect(),
-idle_slots: Vec::new(),
+            busy_slots: (0..slots::SLOTS).map(|_| AtomicBool::new(false)).collect(),
+            idle_slots: Vec::new(),
             ready: Vec::new(),
             timed: BTreeSet::new(),
             delay: has_delay.then(Delay::default),
@@ -210,7 +210,7 @@ idle_slots: Vec::new(),
         self.last_id += 1;
         for slot in &slots {
             self.slots.entry(*slot).or_default().push_back(self.last_id);
-self.busy_slots[usize::from(*slot)].store(true, Ordering::Release);
+            self.busy_slots[usize::from(*slot)].store(true, Ordering::Release);
             // The new request can end the delay of its slot.
             self.ready.extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
         }
@@ -245,7 +245,9 @@ self.busy_slots[usize::from(*slot)].store(true, Ordering::Release);
                 RequestBody::Started { retry_at: None, .. } => {}
             }
         }
-for slot in self.idle_slots.drain(..) { self.busy_slots[usize::from(slot)].store(self.slots.contains_key(&slot), Ordering::Release); }
+        for slot in self.idle_slots.drain(..) {
+            self.busy_slots[usize::from(slot)].store(self.slots.contains_key(&slot), Ordering::Release);
+        }
         sent
     }
 
@@ -409,7 +411,10 @@ for slot in self.idle_slots.drain(..) { self.busy_slots[usize::from(slot)].store
             }
             match queue.front() {
                 Some(next) => self.ready.push(*next),
-                None => { self.slots.remove(slot); self.idle_slots.push(*slot); }
+                None => {
+                    self.slots.remove(slot);
+                    self.idle_slots.push(*slot);
+                }
             }
         }
         if self.entries.is_empty() {
