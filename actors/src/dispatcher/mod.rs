@@ -83,7 +83,6 @@ fn handle_acks(context: &NodeContext, from: u64, acks: &Acks) {
     if !acks.deliveries.is_empty() {
         context.confirmed(from, acks.numbers());
     }
-    context.link(from).handle_receipts(acks);
 }
 
 /// The origin of a message that the node repeats.

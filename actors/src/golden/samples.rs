@@ -402,12 +402,7 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
 fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
     let mut batch = Batch::default();
     assert!(batch.add(message(1)).is_none() && batch.add(message(300)).is_none());
-    batch.acks = Acks {
-        deliveries: vec![(300, 2)],
-        replicas: vec![(Session::ID, bare(JULIET), 300)],
-        receipt: Some(4),
-        receipt_request: Some((5, true)),
-    };
+    batch.acks = Acks { deliveries: vec![(300, 2)], replicas: vec![(Session::ID, bare(JULIET), 300)] };
     NodeMessage::Batch(batch)
 }
 

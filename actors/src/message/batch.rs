@@ -19,10 +19,6 @@ pub struct Acks {
     pub deliveries: Vec<(u64, u8)>,
     /// The last change that each of these replicas has.
     pub replicas: Vec<(KindId, BareJid, u64)>,
-    /// The sockets have all outputs up to the request with this number.
-    pub receipt: Option<u64>,
-    /// Requests a receipt for all outputs so far: the number of the request, and whether it is urgent.
-    pub receipt_request: Option<(u64, bool)>,
 }
 
 impl Acks {
@@ -75,7 +71,7 @@ struct Output {
 }
 
 /// The stanza of an output.
-pub(crate) fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
+fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
     match message {
         ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) | ToSocket::KeyedStanza(_, stanza) => {
             Some(stanza)
@@ -196,7 +192,7 @@ impl Batch {
     pub(super) fn clear(&mut self) {
         self.acks.deliveries.clear();
         self.acks.replicas.clear();
-        (self.acks.receipt, self.acks.receipt_request, self.entity) = (None, None, None);
+        self.entity = None;
         self.sockets.clear();
         self.numbers.clear();
         self.outputs.clear();

@@ -1,13 +1,10 @@
 //! Collects the next [`Batch`] of each link until its lane writes.
 
-use std::collections::VecDeque;
-
 use jid::BareJid;
 use muster_cluster::{Cluster, Draft, DraftLink, Incarnation};
 
 use super::NodeMessage;
 use super::batch::{Acks, Batch};
-use crate::completion::Completion;
 use crate::kinds::KindId;
 use crate::metrics::count_dropped;
 
@@ -23,10 +20,6 @@ struct BatchDraft {
     is_urgent: bool,
     /// The lane will force a flush.
     is_timer_set: bool,
-    /// The number of the last request for a receipt.
-    requested: u64,
-    /// The completions that wait for a receipt. Each has an output on the link, whose limit therefore applies.
-    awaited: VecDeque<(u64, Completion)>,
 }
 
 impl Draft for BatchDraft {
@@ -52,8 +45,6 @@ impl BatchDraft {
         }
         if !is_sent {
             count_dropped(if self.batch.acks.replicas.is_empty() { "delivery_ack" } else { "replica_ack" });
-            // A later receipt must not cover outputs that were not sent.
-            self.awaited.clear();
         }
         self.batch.clear();
         (self.bytes, self.is_urgent) = (0, false);
@@ -112,32 +103,6 @@ impl Link<'_> {
     /// Confirms that the replica here has every change up to `lsn`.
     pub fn confirm_replica(self, kind: KindId, address: BareJid, lsn: u64) {
         self.acknowledge(true, |acks| acks.add_replica(kind, address, lsn));
-    }
-
-    /// Settles the completion when the node has passed all earlier outputs to its sockets. Its death drops the completion.
-    pub fn request_receipt(self, completion: Completion, is_urgent: bool) {
-        self.edit(|draft, link| {
-            draft.requested += 1;
-            draft.awaited.push_back((draft.requested, completion));
-            let request = &mut draft.batch.acks.receipt_request;
-            *request = Some((draft.requested, is_urgent || matches!(*request, Some((_, true)))));
-            draft.schedule(link, is_urgent);
-        });
-    }
-
-    /// Handles the node's receipt, and answers its request for one.
-    pub fn handle_receipts(self, received: &Acks) {
-        if let Some((number, is_urgent)) = received.receipt_request {
-            self.acknowledge(is_urgent, |acks| acks.receipt = Some(number));
-        }
-        let Some(receipt) = received.receipt else { return };
-        let mut settled = Vec::new();
-        self.edit(|draft, _| {
-            let count = draft.awaited.partition_point(|(number, _)| *number <= receipt);
-            settled.extend(draft.awaited.drain(..count).map(|(_, completion)| completion));
-        });
-        // A completion can send on this link, so the draft must not be locked.
-        settled.into_iter().for_each(Completion::settle);
     }
 
     fn acknowledge(self, is_urgent: bool, add: impl FnOnce(&mut Acks)) {

@@ -248,7 +248,7 @@ impl NodeMessage {
 }
 
 /// Whether the stanza is of a kind that an entity keeps in its journal and sends to many receivers.
-pub(crate) fn is_broadcast(stanza: &Stanza) -> bool {
+fn is_broadcast(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Presence(_) => true,
         Kind::Message(MessageType::Groupchat | MessageType::Headline) => !stanza.facts.only_chat_state(),

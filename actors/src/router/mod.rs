@@ -18,11 +18,10 @@ use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
 use crate::call::Call;
-use crate::completion::{Completion, DeliveryContext};
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::kinds::{EntityKind, KindId};
-use crate::message::batch::stanza_of;
-use crate::message::{NodeMessage, RoutedMessage, is_broadcast};
+use crate::message::{NodeMessage, RoutedMessage};
 use crate::metrics::count_dropped;
 use crate::moving_slots::ParkResult;
 use crate::registry::{EntityRegistry, Undelivered};
@@ -303,37 +302,12 @@ impl NodeContext {
         if socket.node == self.membership.me() {
             return self.sockets.send(self, socket, message);
         }
-        self.send_to_remote_socket(socket, message);
-    }
-
-    /// As [`Self::send_to_socket`]. The completion settles when the node of the socket has passed the message on, or has
-    /// found no such socket. The completion is dropped if the link refuses the message, or if that node dies.
-    pub fn send_to_socket_confirmed(
-        self: &Arc<Self>,
-        socket: SocketId,
-        mut message: ToSocket,
-        completion: Completion,
-    ) {
-        if socket.node == self.membership.me() {
-            self.sockets.send(self, socket, message);
-            return completion.settle();
+        if let Err((message, _)) = self.send(socket.node, NodeMessage::Socket { socket, message }) {
+            count_dropped("client_output");
+            if let NodeMessage::Socket { message, .. } = message {
+                self.undo_attach(socket, &message);
+            }
         }
-        let is_urgent = stanza_of(&mut message).is_none_or(|stanza| !is_broadcast(stanza));
-        if self.send_to_remote_socket(socket, message) {
-            self.link(socket.node).request_receipt(completion, is_urgent);
-        }
-    }
-
-    /// Returns whether the link has taken the message.
-    fn send_to_remote_socket(self: &Arc<Self>, socket: SocketId, message: ToSocket) -> bool {
-        let Err((message, _)) = self.send(socket.node, NodeMessage::Socket { socket, message }) else {
-            return true;
-        };
-        count_dropped("client_output");
-        if let NodeMessage::Socket { message, .. } = message {
-            self.undo_attach(socket, &message);
-        }
-        false
     }
 
     /// Detaches a session that was bound or resumed for a connection that has ended meanwhile.
