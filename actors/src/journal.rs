@@ -92,6 +92,8 @@ pub enum Item {
 /// The change of a journal, which is sent to the backup with the changes of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalDelta {
+    /// The inputs that the earlier steps of a batch have handled, oldest first.
+    pub seen_earlier: Vec<IdempotencyKey>,
     /// The input that was handled.
     pub seen: Option<IdempotencyKey>,
     /// The effects that it caused.
@@ -268,7 +270,8 @@ impl DeliveryJournal {
 
     /// Applies a change on the backup.
     pub fn apply(&mut self, delta: JournalDelta, time: impl Into<JournalTime>) {
-        if let Some(key) = delta.seen {
+        let time: JournalTime = time.into();
+        for key in delta.seen_earlier.into_iter().chain(delta.seen) {
             self.record(key, time);
         }
         #[cfg(feature = "next-version")]
@@ -307,13 +310,6 @@ impl Source {
         let came = self.below & bit != 0;
         self.below |= bit;
         came
-    }
-}
-
-impl JournalDelta {
-    /// Whether the change is empty.
-    pub fn is_empty(&self) -> bool {
-        self.seen.is_none() && self.pending.is_none() && self.done.is_empty()
     }
 }
 
@@ -388,7 +384,10 @@ mod tests {
             let seen = Some(key(1, number));
             owner.record(key(1, number), NOW);
             let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
-            copy.apply(JournalDelta { seen, pending, done: std::mem::take(&mut done) }, NOW);
+            copy.apply(
+                JournalDelta { seen_earlier: vec![], seen, pending, done: std::mem::take(&mut done) },
+                NOW,
+            );
             assert_eq!(owner, copy);
             let first = owner.all_pending().next().map(|pending| pending.number).expect("it was posted");
             owner.done(first);

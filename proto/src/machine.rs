@@ -139,6 +139,8 @@ pub struct Out<M: Machine> {
     pub changed: bool,
     /// Stanzas of clients were counted before the input was handled. The effects do not depend on these changes.
     pub counted: bool,
+    /// The number of changes that a failover may lose without harm.
+    pub deferrable: usize,
     /// The machine has no replica, so the changes are not kept.
     pub is_unrecorded: bool,
     /// A former owner has begun this request of a client, and has died before its answer.
@@ -211,12 +213,20 @@ pub enum Effect<M: Machine> {
     Connect(Connect),
 }
 
+impl<M: Machine> Out<M> {
+    /// Whether the step has only changes that a failover may lose, and no effects. A later step can replicate these changes.
+    pub fn is_deferrable(&self) -> bool {
+        self.deferrable > 0 && self.deferrable == self.changes.len() && self.effects.is_empty()
+    }
+}
+
 impl<M: Machine> Default for Out<M> {
     fn default() -> Self {
         Self {
             changes: Vec::new(),
             changed: false,
             counted: false,
+            deferrable: 0,
             is_unrecorded: false,
             is_repeated: false,
             effects: Vec::new(),

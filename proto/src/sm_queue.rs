@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{ClusterTime, Env, Machine, Resumption, SocketId, Step, ToSocket};
 use crate::options::Limits;
-use crate::stanza::Stanza;
+use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
 /// The value of [`UnackedStanza::copy_group`] after another client has acknowledged the message.
@@ -28,6 +28,8 @@ const ATTACHED_BYTES_FACTOR: usize = 2;
 const QUEUES_WITH_OWN_LIMIT: usize = 4;
 /// The maximum time between acknowledgements of a peer with many unacknowledged bytes, in milliseconds.
 const PROGRESS_MILLIS: u64 = 30_000;
+/// The bytes of acknowledged stanzas that the replica of a queue may keep until the next change.
+const DEFERRED_BYTES_MAX: usize = 4 * 1024;
 
 /// The state of a managed stream. "Client" stands for any peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +112,17 @@ impl UnackedStanza {
     pub fn is_delivered_elsewhere(&self) -> bool {
         self.copy_group == DELIVERED_ELSEWHERE
     }
+
+    /// Whether the end of the session only drops the stanza. Other stanzas are delivered again or answered with an error.
+    fn ends_with_session(&self) -> bool {
+        let Self { stanza, offline_id, .. } = self;
+        let is_dropped = match stanza.kind {
+            Kind::Presence(_) | Kind::Message(MessageType::Groupchat | MessageType::Headline) => true,
+            Kind::Message(_) => stanza.facts.contains(Facts::RESULT),
+            Kind::Iq(_) => !stanza.is_request(),
+        };
+        is_dropped && *offline_id == 0 && !stanza.facts.contains(Facts::CARBON)
+    }
 }
 
 impl SmQueue {
@@ -145,6 +158,13 @@ impl SmQueue {
             _ if more > u32::MAX / 2 => Ok(0),
             _ => Err(AckTooHigh),
         }
+    }
+
+    /// Whether a failover may lose a client's acknowledgement of the oldest `count` stanzas. The connection or the resumption
+    /// repeats it. If the client never returns, no other client must get these stanzas.
+    pub(crate) fn is_ack_deferrable(&self, count: usize) -> bool {
+        self.bytes <= DEFERRED_BYTES_MAX
+            && self.queue.iter().take(count).all(UnackedStanza::ends_with_session)
     }
 
     /// Records that the stanzas of the client up to `number` are handled.
@@ -349,7 +369,7 @@ pub fn is_ahead(number: u32, of: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stanza::MessageType;
+    use crate::stanza::{IqType, PresenceType};
 
     fn managed(sent: u32, queued: usize) -> SmQueue {
         let mut managed = SmQueue { sent, ..SmQueue::default() };
@@ -367,6 +387,27 @@ mod tests {
         assert_eq!([7, 8, 10].map(|h| managed.newly_acked(h)), [Ok(0), Ok(1), Ok(3)]);
         assert_eq!([0, 6].map(|h| managed.newly_acked(h)), [Ok(0), Ok(0)], "old news");
         assert_eq!([11, 1_000_000].map(|h| managed.newly_acked(h)), [Err(AckTooHigh), Err(AckTooHigh)]);
+    }
+
+    #[test]
+    fn only_acknowledgements_of_few_stanzas_that_end_with_the_session_are_deferrable() {
+        let is_deferrable = |kinds: &[Kind], offline_id: u64, count: usize| {
+            let mut managed = SmQueue::default();
+            for stanza in kinds.iter().copied().map(Stanza::new) {
+                managed.push(UnackedStanza { stanza, at: ClusterTime(1), copy_group: 0, offline_id });
+            }
+            managed.is_ack_deferrable(count)
+        };
+        let (presence, room) =
+            (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Groupchat));
+        for kept in
+            [Kind::Message(MessageType::Chat), Kind::Message(MessageType::Error), Kind::Iq(IqType::Get)]
+        {
+            let kinds = [presence, room, Kind::Iq(IqType::Result), kept];
+            assert!(is_deferrable(&kinds, 0, 3) && !is_deferrable(&kinds, 0, 4));
+        }
+        assert!(!is_deferrable(&[room], 1, 1), "the message is in the store");
+        assert!(!is_deferrable(&[presence; 100], 0, 1), "the replica would keep too much");
     }
 
     #[test]

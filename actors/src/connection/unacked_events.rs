@@ -2,6 +2,7 @@
 //! another owner.
 //!
 //! The new owner also gets the number of the last stanza that was written to the client, and sends the rest.
+//! It gets the client's last acknowledgement too, which its replica can lack.
 
 use std::collections::VecDeque;
 
@@ -154,8 +155,30 @@ impl Socket {
         }
     }
 
-    /// Sends an event to the session, which confirms it.
+    /// Whether the event is a client's acknowledgement that needs no confirmation, because [`Self::owner_lost`] repeats it.
+    ///
+    /// It must cover all written stanzas. The stream drops repetitions, so a client cannot evade the window.
+    /// No event may be unconfirmed, because the confirmation would also release that event.
+    fn is_complete_ack(&self, event: &SessionEvent) -> bool {
+        matches!(event, SessionEvent::SmEvent(SmEvent::Acked(h)) if Some(*h) == self.stream.last_written())
+            && self.events_sent == self.events_handled
+            && self.stream.is_client()
+    }
+
+    /// Sends an acknowledgement of the client that the session does not confirm.
+    fn send_ack(&self, h: Option<u32>) {
+        if let (Some(h), Some(sid), Some(account)) = (h, self.sid, self.stream.account()) {
+            let input = Input::SmEvent { sid: sid.get(), socket: self.id, event: SmEvent::Acked(h) };
+            self.call_entity(account, input, DeliveryContext::default());
+        }
+    }
+
+    /// Sends an event to the session, and keeps it for the next owner.
     pub(super) fn send_event(&mut self, event: SessionEvent) {
+        if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
+            self.read_rate.element(clock::now());
+            return self.send_ack(self.stream.last_written());
+        }
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
         self.events_sent += 1;
         match event.stanza() {
@@ -234,7 +257,8 @@ impl Socket {
         if self.sid.is_some() {
             self.count_death();
             self.reattach();
-            return self.resend(ctx);
+            self.resend(ctx);
+            return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()));
         }
         self.send_session_request(None);
     }

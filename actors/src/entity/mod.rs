@@ -72,11 +72,9 @@ pub struct EntityActor<M: EntityKind> {
     name_hash: u64,
     mailbox: EntityMailbox<M>,
     state: State<M>,
-    replica: ReplicaSender,
+    replica: ReplicaSender<M::Change>,
     /// Handled inputs and pending effects.
     journal: DeliveryJournal,
-    /// Settled effects that were not reported to the backup yet.
-    done: Vec<u32>,
     /// Inputs of clients that are not safe yet.
     unacked: UnackedInputs<Input>,
     /// Waiting requests for an acknowledgement: their time limit, session and index.
@@ -177,7 +175,6 @@ impl<M: EntityKind> EntityActor<M> {
             mailbox,
             state,
             journal,
-            done: Vec::new(),
             unacked: UnackedInputs::default(),
             ack_requests: VecDeque::new(),
             is_ack_timer_set: false,
@@ -285,6 +282,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Call::ReplicaAck(by, lsn) => {
                 self.replica.on_ack::<M>(&self.context, &self.address, by, lsn);
+                self.send_batch();
                 self.release(ctx);
             }
             Call::ReplicaNack(by, lsn, why) => {
@@ -388,6 +386,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let Step { env: Env { now, .. }, mut out } = step;
         if !stepped {
+            self.send_batch();
             self.replica.require_snapshot(&context);
             delivery.completion.settle();
             return false;
@@ -406,6 +405,10 @@ impl<M: EntityKind> EntityActor<M> {
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
         forget_refused(&mut self.journal, &mut delivery, &out.effects, &context);
+        if out.is_deferrable() && self.replica.is_complete() {
+            self.replica.defer(std::mem::take(&mut out.changes));
+            out.changed = false;
+        }
         let mut delta = JournalDelta::default();
         if out.changed && !context.membership.is_alone() {
             let seen = client_requests::journal_key(&delivery, &out.effects);
@@ -414,15 +417,11 @@ impl<M: EntityKind> EntityActor<M> {
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
             let pending = self.journal.add_pending(&out.effects, now);
-            delta = JournalDelta { seen, pending, done: std::mem::take(&mut self.done) };
+            delta = JournalDelta { seen, pending, ..JournalDelta::default() };
         }
         let pending = delta.pending.as_ref().map(|pending| pending.number);
-        let state = (&self.address, machine.as_ref(), &self.journal);
         let commits = out.changed || out.counted;
-        let lsn = match commits {
-            true => self.replica.append(&context, self.slot, state, out.changes, delta),
-            false => self.replica.appended(),
-        };
+        let lsn = if commits { self.append(out.changes, delta, ctx) } else { self.replica.appended() };
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix::Context;
+use muster_cluster::Lsn;
 
 use super::{EntityActor, EntityKind, State};
 use crate::journal::JournalDelta;
@@ -10,22 +11,60 @@ use crate::mailbox::later;
 
 /// Settled effects are reported to the backup with the next change, or after this time.
 const DONE_WAIT: Duration = Duration::from_secs(1);
+/// A batch is sent with the next confirmation of the backup, or after this time. A full link can drop a confirmation.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Pending effects are safe. The replica can forget them.
     pub(super) fn on_effects_safe(&mut self, number: u32, ctx: &mut Context<Self>) {
         self.journal.done(number);
         self.settle_repeated();
-        self.done.push(number);
-        if self.done.len() == 1 {
-            later(ctx, DONE_WAIT, |owner, _| {
-                let delta = JournalDelta { done: std::mem::take(&mut owner.done), ..JournalDelta::default() };
-                if let (State::Ready(machine), false) = (&owner.state, delta.is_empty()) {
-                    let state = (&owner.address, machine.as_ref(), &owner.journal);
-                    owner.replica.send_delta(&owner.context, owner.slot, state, delta);
-                }
-            });
+        self.replica.defer_done(number);
+        if self.replica.unsent_done() == 1 {
+            Self::flush_later(ctx, DONE_WAIT, |owner| owner.replica.unsent_done() > 0);
         }
+    }
+
+    /// Replicates the changes of a step. Returns the number that its effects wait for.
+    pub(super) fn append(
+        &mut self,
+        changes: Vec<M::Change>,
+        delta: JournalDelta,
+        ctx: &mut Context<Self>,
+    ) -> Lsn {
+        let State::Ready(machine) = &self.state else { return self.replica.appended() };
+        let had_batch = self.replica.has_batch();
+        let state = (&self.address, machine.as_ref(), &self.journal);
+        let lsn = self.replica.append(&self.context, self.slot, state, changes, delta);
+        if !had_batch && self.replica.has_batch() {
+            Self::flush_later(ctx, BATCH_WAIT_MAX, |owner| owner.replica.has_batch());
+        }
+        lsn
+    }
+
+    /// Sends the unsent changes if effects wait for them.
+    pub(super) fn send_batch(&mut self) {
+        if self.replica.has_batch() {
+            self.flush_changes();
+        }
+    }
+
+    fn flush_changes(&mut self) {
+        let State::Ready(machine) = &self.state else { return };
+        let state = (&self.address, machine.as_ref(), &self.journal);
+        self.replica.flush(&self.context, self.slot, state);
+    }
+
+    /// Sends the unsent changes after `wait`, if `is_due` holds then.
+    fn flush_later(ctx: &mut Context<Self>, wait: Duration, is_due: fn(&Self) -> bool) {
+        later(ctx, wait, move |owner: &mut Self, ctx: &mut Context<Self>| {
+            if matches!(owner.state, State::Ready(_)) && is_due(owner) {
+                owner.flush_changes();
+                // If the backup is unreachable, the changes can be committed without it.
+                owner.release(ctx);
+                owner.after_step(ctx);
+            }
+        });
     }
 
     /// Sends a snapshot to the slot's backup if the backup has no replica.

@@ -140,6 +140,7 @@ pub(super) fn items() -> Vec<Item> {
 
 fn delta() -> JournalDelta {
     JournalDelta {
+        seen_earlier: key().into_iter().collect(),
         seen: key(),
         pending: Some(PendingEffects { number: 9, items: items(), deaths: 0 }),
         done: vec![7, 8],

@@ -61,6 +61,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         muster_cluster::encoded_len(self)
     }
 
+    /// The approximate memory of a change in a batch for the backup, in bytes. `None`: the change is always sent at once.
+    fn batch_bytes(_change: &Self::Change) -> Option<usize> {
+        None
+    }
+
     /// Whether the machine has been created. A room needs its name for that.
     fn exists(&self) -> bool {
         true

@@ -31,6 +31,15 @@ impl EntityKind for Session {
         self.roster.bytes() + muster_cluster::encoded_len(&(&self.resources, &self.requests, &self.features))
     }
 
+    fn batch_bytes(change: &Change) -> Option<usize> {
+        let content = match change {
+            Change::Sent(_, queued) => queued.stanza.content_bytes(),
+            Change::Acked(..) | Change::InboundHandled(..) => 0,
+            _ => muster_cluster::encoded_len(change),
+        };
+        Some(size_of::<Change>() + content)
+    }
+
     fn sessions(&self) -> usize {
         self.resources.len()
     }

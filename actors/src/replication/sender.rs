@@ -14,6 +14,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::{CommitIndex, Encoded, Lsn, Role, Slot};
 use muster_proto::stanza::Condition;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -23,6 +24,7 @@ use crate::message::body::{DecodedBody, MachineRef};
 use crate::message::{NodeMessage, ReplicaError};
 use crate::replication::encoding::{self, Encoding};
 use crate::replication::repair::MissingReplica;
+use crate::replication::unsent::Unsent;
 use crate::sabotage;
 
 /// How long inputs are accepted while two copies are required and there is no backup.
@@ -32,8 +34,8 @@ const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
 /// must not keep its thread busy.
 const PAUSE_FACTOR: u32 = 50;
 
-/// The replication state of one entity.
-pub struct ReplicaSender {
+/// The replication state of one entity. `C` is the change type of its machine.
+pub struct ReplicaSender<C> {
     log: CommitIndex,
     /// The incarnation of the node that holds the replica.
     holder: Option<u64>,
@@ -48,6 +50,8 @@ pub struct ReplicaSender {
     /// The snapshot for the backup is being encoded.
     encoding: Option<Box<Encoding>>,
     failure: Option<Box<ReplicaFailure>>,
+    /// The changes that the next frame to the holder will carry.
+    unsent: Option<Box<Unsent<C>>>,
 }
 
 /// The state of an entity whose replica cannot be made. Few entities have this.
@@ -59,7 +63,7 @@ struct ReplicaFailure {
     paused_until: Option<Instant>,
 }
 
-impl ReplicaSender {
+impl<C: Serialize> ReplicaSender<C> {
     /// No replica yet, except for those of previous owners and their backups.
     pub fn new(old_holders: Vec<u64>) -> Self {
         Self {
@@ -71,6 +75,7 @@ impl ReplicaSender {
             missing: None,
             encoding: None,
             failure: None,
+            unsent: None,
         }
     }
 
@@ -98,23 +103,71 @@ impl ReplicaSender {
         self.log.appended()
     }
 
+    /// Whether the backup has confirmed its snapshot. Only then can changes wait for a later frame.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Keeps changes for the next frame. No effect waits for them, and the death of this node loses them.
+    pub fn defer(&mut self, changes: Vec<C>) {
+        self.unsent.get_or_insert_default().defer(changes);
+    }
+
+    /// Notes for the next frame that the pending effects of that number are safe.
+    pub fn defer_done(&mut self, number: u32) {
+        if self.holder.is_some() {
+            self.unsent.get_or_insert_default().done.push(number);
+        }
+    }
+
+    /// The number of calls of [`Self::defer_done`] that the backup still has to learn of.
+    pub fn unsent_done(&self) -> usize {
+        self.unsent.as_ref().map_or(0, |unsent| unsent.done.len())
+    }
+
+    /// Whether effects wait for changes that were not sent yet.
+    pub fn has_batch(&self) -> bool {
+        self.unsent.as_ref().is_some_and(|unsent| unsent.has_batch())
+    }
+
+    /// Numbers the deferred changes and `count` further ones. Returns the last number.
+    fn extend_log(&mut self, count: usize) -> Lsn {
+        let deferred = self.unsent.as_mut().map_or(0, |unsent| std::mem::take(&mut unsent.deferred));
+        self.log.append(u64::try_from(deferred + count).unwrap_or(u64::MAX))
+    }
+
+    /// Moves the changes of a step to the batch, if they may wait there. Pending effects can be large, so they never wait.
+    fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &JournalDelta) -> bool {
+        if !self.is_complete || delta.pending.is_some() {
+            return false;
+        }
+        let bytes: Option<usize> = changes.iter().map(M::batch_bytes).sum();
+        bytes.is_some_and(|bytes| self.unsent.get_or_insert_default().batch(changes, delta.seen, bytes))
+    }
+
     /// The machine has changed: sends the changes or a snapshot. Returns the number of the last change.
-    pub fn append<M: EntityKind>(
+    ///
+    /// While an earlier frame is unconfirmed, the changes can join a batch. The caller sends it with [`Self::flush`].
+    pub fn append<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         state: MachineRef<'_, M>,
-        changes: Vec<M::Change>,
+        mut changes: Vec<C>,
         delta: JournalDelta,
     ) -> Lsn {
         // Changes that were committed with one copy stay committed. The new changes wait for the second copy.
         let committed = self.log.committed();
+        let is_in_flight = committed < self.log.appended();
         // Changes that are not recorded count as one.
-        let lsn = self.log.append(u64::try_from(changes.len()).unwrap_or(u64::MAX).max(1));
+        let lsn = self.extend_log(changes.len().max(1));
         match (self.replica_holder(context, M::ROLE, slot), self.holder) {
             (None, _) => self.drop_backup(context, committed),
             (Some(backup), Some(at)) if backup == at => {
-                self.send_changes(context, slot, backup, state, (lsn, changes, delta), committed);
+                let is_batched = is_in_flight && self.batch::<M>(&mut changes, &delta);
+                if !is_batched {
+                    self.send_changes(context, slot, backup, state, (lsn, changes, delta), committed);
+                }
             }
             (Some(backup), at) => {
                 if at.is_some() {
@@ -126,32 +179,48 @@ impl ReplicaSender {
         lsn
     }
 
-    /// Sends a change of the journal to the backup, if there is one.
-    pub fn send_delta<M: EntityKind>(
+    /// Sends everything that waits for a frame to the backup, if there is one.
+    pub fn flush<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         state: MachineRef<'_, M>,
-        delta: JournalDelta,
     ) {
+        if self.has_batch() {
+            // A new backup gets the batch as part of a snapshot.
+            self.refresh(context, slot, state);
+        }
+        if self.unsent.is_none() {
+            return;
+        }
         let Some(at) = self.holder.filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
         else {
             return;
         };
-        let lsn = self.log.appended();
-        self.send_changes(context, slot, at, state, (lsn, vec![], delta), self.log.committed());
+        let lsn = self.extend_log(0);
+        self.send_changes(
+            context,
+            slot,
+            at,
+            state,
+            (lsn, vec![], JournalDelta::default()),
+            self.log.committed(),
+        );
     }
 
     /// Sends changes to the backup. A node of an older version that does not know them gets a snapshot instead.
-    fn send_changes<M: EntityKind>(
+    fn send_changes<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         at: u64,
         state: MachineRef<'_, M>,
-        (lsn, changes, delta): (Lsn, Vec<M::Change>, JournalDelta),
+        (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, JournalDelta),
         committed: Lsn,
     ) {
+        if let Some(unsent) = self.unsent.take() {
+            unsent.prepend_to(&mut changes, &mut delta);
+        }
         let message = NodeMessage::Changes {
             epoch: context.membership.epoch(),
             lsn: lsn.0,
@@ -173,7 +242,7 @@ impl ReplicaSender {
     }
 
     /// Sends a snapshot to the slot's backup, if the backup has no replica.
-    pub fn refresh<M: EntityKind>(
+    pub fn refresh<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
@@ -200,7 +269,7 @@ impl ReplicaSender {
         self.missing.get_or_insert_with(|| MissingReplica::new(context, role, slot));
     }
 
-    fn send_snapshot<M: EntityKind>(
+    fn send_snapshot<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
@@ -212,7 +281,7 @@ impl ReplicaSender {
     }
 
     /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
-    fn send_snapshot_with<M: EntityKind>(
+    fn send_snapshot_with<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
@@ -249,7 +318,7 @@ impl ReplicaSender {
     }
 
     /// A large snapshot was encoded. It goes to the backup before all later changes.
-    pub fn encoded<M: EntityKind>(
+    pub fn encoded<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
@@ -318,7 +387,7 @@ impl ReplicaSender {
     }
 
     /// The backup holds every change up to this one.
-    pub fn on_ack<M: EntityKind>(
+    pub fn on_ack<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         address: &BareJid,
@@ -336,7 +405,7 @@ impl ReplicaSender {
     }
 
     /// That node lacks the replica or a change. The current backup gets a snapshot.
-    pub fn on_nack<M: EntityKind>(
+    pub fn on_nack<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
@@ -357,7 +426,12 @@ impl ReplicaSender {
     }
 
     /// The replica is lost. Another node gets a snapshot, if there is one.
-    fn replace<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, state: MachineRef<'_, M>) {
+    fn replace<M: EntityKind<Change = C>>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: u16,
+        state: MachineRef<'_, M>,
+    ) {
         match self
             .replica_holder(context, M::ROLE, slot)
             .filter(|_| context.membership.owns(M::ROLE, Slot(slot)))
@@ -371,7 +445,7 @@ impl ReplicaSender {
     }
 
     /// The node that holds the replica may be dead. Then no confirmation is expected from it.
-    pub fn handle_deaths<M: EntityKind>(
+    pub fn handle_deaths<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
@@ -393,13 +467,17 @@ impl ReplicaSender {
     }
 
     /// The entity ends. No node needs its replica.
-    pub fn end<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
+    pub fn end<M: EntityKind<Change = C>>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
         self.retire_holder();
         self.missing = None;
         self.release_old_holders::<M>(context, address);
     }
 
-    fn release_old_holders<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
+    fn release_old_holders<M: EntityKind<Change = C>>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        address: &BareJid,
+    ) {
         context.send_drop_replica(std::mem::take(&mut self.old_holders), M::ID, address);
     }
 
@@ -407,6 +485,8 @@ impl ReplicaSender {
     fn retire_holder(&mut self) {
         self.is_complete = false;
         self.encoding = None;
+        // The next snapshot contains these changes.
+        self.unsent = None;
         if let Some(at) = self.holder.take().filter(|at| !self.old_holders.contains(at)) {
             self.old_holders.push(at);
         }

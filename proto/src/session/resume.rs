@@ -127,7 +127,12 @@ impl Session {
         let Some((socket, managed)) = self.managed(sid) else { return };
         match managed.newly_acked(h) {
             Ok(0) => {}
-            Ok(_) => {
+            Ok(count) => {
+                // A deadline of a feature can depend on the acknowledgement, for example that of a push notification.
+                let is_deferrable = !step.out.is_unrecorded
+                    && managed.is_ack_deferrable(count)
+                    && self.resource(sid).is_some_and(|client| client.features.next_timer().is_none());
+                step.out.deferrable += usize::from(is_deferrable);
                 let confirmed = self.offline.confirmed;
                 self.commit(Change::Acked(sid, h), step);
                 self.continue_delivery(confirmed, step);

@@ -386,6 +386,11 @@ impl Stream {
         self.sm_counters.as_ref().map(|counters| counters.written)
     }
 
+    /// The number that the peer has acknowledged last, if the stream is managed.
+    pub fn last_acked(&self) -> Option<u32> {
+        self.sm_counters.as_ref().map(|counters| counters.acked)
+    }
+
     /// Whether stanzas were written since the last request for an acknowledgement; see [`super::Timeout::Ack`].
     pub fn needs_ack_request(&self) -> bool {
         self.sm_counters.as_ref().is_some_and(|counters| counters.since_ack_request > 0)

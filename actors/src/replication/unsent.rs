@@ -1,0 +1,92 @@
+//! Changes that the owner has applied, and that the next frame to the backup will carry.
+//!
+//! A *deferred* change has no effect that waits for it. A *batch* has the steps that ran while an earlier frame was unconfirmed.
+//! Their effects wait for the backup as usual (group commit).
+
+use crate::completion::IdempotencyKey;
+use crate::journal::JournalDelta;
+
+/// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
+
+/// The unsent changes of one entity. `C` is the change type of its machine.
+pub(super) struct Unsent<C> {
+    /// All changes, oldest first.
+    changes: Vec<C>,
+    /// The inputs that the steps of the batch have handled.
+    seen: Vec<IdempotencyKey>,
+    batch_bytes: usize,
+    /// The number of deferred changes that the log has not counted yet.
+    pub(super) deferred: usize,
+    /// Numbers of pending effects that are safe.
+    pub(super) done: Vec<u32>,
+}
+
+impl<C> Default for Unsent<C> {
+    fn default() -> Self {
+        Self { changes: vec![], seen: vec![], batch_bytes: 0, deferred: 0, done: vec![] }
+    }
+}
+
+impl<C> Unsent<C> {
+    /// Adds changes for which no effect waits.
+    pub(super) fn defer(&mut self, changes: Vec<C>) {
+        self.deferred += changes.len();
+        // An idle entity keeps these changes, so spare capacity would stay too.
+        self.changes.reserve_exact(changes.len());
+        self.changes.extend(changes);
+    }
+
+    /// Moves the changes of a step to the batch, if their bytes fit. Returns whether they fit.
+    pub(super) fn batch(&mut self, changes: &mut Vec<C>, seen: Option<IdempotencyKey>, bytes: usize) -> bool {
+        let total = self.batch_bytes + bytes.max(1);
+        if total > BATCH_BYTES_MAX {
+            return false;
+        }
+        self.batch_bytes = total;
+        self.changes.append(changes);
+        self.seen.extend(seen);
+        true
+    }
+
+    /// Whether effects wait for some of the changes.
+    pub(super) fn has_batch(&self) -> bool {
+        self.batch_bytes > 0
+    }
+
+    /// Puts everything before the changes of a later step.
+    pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut JournalDelta) {
+        drop(changes.splice(..0, self.changes));
+        delta.seen_earlier = self.seen;
+        delta.done = self.done;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::machine::ClusterTime;
+
+    use super::*;
+    use crate::journal::DeliveryJournal;
+
+    #[test]
+    fn one_frame_has_all_changes_in_order_and_the_keys_of_all_steps() {
+        let keys = [1, 2, 3].map(IdempotencyKey::single);
+        let mut unsent = Unsent::<u8>::default();
+        unsent.defer(vec![1]);
+        unsent.done.push(7);
+        assert!(!unsent.has_batch());
+        assert!(unsent.batch(&mut vec![2, 3], Some(keys[0]), 1) && unsent.has_batch());
+        assert!(unsent.batch(&mut vec![4], Some(keys[1]), BATCH_BYTES_MAX - 1));
+        let mut changes = vec![5];
+        assert!(!unsent.batch(&mut changes, Some(keys[2]), 1), "the batch is full");
+
+        let mut delta = JournalDelta { seen: Some(keys[2]), ..JournalDelta::default() };
+        unsent.prepend_to(&mut changes, &mut delta);
+        assert_eq!(changes, [1, 2, 3, 4, 5]);
+        assert_eq!(delta.done, [7]);
+        let mut replica = DeliveryJournal::default();
+        replica.apply(delta, ClusterTime(1));
+        assert!(keys.into_iter().all(|key| replica.contains(key)));
+    }
+}
