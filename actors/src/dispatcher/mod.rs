@@ -5,18 +5,24 @@ mod unreadable;
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::handover::HandoverReport;
 use crate::kinds::KindId;
+use crate::message::batch::{Acks, Batch};
 use crate::message::body::{DecodedBody, EntitySnapshot};
 use crate::message::{Attempt, NodeMessage, ReplicaError};
 use crate::metrics::count_dropped;
 use crate::moving_slots::view_acks::MessageOrigin;
 use crate::registry::EntityRegistry;
+
+/// With fewer actor threads, the thread of a link applies changes itself. That saves a wake-up.
+const QUEUE_THREADS_MIN: usize = 4;
+/// In simulations, the changes of one in so many slots are queued.
+const SIMULATED_QUEUE_SLOTS: u16 = 7;
 
 /// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so that is set later.
 #[derive(Default)]
@@ -32,15 +38,7 @@ impl Dispatcher {
 impl Inbox<NodeMessage> for Dispatcher {
     fn receive(&self, from: &Peer, message: NodeMessage) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
-        let now = match message.epoch() {
-            Some(epoch) => {
-                context.handovers.defer_if_early(&context.membership, epoch, from.incarnation.0, message)
-            }
-            None => Some(message),
-        };
-        if let Some(message) = now {
-            context.handle_message(from.incarnation.0, message);
-        }
+        handle_or_defer(&context, from.incarnation.0, message);
     }
 
     fn decode_body(&self, message: &mut NodeMessage, body: Body<'_>) -> Result<(), BodyError> {
@@ -58,6 +56,34 @@ impl Inbox<NodeMessage> for Dispatcher {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         context.refuse_unreadable(from.incarnation.0, message);
     }
+}
+
+/// Handles a message, unless it must wait for a view.
+fn handle_or_defer(context: &Arc<NodeContext>, from: u64, message: NodeMessage) {
+    let now = match message.epoch() {
+        Some(epoch) => context.handovers.defer_if_early(&context.membership, epoch, from, message),
+        None => Some(message),
+    };
+    if let Some(message) = now {
+        context.handle_message(from, message);
+    }
+}
+
+fn handle_batch(context: &Arc<NodeContext>, from: u64, mut batch: Batch) {
+    if batch.unpack(|message| handle_or_defer(context, from, message)).is_none() {
+        count_dropped("unreadable");
+    }
+    handle_acks(context, from, &batch.acks);
+}
+
+fn handle_acks(context: &NodeContext, from: u64, acks: &Acks) {
+    for (kind, address, lsn) in &acks.replicas {
+        context.call_if_running(*kind, address, Call::ReplicaAck(from, Lsn(*lsn)));
+    }
+    if !acks.deliveries.is_empty() {
+        context.confirmed(from, acks.numbers());
+    }
+    context.link(from).handle_receipts(acks);
 }
 
 /// The origin of a message that the node repeats.
@@ -85,7 +111,7 @@ impl NodeContext {
                 let _origin = repeated(from, attempt);
                 self.receive(from, number, key, routed, arrival);
             }
-            NodeMessage::Confirmed { numbers } => self.confirmed(from, &numbers),
+            NodeMessage::Batch(batch) => handle_batch(self, from, batch),
             NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => {
                 self.sockets.send(self, socket, message);
             }
@@ -93,15 +119,12 @@ impl NodeContext {
             NodeMessage::Snapshot { epoch, lsn, kind, body } => {
                 self.receive_snapshot(from, (epoch, lsn), kind, body)
             }
-            NodeMessage::Changes { lsn, kind, body, .. } => self.receive_changes(from, lsn, kind, body),
+            NodeMessage::Changes { lsn, kind, body, .. } => receive_changes(self, from, lsn, kind, body),
             NodeMessage::Handover { kind, body } => self.receive_handover(from, kind, body),
             NodeMessage::Orphan { kind, body } => self.receive_orphan(kind, body),
             NodeMessage::RequestSlots { role, slots, .. } => self.handle_slot_request(from, role, slots),
             NodeMessage::SlotsMoved { role, slots, is_requested, .. } => {
                 self.handle_slots_moved(role, HandoverReport { from, is_requested }, &slots);
-            }
-            NodeMessage::ReplicaAck { kind, address, lsn } => {
-                self.call_if_running(kind, &address, Call::ReplicaAck(from, Lsn(lsn)));
             }
             NodeMessage::ReplicaNack { kind, address, lsn, why } => {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
@@ -158,32 +181,39 @@ impl NodeContext {
         match registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
             Some(old_holders) => {
                 self.send_drop_replica(old_holders, kind, &address);
-                self.send_replica_ack(owner, kind, address, lsn);
+                self.link(owner).confirm_replica(kind, address, lsn);
             }
             None => self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated),
         }
     }
+}
 
-    /// Receives changes from the owner `of`, and applies them to the replica.
-    fn receive_changes(&self, owner: u64, lsn: u64, kind: KindId, body: DecodedBody) {
-        if self.membership.is_dead(owner) {
-            return;
-        }
-        let time = self.store_outage.journal_time(self.now());
-        let Some(registry) = self.kinds.get(kind) else { return };
-        match (registry.kind.apply)(&registry.replicas, &self.panic_guard, (owner, lsn), body, time) {
+/// Receives changes from their owner, and applies them to the replica.
+fn receive_changes(context: &Arc<NodeContext>, owner: u64, lsn: u64, kind: KindId, body: DecodedBody) {
+    if context.membership.is_dead(owner) {
+        return;
+    }
+    let (slot, time) = (body.slot, context.store_outage.journal_time(context.now()));
+    let apply = move |context: &NodeContext| {
+        let Some(registry) = context.kinds.get(kind) else { return };
+        match (registry.kind.apply)(&registry.replicas, &context.panic_guard, (owner, lsn), body, time) {
             None => {}
-            Some((address, true)) => self.send_replica_ack(owner, kind, address, lsn),
+            Some((address, true)) => context.link(owner).confirm_replica(kind, address, lsn),
             // Without an answer the owner would wait without end.
             Some((address, false)) => {
-                self.send_replica_error(owner, kind, address, lsn, ReplicaError::Changes)
+                context.send_replica_error(owner, kind, address, lsn, ReplicaError::Changes)
             }
         }
-    }
-
-    fn send_replica_ack(&self, owner: u64, kind: KindId, address: BareJid, lsn: u64) {
-        if self.send(owner, NodeMessage::ReplicaAck { kind, address, lsn }).is_err() {
-            count_dropped("replica_ack");
+    };
+    let is_queued = context.executors.len() >= QUEUE_THREADS_MIN
+        || simulation::is_active() && slot.is_multiple_of(SIMULATED_QUEUE_SLOTS);
+    let Some(registry) = context.kinds.get(kind).filter(|_| is_queued) else {
+        return apply(context.as_ref());
+    };
+    let weak = Arc::downgrade(context);
+    registry.replicas.queue(&context.executors, slot, move || {
+        if let Some(context) = weak.upgrade() {
+            apply(context.as_ref());
         }
-    }
+    });
 }

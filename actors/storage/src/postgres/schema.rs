@@ -5,12 +5,12 @@ use tokio_postgres::{Client, Error};
 use super::super::error::StartError;
 use super::errors::{self, RetryAction};
 use super::partitions::{self, IDS};
-use super::search;
 use super::server::Server;
 use super::session::{PostgresSession, Value, run};
+use super::{citus, search};
 
 /// The version of the tables.
-const VERSION: i64 = 2;
+const VERSION: i64 = 3;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
@@ -19,6 +19,13 @@ const ATTEMPTS: u32 = 10;
 pub(super) const LOCK: &str = "FROM register WHERE key = 'schema' FOR UPDATE";
 
 /// `marks` changes with each write. Free space in its pages lets PostgreSQL update a row without touching the index.
+///
+/// `archive_keys` gives each archive a number within its slot. So the primary key of `archives` has 16 bytes. Only up to this
+/// size does PostgreSQL split an index page after the newest message of an archive. Longer keys leave the pages half empty.
+/// No number is negative: the condition of `archive_keys_by_number` only keeps lookups by owner from that index.
+///
+/// `archives_by_tag` has periods of 268 seconds in the place of ids. PostgreSQL 13 and later store equal keys once, so a message
+/// usually shares its key with its receipt.
 const TABLES: &str = "
     CREATE TABLE register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL, until TIMESTAMPTZ);
     CREATE TABLE documents (slot INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
@@ -27,8 +34,12 @@ const TABLES: &str = "
         value BYTEA NOT NULL, PRIMARY KEY (slot, owner, collection, field));
     CREATE TABLE entries (id BIGINT NOT NULL, slot INT NOT NULL, tag INT, owner BYTEA NOT NULL, collection TEXT NOT NULL,
         value BYTEA NOT NULL, PRIMARY KEY (slot, owner, collection, id));
-    CREATE TABLE archives (LIKE entries, PRIMARY KEY (slot, owner, collection, id)) PARTITION BY RANGE (id);
-    CREATE INDEX archives_by_tag ON archives (slot, owner, tag, id) WHERE tag IS NOT NULL;
+    CREATE TABLE archive_keys (slot INT NOT NULL, number INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL,
+        PRIMARY KEY (slot, owner, collection));
+    CREATE UNIQUE INDEX archive_keys_by_number ON archive_keys (slot, number) WHERE number >= 0;
+    CREATE TABLE archives (id BIGINT NOT NULL, slot INT NOT NULL, archive INT NOT NULL, tag INT, value BYTEA NOT NULL,
+        PRIMARY KEY (slot, archive, id)) PARTITION BY RANGE (id);
+    CREATE INDEX archives_by_tag ON archives (slot, archive, tag, ((id >> 28)::INT)) WHERE tag IS NOT NULL;
     CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
     CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL, at TIMESTAMPTZ NOT NULL,
         PRIMARY KEY (slot, writer)) WITH (fillfactor = 50);";
@@ -47,23 +58,31 @@ async fn version(client: &Client) -> Result<i64, Error> {
 async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
     if !exists(client, "register").await? {
         let (start, end) = (IDS.start, IDS.end);
+        let distribute = citus::distribute(TABLES);
         let text = format!(
             "{TABLES}
             CREATE TABLE archives_before_2010 PARTITION OF archives FOR VALUES FROM (MINVALUE) TO ({start});
             CREATE TABLE archives_from_2100 PARTITION OF archives FOR VALUES FROM ({end}) TO (MAXVALUE);
+            {distribute};
             INSERT INTO register (key, epoch, value) VALUES ('schema', {VERSION}, '')"
         );
         client.batch_execute(&text).await?;
     }
     let found = version(client).await?;
-    if has_index && found == VERSION { search::create(client).await } else { Ok(()) }
+    // Citus does not support the triggers of the index.
+    if has_index && found == VERSION && !citus::is_distributed(client).await? {
+        search::create(client).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates missing tables, functions and partitions, and the full-text index if `has_index` is set.
+/// Returns whether Citus has distributed the tables.
 ///
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or the tables have another version.
-pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), StartError> {
+pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, StartError> {
     let client = server.connect().await.map_err(|error| unavailable(&error))?;
     for attempt in 1.. {
         match create(&client, has_index).await {
@@ -77,7 +96,10 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), Star
         }
     }
     check_version(&client).await?;
-    let rest = async { partitions::create_ahead(&PostgresSession::new(client).await?).await };
+    let rest = async {
+        let session = PostgresSession::new(client).await?;
+        partitions::create_ahead(&session).await.map(|()| session.placement.is_some())
+    };
     rest.await.map_err(|error| unavailable(&error))
 }
 
