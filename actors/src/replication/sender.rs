@@ -120,7 +120,7 @@ impl<C: Serialize> ReplicaSender<C> {
         }
     }
 
-    /// The number of calls of [`Self::defer_done`] that the backup still has to learn of.
+    /// The number of steps whose effects are safe, but still pending at the backup.
     pub fn unsent_done(&self) -> usize {
         self.unsent.as_ref().map_or(0, |unsent| unsent.done.len())
     }

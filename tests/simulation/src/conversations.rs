@@ -7,6 +7,7 @@ mod impaired;
 mod limits;
 mod outages;
 mod pubsub;
+mod replication;
 mod sleep;
 
 use std::time::Duration;
