@@ -65,6 +65,8 @@ crate::with_defaults! {
         pub certificate_required: bool = false,
         /// Simultaneous connections between the domain and this cluster.
         pub connections_max: usize = 32,
+        /// The number of [partitions](crate::external::partition).
+        pub partitions: u8 = 1,
         /// Stanzas that the domain may send in a minute.
         pub stanzas_per_minute_max: u64 = 120_000,
         /// Bytes of stanzas that the domain may send in a minute.

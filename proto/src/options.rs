@@ -178,6 +178,8 @@ pub struct Component {
     pub rights: Rights,
     /// The policy for stanzas that a lost connection has not confirmed.
     pub unconfirmed: Unconfirmed,
+    /// The number of [partitions](crate::external::partition). 0 counts as 1.
+    pub partitions: u8,
     /// The name of the site to which it connects. Empty or unknown: the primary site.
     pub site: String,
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hickory_resolver::ResponseCache;
 use muster_cluster::simulation::Environment;
+use muster_proto::external::partition;
 use muster_proto::federation::parent_domain;
 use muster_proto::machine::{Connect, Order, Unreachable};
 use muster_proto::stanza::{Condition, StanzaError};
@@ -70,8 +71,8 @@ pub struct Attempt {
 }
 
 enum ResultReceiver {
-    /// The entity of the remote domain.
-    Domain,
+    /// This partition of the remote domain.
+    Domain(u8),
     /// An incoming connection whose peer has sent a dialback key.
     Claim(oneshot::Sender<bool>),
     Nobody,
@@ -107,9 +108,9 @@ impl Dialer {
 
 /// Connects to another server for the entity of its domain.
 pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
-    let outgoing = Outgoing { from: connect.from, to: connect.to, claim: None };
+    let outgoing = Outgoing { from: connect.from, to: connect.to.to_domain(), claim: None };
     let pause = if connect.is_reconnect { RECONNECT_DELAY } else { Duration::ZERO };
-    start_attempt(context, outgoing, ResultReceiver::Domain, pause);
+    start_attempt(context, outgoing, ResultReceiver::Domain(partition::number(&connect.to)), pause);
 }
 
 /// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
@@ -247,6 +248,11 @@ fn open_dialled(
 }
 
 impl Attempt {
+    /// The partition that waits for the connection.
+    pub(super) fn partition(&self) -> Option<u8> {
+        if let ResultReceiver::Domain(number) = self.receiver { Some(number) } else { None }
+    }
+
     /// The entity of the domain has taken the connection.
     pub fn succeeded(&mut self) {
         self.receiver = ResultReceiver::Nobody;
@@ -288,7 +294,7 @@ impl Attempt {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
             peer_metrics::failed(to);
             // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
-            if let ResultReceiver::Domain = self.receiver {
+            if let ResultReceiver::Domain(_) = self.receiver {
                 self.context.diagnostics.peer_errors.record(&self.context.options, to, why);
             }
             tracing::info!(%from, to, why, "another server could not be reached");
@@ -310,10 +316,14 @@ impl Drop for Attempt {
             };
             dial_after(&self.context, Duration::ZERO, next, self.fallback.take());
         }
-        if let ResultReceiver::Domain = self.receiver {
+        if let ResultReceiver::Domain(number) = self.receiver {
             let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
             let order = Order::Unreachable(why);
-            self.context.order(&self.outgoing.to, order, DeliveryContext::default());
+            self.context.order(
+                &partition::address(&self.outgoing.to, number),
+                order,
+                DeliveryContext::default(),
+            );
         }
     }
 }

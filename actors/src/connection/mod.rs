@@ -97,6 +97,8 @@ pub struct Socket {
     sid: Option<NonZeroU64>,
     /// The connection has requested a session and has not detached from it.
     attached: bool,
+    /// The partition of the external domain that has this connection; 0 for a client.
+    partition: u8,
     /// Data that waits because the client reads slowly.
     backlog: Option<Box<Backlog>>,
     /// Set while a large unfinished stanza counts for the quota of its domain.
@@ -170,6 +172,7 @@ impl Socket {
             unsent: WriteBuffer::default(),
             sid: None,
             attached: false,
+            partition: 0,
             backlog: None,
             memory: None,
             events_sent: 0,
@@ -383,7 +386,10 @@ impl Socket {
 
     fn is_lost(&self, slots: &[bool]) -> bool {
         let Some(account) = self.stream.account() else { return false };
-        slots.get(usize::from(Slot::of(account.as_str().as_bytes()).0)).copied().unwrap_or_default()
+        slots
+            .get(usize::from(Slot::of(self.entity_address(account).as_str().as_bytes()).0))
+            .copied()
+            .unwrap_or_default()
     }
 }
 

@@ -3,12 +3,14 @@
 //!
 //! The new owner also gets the number of the last stanza that was written to the client, and sends the rest.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use actix::Context;
 use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::component::Component;
+use muster_proto::external::partition;
 use muster_proto::machine::{Input, SessionRequest, SocketId};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Session, SmEvent};
@@ -120,6 +122,14 @@ fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
 }
 
 impl Socket {
+    /// The address of the entity of this connection, which has authenticated as `account`.
+    pub(super) fn entity_address<'a>(&self, account: &'a BareJid) -> Cow<'a, BareJid> {
+        match self.partition {
+            0 => Cow::Borrowed(account),
+            number => Cow::Owned(partition::address(account, number)),
+        }
+    }
+
     /// Sends an input to the entity that this connection belongs to.
     pub(super) fn call_entity(&self, address: &BareJid, input: Input, delivery: DeliveryContext) {
         let kind = match self.listener.profile {
@@ -127,11 +137,16 @@ impl Socket {
             Profile::Server => RemoteDomain::ID,
             Profile::Component => Component::ID,
         };
-        self.context.call(kind, address, Call::Input(input, delivery));
+        self.context.call(kind, &self.entity_address(address), Call::Input(input, delivery));
     }
 
     /// Requests a session.
     pub(super) fn request_session(&mut self, request: SessionRequest) {
+        if let Some(domain) = self.stream.account().filter(|_| !self.stream.is_client()) {
+            let dialled = self.attempt.as_ref().and_then(|attempt| attempt.partition());
+            self.partition =
+                dialled.unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options));
+        }
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use jid::BareJid;
-use muster_proto::external::{ExternalDomain, Protocol};
+use muster_proto::external::{ExternalDomain, Protocol, partition};
 use muster_proto::machine::{Clocks, Timestamp};
 use muster_proto::options::Options;
 use parking_lot::Mutex;
@@ -116,16 +116,27 @@ pub struct PeerStatus {
 
 impl PeerStatus {
     pub(crate) fn of<P: Protocol>(domain: &ExternalDomain<P>, clocks: Clocks) -> Option<(String, Self)> {
-        let queues = || domain.connections.iter().map(|connection| &connection.queue);
+        // The holder of a socket counts its connection and the relayed stanzas.
+        let counted = domain.connections.iter().filter(|it| it.has_socket() || !it.queue.is_attached());
+        let queues = || counted.clone().map(|connection| &connection.queue);
         let connections = queues().filter(|queue| queue.is_attached()).count();
         let status = Self {
             connections,
-            waiting: domain.connections.len() - connections,
-            queued: domain.unconfirmed_count(),
+            waiting: queues().count() - connections,
+            queued: queues().map(|queue| queue.queue.len()).sum(),
             oldest: queues().filter_map(|queue| Some(clocks.date_of(queue.queue.front()?.at))).min(),
             error: None,
         };
-        (!domain.connections.is_empty()).then(|| (domain.address.to_string(), status))
+        (!domain.connections.is_empty())
+            .then(|| (partition::address(&domain.address, domain.partition).to_string(), status))
+    }
+
+    /// Adds the state of a further partition.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.connections += other.connections;
+        self.waiting += other.waiting;
+        self.queued += other.queued;
+        self.oldest = self.oldest.into_iter().chain(other.oldest).min();
     }
 }
 

@@ -2,6 +2,7 @@
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
+use muster_proto::external::partition::{Origin, PartitionMessage};
 use muster_proto::external::{self, Protocol};
 use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
@@ -109,6 +110,8 @@ pub(super) fn writes() -> Vec<Write> {
     ]
 }
 
+const ORIGIN: Origin = Origin { partition: 1, sid: 2, number: 3 };
+
 pub(super) fn orders() -> Vec<Order> {
     let error = muster_proto::stanza::Condition::RemoteServerTimeout.into();
     vec![
@@ -125,6 +128,12 @@ pub(super) fn orders() -> Vec<Order> {
         Order::LogOut("phone".into()),
         Order::Relocate,
         Order::CheckArchive,
+        Order::Partition(Box::new(PartitionMessage::Usage(Default::default()))),
+        Order::Partition(Box::new(PartitionMessage::Opened(1, SOCKET, "name".into()))),
+        Order::Partition(Box::new(PartitionMessage::Closed(SOCKET))),
+        Order::Partition(Box::new(PartitionMessage::Query(1))),
+        Order::Partition(Box::new(PartitionMessage::Relay(SOCKET, ORIGIN, iq()))),
+        Order::Partition(Box::new(PartitionMessage::Acked(ORIGIN))),
     ]
 }
 
@@ -291,6 +300,8 @@ fn external_changes<P: Protocol>(state: P, changes: [P::Change; 2]) -> Vec<exter
         Change::Attached(2, 3, SOCKET),
         Change::Sent(3, message(), AT),
         Change::Sent(3, iq(), AT),
+        Change::Relayed(3, ORIGIN),
+        Change::HeldBy(3, 1),
         Change::Acked(3, 1),
         Change::InboundHandled(3, 4),
         Change::Detached(3, Detached { until: AT, sent: 2 }),

@@ -2,6 +2,7 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::component::Component;
+use muster_proto::external::partition;
 use muster_proto::machine::Step;
 use muster_proto::options::Options;
 use muster_proto::stanza::Stanza;
@@ -13,8 +14,8 @@ impl EntityKind for Component {
     const ID: KindId = KindId(3);
     const NAME: &'static str = "component";
 
-    fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        options.component(to.domain().as_str()).map(|_| to.to_domain())
+    fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        options.component(to.domain().as_str()).map(|_| partition::entity_for(to, stanza, options))
     }
 
     fn records(&self) -> usize {

@@ -1,6 +1,7 @@
 //! Domains of other servers as a kind of entity.
 
 use jid::{BareJid, Jid};
+use muster_proto::external::partition;
 use muster_proto::machine::Step;
 use muster_proto::options::{Options, RemoteKind};
 use muster_proto::remote_domain::RemoteDomain;
@@ -13,8 +14,9 @@ impl EntityKind for RemoteDomain {
     const ID: KindId = KindId(2);
     const NAME: &'static str = "remote_domain";
 
-    fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        (options.remote(to.domain().as_str()) == Some(RemoteKind::Server)).then(|| to.to_domain())
+    fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        (options.remote(to.domain().as_str()) == Some(RemoteKind::Server))
+            .then(|| partition::entity_for(to, stanza, options))
     }
 
     fn records(&self) -> usize {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{RoutingTable, Slot, hash64};
+use muster_proto::external::partition;
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::Session;
@@ -171,7 +172,9 @@ impl NodeContext {
     fn kind_at(&self, address: &BareJid) -> &EntityRegistry {
         match self.kinds.entity_for(address, None, &self.options) {
             Some((registry, entity)) if entity == *address => registry,
-            _ if address.node().is_none() => self.kinds.of::<RemoteDomain>(),
+            _ if address.node().is_none() || partition::number(address) > 0 => {
+                self.kinds.of::<RemoteDomain>()
+            }
             _ => self.kinds.of::<Session>(),
         }
     }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use jid::BareJid;
-use muster_proto::machine::{Input, SessionRequest, SocketId, ToSocket};
+use muster_proto::external::partition::PartitionMessage;
+use muster_proto::machine::{Input, Order, SessionRequest, SocketId, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
@@ -77,6 +78,11 @@ impl NodeContext {
     fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
         match input {
             Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
+            Input::Order(Order::Partition(message)) => {
+                if let PartitionMessage::Relay(_, _, stanza) = *message {
+                    self.route_error(&stanza, condition, delivery);
+                }
+            }
             Input::Login { socket, request, .. } if !matches!(request, SessionRequest::Resume { .. }) => {
                 self.send_to_socket(socket, ToSocket::Refused(condition.into()))
             }

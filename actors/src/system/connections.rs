@@ -100,8 +100,11 @@ impl System {
     {
         let clocks = self.context().clocks();
         let (report, found) = collect(move |domain: &ExternalDomain<P>| PeerStatus::of(domain, clocks));
-        self.context().inspect(|address| range.contains(address.as_str()), report);
-        peers.extend(found.await);
+        self.context().inspect(|address| range.contains(address.domain().as_str()), report);
+        for (entity, status) in found.await {
+            let domain = entity.rsplit('@').next().unwrap_or_default();
+            peers.entry(domain.to_owned()).or_default().merge(&status);
+        }
         let now = now();
         for (domain, error) in errors.lock().iter().filter(|(_, it)| now.0 < it.at.0 + ERROR_MILLIS_MAX) {
             peers.entry(domain.clone()).or_default().error = Some(error.clone());

@@ -80,6 +80,7 @@ fn components(sections: &Sections, domains: &[options::Domain], errors: &mut Con
                 "give each component a name of its own",
             );
         }
+        super::peers::check_partitions(&format!("{path}.partitions"), component.partitions, errors);
         match &component.secret_file {
             Some(_) => secret_file(
                 &format!("{path}.secret_file"),

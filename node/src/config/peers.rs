@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use jid::BareJid;
+use muster_proto::external::partition::PARTITIONS_MAX;
 use muster_proto::federation::{self as options, IpNet, Route, Rule, Rules};
 use muster_proto::options::{Rights, Unconfirmed};
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::check::host_port;
 use super::error::ConfigErrors;
 use super::sections::ListenerTls;
+
+/// The smallest share of `connections_max` for a partition. Incoming connections do not spread evenly.
+const CONNECTIONS_PER_PARTITION_MIN: usize = 8;
 
 muster_proto::with_defaults! {
     /// Communication with other servers.
@@ -62,6 +66,8 @@ muster_proto::with_defaults! {
         pub address: String,
         /// When TLS starts.
         pub tls: ListenerTls = ListenerTls::StartTls,
+        /// The number of entities that share the traffic of the domain. The default is 1.
+        pub partitions: Option<u8>,
         /// See [`Federation::certificates`].
         pub certificates: Option<Certificates>,
         /// See [`Federation::connections_max`].
@@ -78,6 +84,7 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
     let default_rule = Rule {
         certificate_required: federation.certificates == Certificates::Required,
         connections_max: federation.connections_max,
+        partitions: 1,
         stanzas_per_minute_max: federation.stanzas_per_minute_max,
         bytes_per_minute_max: federation.bytes_per_minute_max,
     };
@@ -87,6 +94,7 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
         let rule = Rule {
             certificate_required: certificates == Certificates::Required,
             connections_max: peer.connections_max.unwrap_or(default_rule.connections_max),
+            partitions: peer.partitions.unwrap_or(1),
             stanzas_per_minute_max: peer
                 .stanzas_per_minute_max
                 .unwrap_or(default_rule.stanzas_per_minute_max),
@@ -118,6 +126,8 @@ pub struct Component {
     pub rights: Rights,
     /// The handling of unconfirmed stanzas after a connection is lost.
     pub unconfirmed: Unconfirmed,
+    /// The number of entities that share the traffic of the domain. The default is 1.
+    pub partitions: Option<u8>,
     /// The name of the site to which it connects. It is the same at every site. The default is the primary site.
     pub site: String,
 }
@@ -156,6 +166,13 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut Config
             let message = format!("{:?} is not the name of a domain", peer.name);
             errors.at(&format!("peer.{index}.name"), message, example);
         }
+        let path = format!("peer.{index}.partitions");
+        check_partitions(&path, peer.partitions, errors);
+        let needed =
+            peer.partitions.filter(|it| *it > 1).map_or(0, usize::from) * CONNECTIONS_PER_PARTITION_MIN;
+        if peer.connections_max.unwrap_or(*connections_max) < needed {
+            errors.at(&path, format!("needs {needed} connections"), "raise connections_max of this peer");
+        }
         if peer.tls == ListenerTls::None {
             errors.at(&format!("peer.{index}.tls"), "server connections require TLS", "leave it out");
         }
@@ -165,6 +182,13 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut Config
             true => errors.at(&path, "is needed, because federation.dns is false", "name a host and a port"),
             false => host_port(&path, &peer.address, "for example \"192.0.2.7:5269\"", errors),
         }
+    }
+}
+
+/// Checks the number of partitions of a peer or a component.
+pub(super) fn check_partitions(path: &str, partitions: Option<u8>, errors: &mut ConfigErrors) {
+    if partitions.is_some_and(|count| !(1..=PARTITIONS_MAX).contains(&count)) {
+        errors.at(path, format!("must be from 1 to {PARTITIONS_MAX}"), "leave it out for the default");
     }
 }
 

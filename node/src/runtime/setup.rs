@@ -147,6 +147,7 @@ fn component(component: &crate::config::Component) -> Component {
         secret: Default::default(),
         rights: component.rights.clone(),
         unconfirmed: component.unconfirmed,
+        partitions: component.partitions.unwrap_or(1),
         site: component.site.clone(),
     }
 }

@@ -358,6 +358,16 @@ fn domains_take_turns_in_a_queue_of_events_and_a_suspended_one_waits() {
     (0..100).chain([201, 100, 101]).for_each(|id| assert_eq!(next_event(&webhook), id.to_string()));
     tenant.act("resume");
     assert_eq!(next_event(&webhook), "200");
+
+    // An open request delays no other address of its queue.
+    let event = |user: &str| {
+        EVENTS.set(events::queue("shop", 0), &format!("b.test {user}@b.test {:016}", 1), &b"1".to_vec())
+    };
+    tenant.store(["v", "w"].into_iter().map(event));
+    let (mut open, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
+    assert_eq!(next_event(&webhook), "1");
+    open.set_nonblocking(true).unwrap();
+    assert_eq!(open.read_to_end(&mut vec![]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A domain that external components serve (XEP-0114): which connection gets a stanza, and what happens to stanzas when a
 //! connection is lost.
 
+mod relay;
 mod requests;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,7 +10,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
-use crate::machine::{Env, Machine, SessionRequest, SocketId, Step, ToSocket};
+use crate::machine::{Env, Machine, Order, SessionRequest, SocketId, Step, ToSocket};
 use crate::options::Unconfirmed;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use requests::Requests;
@@ -42,7 +43,10 @@ impl ComponentConnection {
 
 impl Protocol for ComponentConnection {
     type Change = RequestChange;
-    type Transient = ();
+    /// The earliest cluster time of the next query to the other partitions, in milliseconds.
+    type Transient = u64;
+
+    const HAS_OWN_CONNECTIONS: bool = false;
 
     fn apply(&mut self, change: RequestChange) {
         self.requests.apply(change);
@@ -59,15 +63,21 @@ impl Protocol for ComponentConnection {
         }
         // The socket repeats its request if the answer was lost in a failover.
         let known = domain.connections.iter().find(|connection| connection.socket == socket);
-        let sid = match known.or_else(|| domain.connections.iter().find(|it| !it.queue.is_attached())) {
+        let lost = domain.connections.iter().find(|it| !it.queue.is_attached());
+        // Other partitions repeat their stanzas themselves, so a queue that can have such stanzas is not continued.
+        let sid = match known.or(lost.filter(|it| it.holder.is_none() && domain.partitions(step) == 1)) {
             Some(connection) => connection.sid,
-            None if domain.connections.len() >= step.options.limits.resources_max => {
+            None if lost.is_none() && domain.connections.len() >= step.options.limits.resources_max => {
                 let text = "Too many connections serve this domain already.";
                 return step.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
             }
             None => domain.add(socket, Self::new(step.random), step),
         };
         let Some(sid) = domain.attach(sid, socket, step) else { return };
+        if let Some(opened) = domain.opened(sid) {
+            domain.tell_others(&opened, step);
+        }
+        domain.replace_lost(step);
         for message in step.features.component_greetings(step, domain.address.as_str()) {
             domain.write(sid, message, step);
         }
@@ -76,12 +86,10 @@ impl Protocol for ComponentConnection {
     fn send(domain: &mut Component, mut stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
         let asked_by = stanza.is_answer().then(|| domain.requesting_connection(&mut stanza)).flatten();
         let Some(sid) = asked_by.or_else(|| domain.connection_for(&stanza, step)) else {
+            domain.query_connections(step);
             return refuse(&stanza, Self::unavailable(&domain.address), step);
         };
-        if let Some(request) = Request::of(&stanza) {
-            domain.commit(Change::State(sid, RequestChange::Sent(request)), step);
-        }
-        domain.write(sid, stanza, step);
+        domain.send_on(sid, stanza, step);
     }
 
     fn answer(domain: &mut Component, sid: u64, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
@@ -113,7 +121,8 @@ impl Protocol for ComponentConnection {
         let settings = step.options.component(domain.address.as_str());
         let refuses = settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
         let unconfirmed = domain.unconfirmed(sid);
-        domain.refuse_unanswered(sid, &unconfirmed, step);
+        domain.announce_loss(sid, step);
+        domain.refuse_unanswered(sid, step);
         if domain.connections.iter().any(|other| other.sid != sid && other.queue.is_attached()) {
             domain.commit(Change::Removed(sid), step);
         } else if refuses {
@@ -130,6 +139,17 @@ impl Protocol for ComponentConnection {
         }
     }
 
+    fn give_up(domain: &mut Component, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+        domain.announce_loss(sid, step);
+        domain.refuse_all(sid, &Self::unavailable(&domain.address), step);
+    }
+
+    fn handle_order(domain: &mut Component, order: Order, step: &mut Step<'_, ExternalDomain<Self>>) {
+        if let Order::Partition(message) = order {
+            domain.handle_partition_message(*message, step);
+        }
+    }
+
     fn unavailable(domain: &BareJid) -> StanzaError {
         let text = format!("{domain} is not connected at the moment. Please try again later.");
         Condition::ServiceUnavailable.text(text).of_type(ErrorType::Wait)
@@ -137,6 +157,16 @@ impl Protocol for ComponentConnection {
 }
 
 impl Component {
+    /// Sends a stanza on a connection. The partition with the socket records a request, because it reads the answer.
+    fn send_on(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+        if self.connection(sid).is_some_and(|it| it.holder.is_none())
+            && let Some(request) = Request::of(&stanza)
+        {
+            self.commit(Change::State(sid, RequestChange::Sent(request)), step);
+        }
+        self.write(sid, stanza, step);
+    }
+
     /// The connection that waits for this answer. The answer gets the original id of the request.
     fn requesting_connection(&self, answer: &mut Stanza) -> Option<u64> {
         let (name, id) = answer.id.as_deref()?.split_once(ID_SEPARATOR)?;
@@ -146,7 +176,7 @@ impl Component {
     }
 
     /// The connection for a stanza: always the same one for two addresses. A lost connection gets stanzas only if there is no
-    /// other.
+    /// other. A socket of this partition comes before those of other partitions.
     fn connection_for(&self, stanza: &Stanza, env: &Env<'_>) -> Option<u64> {
         if let [only] = self.connections.as_slice() {
             return Some(only.sid);
@@ -155,7 +185,7 @@ impl Component {
         let weight = |connection: &&Connection<ComponentConnection>| {
             let mut hasher = DefaultHasher::new();
             (&pair, &connection.state.name).hash(&mut hasher);
-            (connection.queue.is_attached(), hasher.finish())
+            (connection.queue.is_attached(), connection.holder.is_none(), hasher.finish())
         };
         let chosen = self.connections.iter().max_by_key(weight)?;
         if env.now.0 > chosen.sid / 1_000 + REBALANCE_MILLIS {
@@ -167,14 +197,10 @@ impl Component {
         Some(self.connections.iter().find(has_some).unwrap_or(chosen).sid)
     }
 
-    fn refuse_unanswered(
-        &mut self,
-        sid: u64,
-        unconfirmed: &[Stanza],
-        step: &mut Step<'_, ExternalDomain<ComponentConnection>>,
-    ) {
+    fn refuse_unanswered(&mut self, sid: u64, step: &mut Step<'_, ExternalDomain<ComponentConnection>>) {
         let requests = self.connection(sid).map(|it| it.state.requests.all()).unwrap_or_default();
-        let unconfirmed: Vec<_> = unconfirmed.iter().filter_map(Request::of).collect();
+        let queue = self.connection(sid).into_iter().flat_map(|it| &it.queue.queue);
+        let unconfirmed: Vec<_> = queue.filter_map(|queued| Request::of(&queued.stanza)).collect();
         for request in requests.into_iter().filter(|request| !unconfirmed.contains(request)) {
             self.commit(Change::State(sid, RequestChange::Answered(request.clone())), step);
             let text = format!("{} was interrupted. It may have done what you requested.", self.address);

@@ -1,5 +1,8 @@
 //! The life cycle of a connection to an external domain, and its outgoing stanzas.
 
+use std::collections::BTreeMap;
+
+use super::partition::{self, Origin, PartitionMessage};
 use super::{Change, ExternalDomain, Protocol};
 use crate::machine::{ClusterTime, Env, Machine, SocketId, Step, ToSocket};
 use crate::sm_queue::{self, Detached};
@@ -27,7 +30,8 @@ impl<P: Protocol> ExternalDomain<P> {
     /// stanzas would otherwise look like repetitions.
     pub(crate) fn attach(&mut self, old: u64, socket: SocketId, step: &mut Step<'_, Self>) -> Option<u64> {
         let sid = if self.connection(old)?.socket == socket { old } else { self.next_sid(step) };
-        let jid = self.address.with_resource_str(&sid.to_string()).ok()?;
+        let jid =
+            partition::address(&self.address, self.partition).with_resource_str(&sid.to_string()).ok()?;
         self.commit(Change::Attached(old, sid, socket), step);
         self.connection(sid)?.queue.replay((sid, jid), socket, |queued| queued.stanza.clone(), step);
         Some(sid)
@@ -44,7 +48,13 @@ impl<P: Protocol> ExternalDomain<P> {
     /// Sends a stanza to the socket of a connection, if there is one, and queues it until the peer confirms it.
     pub(crate) fn write(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
-        connection.queue.send(&stanza, connection.socket, step);
+        if let Some(holder) = connection.holder.filter(|_| connection.queue.is_attached()) {
+            let origin =
+                Origin { partition: self.partition, sid, number: connection.queue.sent.wrapping_add(1) };
+            self.tell(holder, PartitionMessage::Relay(connection.socket, origin, stanza.clone()), step);
+        } else {
+            connection.queue.send(&stanza, connection.socket, step);
+        }
         let is_presence = |stanza: &Stanza| matches!(stanza.kind, Kind::Presence(_));
         // One login can send presence to thousands of contacts before there is a socket. So only its bytes have a limit.
         let presences = match connection.queue.missed() {
@@ -55,16 +65,33 @@ impl<P: Protocol> ExternalDomain<P> {
             Some(_) | None => 0,
         };
         self.commit(Change::Sent(sid, stanza, step.now), step);
-        let bytes_max = sm_queue::bytes_max(self.connections.len(), &step.options.limits);
+        let shares = if P::HAS_OWN_CONNECTIONS { usize::from(self.partitions(step)) } else { 1 };
+        let bytes_max = sm_queue::bytes_max(self.connections.len() * shares, &step.options.limits);
         if self.connection(sid).is_some_and(|it| it.queue.overflows(bytes_max, (presences, 0), step)) {
             self.overflowing.push(sid);
         }
     }
 
-    /// The stanzas of a connection that the peer has not confirmed.
+    /// The stanzas of a connection that the peer has not confirmed, without those of other partitions.
     pub(crate) fn unconfirmed(&self, sid: u64) -> Vec<Stanza> {
-        let queue = self.connection(sid).into_iter().flat_map(|connection| &connection.queue.queue);
-        queue.map(|queued| queued.stanza.clone()).collect()
+        let Some(connection) = self.connection(sid) else { return vec![] };
+        let (mut number, mut relayed) = (connection.queue.acked(), connection.relayed.iter().peekable());
+        let own = connection.queue.queue.iter().filter(|_| {
+            number = number.wrapping_add(1);
+            relayed.next_if(|it| it.0 == number).is_none()
+        });
+        own.map(|queued| queued.stanza.clone()).collect()
+    }
+
+    /// Removes the stanzas up to `h` from a queue, and informs the partitions of the relayed ones.
+    pub(super) fn confirm(&mut self, sid: u64, h: u32, step: &mut Step<'_, Self>) {
+        let Some(connection) = self.connection(sid) else { return };
+        let mut newest = BTreeMap::new();
+        newest.extend(connection.relayed_until(h).map(|origin| (origin.partition, origin)));
+        for (partition, origin) in newest {
+            self.tell(partition, PartitionMessage::Acked(origin), step);
+        }
+        self.commit(Change::Acked(sid, h), step);
     }
 
     /// Removes a connection, and answers its unconfirmed stanzas with an error.
@@ -84,7 +111,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Handles the loss of the selected sockets.
-    pub(super) fn handle_lost_sockets(
+    pub(crate) fn handle_lost_sockets(
         &mut self,
         is_gone: impl Fn(SocketId) -> bool,
         step: &mut Step<'_, Self>,
@@ -98,7 +125,12 @@ impl<P: Protocol> ExternalDomain<P> {
     pub(super) fn expire(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         if connection.queue.is_attached() {
-            step.socket(connection.socket, sm_queue::overflow());
+            let end = match sm_queue::overflow() {
+                // Only an interrupted socket reports its end to the holder.
+                ToSocket::End(why) if connection.holder.is_some() => ToSocket::Interrupt(why),
+                end => end,
+            };
+            step.socket(connection.socket, end);
         }
         P::give_up(self, sid, step);
     }

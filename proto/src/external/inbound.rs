@@ -34,7 +34,7 @@ impl<P: Protocol> ExternalDomain<P> {
             SmEvent::AckRequested(number) => queue.acknowledge(number, socket, step),
             SmEvent::Acked(h) => match queue.newly_acked(h) {
                 Ok(0) => {}
-                Ok(_) => self.commit(Change::Acked(sid, h), step),
+                Ok(_) => self.confirm(sid, h, step),
                 Err(AckTooHigh) => {
                     step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, queue.sent)));
                     self.refuse_all(sid, &P::unavailable(&self.address), step);
@@ -70,6 +70,7 @@ impl<P: Protocol> ExternalDomain<P> {
         if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
+        self.budgets.shares = self.partitions(step);
         match step.features.filter_external(step, &mut self.budgets, &mut stanza) {
             Verdict::Pass => step.route(stanza),
             Verdict::Drop => {}

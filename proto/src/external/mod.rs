@@ -1,10 +1,13 @@
 //! The machine that remote domains and components share: a domain outside this server, and its connections.
 //!
 //! Each connection has an [`SmQueue`]. So stanzas for the domain are delivered in order, survive the death of a node, and
-//! wait for a while when the connection is lost. All stanzas from and to the domain pass here.
+//! wait for a while when the connection is lost. Each stanza from or to the domain passes the machine of a [`partition`].
 
 mod connections;
 mod inbound;
+pub mod partition;
+
+use std::collections::VecDeque;
 
 use jid::BareJid;
 use serde::de::DeserializeOwned;
@@ -16,6 +19,7 @@ use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 
 pub(crate) use connections::refuse;
+use partition::Origin;
 
 /// The rules for one type of connection. The implementing type is the state that each such connection has.
 pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
@@ -23,6 +27,9 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
     /// State of the domain that is not replicated.
     type Transient: Clone + Default + Send;
+
+    /// Whether each partition has only its own connections. The partitions then divide the memory limit of the queues.
+    const HAS_OWN_CONNECTIONS: bool;
 
     /// Applies a change.
     fn apply(&mut self, change: Self::Change);
@@ -62,20 +69,17 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     );
 
     /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
-    fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
-        domain.refuse_all(sid, &Self::unavailable(&domain.address), step);
-    }
+    fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>);
 
     /// The error for a sender whose stanza did not reach the domain.
     fn unavailable(domain: &BareJid) -> StanzaError;
 
     /// Handles an order.
     fn handle_order(
-        _domain: &mut ExternalDomain<Self>,
-        _order: Order,
-        _step: &mut Step<'_, ExternalDomain<Self>>,
-    ) {
-    }
+        domain: &mut ExternalDomain<Self>,
+        order: Order,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    );
 
     /// The domain has a new owner.
     fn on_takeover(_domain: &mut ExternalDomain<Self>, _step: &mut Step<'_, ExternalDomain<Self>>) {}
@@ -87,6 +91,8 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
 pub struct ExternalDomain<P: Protocol> {
     /// The domain.
     pub address: BareJid,
+    /// The number of this partition.
+    pub partition: u8,
     /// Its connections, including those that are lost or being made.
     pub connections: Vec<Connection<P>>,
     /// The greatest number given to a connection so far.
@@ -112,6 +118,22 @@ pub struct Connection<P> {
     pub queue: SmQueue,
     /// The state that its protocol adds.
     pub state: P,
+    /// The other partition that has the socket, and relays the stanzas of this queue.
+    pub holder: Option<u8>,
+    /// The queued stanzas that belong to other partitions, with their numbers in this queue.
+    relayed: VecDeque<(u32, Origin)>,
+}
+
+impl<P> Connection<P> {
+    /// Whether the connection is established, and its socket belongs to this partition.
+    pub fn has_socket(&self) -> bool {
+        self.holder.is_none() && self.queue.is_attached()
+    }
+
+    /// The origins of the relayed stanzas up to this number.
+    fn relayed_until(&self, h: u32) -> impl Iterator<Item = Origin> {
+        self.relayed.iter().take_while(move |it| !sm_queue::is_ahead(it.0, h)).map(|it| it.1)
+    }
 }
 
 /// Records of the log of an [`ExternalDomain`]. The first field is the number of a connection. Variants are only appended.
@@ -136,6 +158,10 @@ pub enum Change<P: Protocol> {
     State(u64, P::Change),
     /// A stanza was refused. The change only replicates its idempotency key.
     InputRecorded,
+    /// The socket belongs to this other partition.
+    HeldBy(u64, u8),
+    /// The last stanza in the queue belongs to another partition.
+    Relayed(u64, Origin),
 }
 
 impl<P: Protocol> Machine for ExternalDomain<P> {
@@ -144,7 +170,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 
     fn new(address: BareJid) -> Self {
         Self {
-            address,
+            address: address.to_domain(),
+            partition: partition::number(&address),
             connections: vec![],
             sid_last: 0,
             transient: P::Transient::default(),
@@ -187,7 +214,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         match change {
             Change::Added(sid, socket, state) => {
                 self.sid_last = sid;
-                self.connections.push(Connection { sid, socket, queue: SmQueue::default(), state });
+                let (queue, relayed) = (SmQueue::default(), VecDeque::new());
+                self.connections.push(Connection { sid, socket, queue, state, holder: None, relayed });
             }
             Change::Removed(sid) => self.connections.retain(|connection| connection.sid != sid),
             Change::Attached(old, sid, socket) => {
@@ -208,12 +236,20 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                     connection.queue.push(UnackedStanza { stanza, at, copy_group: 0, offline_id: 0 })
                 });
             }
-            Change::Acked(sid, h) => self.change(sid, |connection| drop(connection.queue.trim(h))),
+            Change::Acked(sid, h) => self.change(sid, |connection| {
+                connection.queue.trim(h);
+                let confirmed = connection.relayed_until(h).count();
+                connection.relayed.drain(..confirmed);
+            }),
             Change::InboundHandled(sid, number) => {
                 self.change(sid, |connection| connection.queue.set_inbound_handled(number))
             }
             Change::State(sid, change) => self.change(sid, |connection| connection.state.apply(change)),
             Change::InputRecorded => {}
+            Change::HeldBy(sid, holder) => self.change(sid, |connection| connection.holder = Some(holder)),
+            Change::Relayed(sid, origin) => {
+                self.change(sid, |it| it.relayed.push_back((it.queue.sent, origin)))
+            }
         }
     }
 
@@ -255,7 +291,7 @@ impl<P: Protocol> ExternalDomain<P> {
         self.connections.iter().map(|connection| connection.queue.queue.len()).sum()
     }
 
-    fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<u64> {
+    pub(crate) fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<u64> {
         self.connections.iter().filter(|it| is_wanted(it)).map(|connection| connection.sid).collect()
     }
 

@@ -128,6 +128,8 @@ pub enum Order {
     Relocate,
     /// The archive of the account or room can exceed a limit: remove its oldest messages.
     CheckArchive,
+    /// A message of another partition of this external domain.
+    Partition(Box<crate::external::partition::PartitionMessage>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

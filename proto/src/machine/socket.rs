@@ -20,7 +20,7 @@ pub struct SocketId {
 pub struct Connect {
     /// The local domain.
     pub from: Box<str>,
-    /// The remote domain.
+    /// The [address](crate::external::partition::address) of the partition of the remote domain.
     pub to: BareJid,
     /// A connection was lost a moment ago, so this one is delayed.
     pub is_reconnect: bool,

@@ -1,6 +1,6 @@
 //! A domain that another server serves (RFC 6120 §10.4).
 //!
-//! For each local domain that sends to it there is one connection, which the owner of this machine makes. Stanzas wait
+//! For each local domain that sends to it, each partition has one connection, which its owner makes. Stanzas wait
 //! until it is ready. The other server sends on connections that it has made itself. Nothing is sent on those, unless
 //! both sides agreed to use one connection for both directions (XEP-0288).
 
@@ -9,6 +9,7 @@ mod budget;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use crate::external::partition::{self, PartitionMessage};
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
 use crate::machine::{
     ClusterTime, Connect, Effect, Env, Machine, Order, SessionRequest, SocketId, Step, ToSocket, Unreachable,
@@ -17,6 +18,7 @@ use crate::options::RemoteKind;
 use crate::session::budget::Budget;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
+pub use budget::Usage;
 
 /// A placeholder for the socket while a connection is being made.
 const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
@@ -46,6 +48,10 @@ pub struct ServerLimits {
     failures: Vec<(ClusterTime, Unreachable)>,
     /// The bytes and the stanzas that the domain may still send.
     budget: Budget,
+    /// Our requests minus their answers, in all partitions. It is negative if several partitions have counted the same request.
+    open_requests: i64,
+    /// The traffic that the other partitions do not know yet.
+    unreported: Usage,
 }
 
 impl Direction {
@@ -61,6 +67,8 @@ impl Direction {
 impl Protocol for Direction {
     type Change = Self;
     type Transient = ServerLimits;
+
+    const HAS_OWN_CONNECTIONS: bool = true;
 
     fn apply(&mut self, direction: Self) {
         *self = direction;
@@ -91,6 +99,7 @@ impl Protocol for Direction {
         }
         let Some(local) = stanza.from.as_ref().map(|from| from.domain().as_str()) else { return };
         if let Some(sid) = domain.connection_from(local).map(|connection| connection.sid) {
+            domain.count_request(&stanza, step);
             return domain.write(sid, stanza, step);
         }
         let failures = &mut domain.transient.failures;
@@ -101,6 +110,7 @@ impl Protocol for Direction {
         let sid = domain.add(NO_SOCKET, Self::Outbound(local.into()), step);
         domain.detach(sid, step);
         domain.connect(local, false, step);
+        domain.count_request(&stanza, step);
         domain.write(sid, stanza, step);
     }
 
@@ -166,6 +176,11 @@ impl Protocol for Direction {
     }
 
     fn handle_order(domain: &mut RemoteDomain, order: Order, step: &mut Step<'_, ExternalDomain<Self>>) {
+        if let Order::Partition(message) = &order
+            && let PartitionMessage::Usage(usage) = &**message
+        {
+            domain.charge_reported(usage, step);
+        }
         if let Order::Unreachable(failure) = order
             && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
         {
@@ -219,8 +234,8 @@ impl RemoteDomain {
                 return Err(Condition::Conflict.text("There is a connection between these domains already."));
             }
         }
-        if self.connections.len()
-            >= step.options.federation.rules().rule_for(self.address.as_str()).connections_max
+        if (self.connections.len() + 1) * usize::from(self.partitions(step))
+            > step.options.federation.rules().rule_for(self.address.as_str()).connections_max
         {
             return Err(
                 Condition::ResourceConstraint.text("There are too many connections between these servers.")
@@ -238,7 +253,7 @@ impl RemoteDomain {
     fn connect(&self, local: &str, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
         step.out.effects.push(Effect::Connect(Connect {
             from: local.into(),
-            to: self.address.clone(),
+            to: partition::address(&self.address, self.partition),
             is_reconnect,
         }));
     }

@@ -266,7 +266,8 @@ impl Machine for Session {
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
             Input::Shutdown => self.end_if_inactive(step),
             Input::Order(Order::CheckArchive) if self.exists => crate::archive::check_limits(self, step),
-            Input::Order(Order::Unreachable(_) | Order::CheckArchive) | Input::Outbox(_) => {}
+            Input::Order(Order::Unreachable(_) | Order::Partition(_) | Order::CheckArchive)
+            | Input::Outbox(_) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

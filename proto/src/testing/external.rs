@@ -6,7 +6,7 @@ use jid::BareJid;
 
 use super::{Client, Replicated, World, counted, env, load};
 use crate::component::Component;
-use crate::external::{ExternalDomain, Protocol};
+use crate::external::{ExternalDomain, Protocol, partition};
 use crate::machine::{ClusterTime, Effect, Input, Machine, SessionRequest};
 use crate::remote_domain::{Direction, RemoteDomain};
 
@@ -61,13 +61,14 @@ impl World {
 
     /// Whether the address is a domain of another server or of a component.
     pub(super) fn is_external(&self, address: &BareJid) -> bool {
-        address.node().is_none() && self.options.host(address.as_str()).is_none()
+        (address.node().is_none() || partition::number(address) > 0)
+            && self.options.host(address.domain().as_str()).is_none()
     }
 
     /// Passes an input to the machine of such a domain. `None` stands for its timer.
     pub(super) fn external_step(&mut self, address: BareJid, input: Option<Input>) {
         let mut all = std::mem::take(&mut self.external);
-        match self.options.component(address.as_str()) {
+        match self.options.component(address.domain().as_str()) {
             Some(_) => self.step_in(&mut all.components, address, input),
             None => self.step_in(&mut all.servers, address, input),
         }
@@ -96,6 +97,7 @@ impl World {
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Connect(connect) => self.connects.push(connect),
+                Effect::Order(to, order) => self.order(to, order),
                 _ => panic!("not for external domains"),
             }
         }

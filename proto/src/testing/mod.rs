@@ -406,7 +406,8 @@ impl World {
         } else if to.node().is_some() && self.options.conference(domain).is_some() {
             self.events.push_back(Event::Room(to.to_bare(), room::Input::Stanza(stanza)));
         } else if self.options.remote(domain).is_some() {
-            self.events.push_back(Event::Session(to.to_domain(), machine::Input::Stanza(stanza)));
+            let entity = crate::external::partition::entity_for(&to, Some(&stanza), &self.options);
+            self.events.push_back(Event::Session(entity, machine::Input::Stanza(stanza)));
         } else {
             self.outside.push(stanza);
         }

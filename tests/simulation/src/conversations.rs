@@ -6,6 +6,7 @@ mod guests;
 mod impaired;
 mod limits;
 mod outages;
+mod partitions;
 mod pubsub;
 mod sleep;
 

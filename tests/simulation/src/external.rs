@@ -58,6 +58,15 @@ pub fn configure(options: &mut Options) {
     options.federation = Federation::new(Rules { peers: vec![peer], ..Rules::default() });
 }
 
+/// Gives both this number of partitions.
+pub fn set_partitions(options: &mut Options, partitions: u8) {
+    options.components[0].partitions = partitions;
+    let mut rules = Rules::clone(&options.federation.rules());
+    rules.peers[0].rule.partitions = partitions;
+    rules.peers[0].rule.connections_max *= usize::from(partitions);
+    options.federation.replace(rules);
+}
+
 /// Starts both. They write to the first `clients` accounts.
 pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, rng: &mut Rng) {
     let sessions = Rc::new(Cell::new(0));

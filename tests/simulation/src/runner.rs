@@ -88,6 +88,8 @@ pub struct Script {
     pub two_versions: bool,
     /// A component and the server of another domain exchange messages with the clients.
     pub external: bool,
+    /// The number of partitions of both. 0 keeps the default.
+    pub partitions: u8,
     /// The number of further clients that send stanzas of all kinds, and look only for duplicates.
     pub probes: usize,
     /// Kinds of entities besides the built-in ones.
@@ -132,6 +134,9 @@ pub(crate) fn simulate<F: Future + 'static>(
             clock_ahead: Duration::ZERO,
         };
         let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
+        if script.partitions > 0 {
+            nodes.configure(|options| external::set_partitions(options, script.partitions));
+        }
         clusters.borrow_mut().push(nodes.clone());
         direct(FaultTargets { nodes, network, store, history }, script, rng)
     })

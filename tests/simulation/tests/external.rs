@@ -27,9 +27,14 @@ fn hold(histories: impl Iterator<Item = (u64, Script)>) {
 fn no_acknowledged_message_is_lost_when_a_node_dies_or_leaves() {
     let faults =
         (0..3).flat_map(|node| [Fault::Kill(node, false), Fault::Kill(node, true), Fault::Drain(node)]);
-    hold((0..).zip(faults.map(|fault| {
+    hold((0..).zip(faults.flat_map(|fault| {
         let act = ScheduledFault { at: Duration::from_secs(1), lasts: Duration::from_secs(6), fault };
-        Script { nodes: Some(3), acts: Some(vec![act]), ..Script::default() }
+        [1, 4].map(|partitions| Script {
+            nodes: Some(3),
+            acts: Some(vec![act.clone()]),
+            partitions,
+            ..Script::default()
+        })
     })));
 }
 
@@ -37,5 +42,8 @@ fn no_acknowledged_message_is_lost_when_a_node_dies_or_leaves() {
 fn invariants_hold_under_random_faults() {
     let seeds =
         number("SEED").inspect(|_| aloud()).map_or(0..number("SEEDS").unwrap_or(40), |seed| seed..seed + 1);
-    hold(seeds.map(|seed| (seed, Script { paired: seed % 4 == 3, ..Script::default() })));
+    let partitions = |seed: u64| if seed % 3 == 2 { 4 } else { 1 };
+    hold(seeds.map(|seed| {
+        (seed, Script { paired: seed % 4 == 3, partitions: partitions(seed), ..Script::default() })
+    }));
 }

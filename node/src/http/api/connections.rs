@@ -201,7 +201,8 @@ async fn peers(
             });
             peer.connections += status.connections;
             peer.queued += status.queued;
-            peer.queued_since = peer.queued_since.or(status.oldest.map(|at| at.0 / 1_000));
+            peer.queued_since =
+                peer.queued_since.into_iter().chain(status.oldest.map(|at| at.0 / 1_000)).min();
             let error =
                 status.error.map(|it| LastError { at: it.at.0 / 1_000, node: node.clone(), text: it.text });
             peer.error = peer.error.take().max(error);

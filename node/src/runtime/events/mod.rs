@@ -7,11 +7,13 @@
 mod redis_stream;
 mod webhook;
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
+use futures_util::{StreamExt, stream};
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Next, Singleton};
@@ -36,6 +38,8 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
 const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The number of events in one read.
 const PAGE: usize = 100;
+/// The number of addresses of one queue whose events a webhook gets at the same time.
+const REQUESTS_PER_QUEUE_MAX: usize = 8;
 
 muster_metrics::declare! {
     Counter muster_events_sent_total(receiver): "Events that programs have accepted, by receiver.";
@@ -85,6 +89,12 @@ impl Receiver {
         }
     }
 
+    /// Whether the events of two adjacent fields must be sent in order. A stream takes a whole page in one batch.
+    fn is_ordered(&self, one: &str, next: &str) -> bool {
+        matches!(self, Self::RedisStream(_))
+            || parse_field(one).map(|it| it.0) == parse_field(next).map(|it| it.0)
+    }
+
     /// Sends events and waits until they are accepted.
     async fn send(&self, events: &[Event]) -> Result<(), String> {
         match self {
@@ -123,10 +133,10 @@ fn send_all(system: &System, receiver: Arc<Receiver>) {
     let names = move |_: &System| names.clone();
     system.on_owner_of_each(TASK, names, move |system, name| {
         let (receiver, queue) = (receiver.clone(), queues[&name].clone());
-        let (mut retries, mut positions) = (RetrySchedule::default(), Positions::new());
+        let (retries, mut positions) = (RetrySchedule::default(), Positions::new());
         async move || {
             let previous = std::mem::take(&mut positions);
-            positions = send_round(&system, &receiver, &queue, previous, &mut retries).await?;
+            positions = send_round(&system, &receiver, &queue, previous, &retries).await?;
             Ok(if positions.is_empty() { Next::Interval } else { Next::After(Duration::ZERO) })
         }
     });
@@ -137,17 +147,17 @@ type Positions = HashMap<String, String>;
 
 /// The backoff of each address with a refused event: the number of attempts, and the time of the next attempt.
 #[derive(Default)]
-struct RetrySchedule(HashMap<String, (u32, Instant)>);
+struct RetrySchedule(RefCell<HashMap<String, (u32, Instant)>>);
 
 impl RetrySchedule {
     fn is_in_backoff(&self, address: &str) -> bool {
-        self.0.get(address).is_some_and(|(_, until)| *until > Instant::now())
+        self.0.borrow().get(address).is_some_and(|(_, until)| *until > Instant::now())
     }
 
-    fn record_failure(&mut self, address: &str) -> Duration {
-        let attempts = self.0.get(address).map_or(0, |(attempts, _)| *attempts);
+    fn record_failure(&self, address: &str) -> Duration {
+        let attempts = self.0.borrow().get(address).map_or(0, |(attempts, _)| *attempts);
         let wait = Duration::from_secs(1 << attempts.min(9)).min(RETRY_TIME_MAX);
-        self.0.insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
+        self.0.borrow_mut().insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
         wait
     }
 }
@@ -158,7 +168,7 @@ async fn send_round(
     receiver: &Receiver,
     queue: &str,
     mut previous: Positions,
-    retries: &mut RetrySchedule,
+    retries: &RetrySchedule,
 ) -> Result<Positions, StoreError> {
     let (mut following, mut next) = (FieldRange { limit: 1, ..FieldRange::default() }, Positions::new());
     while let Some(first) = EVENTS.names(queue, following.clone()).read(&*system.storage()).await?.pop() {
@@ -181,25 +191,45 @@ async fn send_turn(
     receiver: &Receiver,
     queue: &str,
     mut range: FieldRange,
-    retries: &mut RetrySchedule,
+    retries: &RetrySchedule,
 ) -> Result<Option<String>, StoreError> {
     let mut has_sent = false;
     while !has_sent {
         let fields = EVENTS.names(queue, range.clone()).read(&*system.storage()).await?;
-        for fields in fields.chunks(receiver.batch_size()) {
-            let events = read(system, queue, fields, retries).await?;
-            if !events.is_empty() {
-                send(system, receiver, queue, events, retries).await?;
-                has_sent = true;
-            }
+        let sequences = fields.chunk_by(|one, next| receiver.is_ordered(one, next));
+        let sends: Vec<_> = sequences.map(|it| send_in_order(system, receiver, queue, it, retries)).collect();
+        // An error cancels no open request, which could then arrive after a later event.
+        let results: Vec<_> = stream::iter(sends).buffer_unordered(REQUESTS_PER_QUEUE_MAX).collect().await;
+        for result in results {
+            has_sent |= result?;
         }
         let Some(last) = fields.get(PAGE - 1) else { return Ok(None) };
         // The later events of an address must not pass its refused ones.
-        let is_refused = parse_field(last).is_some_and(|(address, _)| retries.0.contains_key(address));
+        let is_refused =
+            parse_field(last).is_some_and(|(address, _)| retries.0.borrow().contains_key(address));
         let skipped = last.rsplit_once(' ').filter(|_| is_refused);
         range.after = skipped.map_or_else(|| last.clone(), |(address, _)| format!("{address}!"));
     }
     Ok(Some(range.after))
+}
+
+/// Sends events one batch after the other. Returns whether there was an attempt.
+async fn send_in_order(
+    system: &System,
+    receiver: &Receiver,
+    queue: &str,
+    fields: &[String],
+    retries: &RetrySchedule,
+) -> Result<bool, StoreError> {
+    let mut has_sent = false;
+    for fields in fields.chunks(receiver.batch_size()) {
+        let events = read(system, queue, fields, retries).await?;
+        if !events.is_empty() {
+            send(system, receiver, queue, events, retries).await?;
+            has_sent = true;
+        }
+    }
+    Ok(has_sent)
 }
 
 /// Reads events, except those of addresses in backoff.
@@ -230,14 +260,14 @@ async fn send(
     receiver: &Receiver,
     queue: &str,
     events: Vec<Event>,
-    retries: &mut RetrySchedule,
+    retries: &RetrySchedule,
 ) -> Result<(), StoreError> {
     let name = receiver.name();
     let is_done: &dyn Fn(&Event) -> bool = match receiver.send(&events).await {
         Ok(()) => {
             muster_events_sent_total(name.to_owned()).increment(events.len() as u64);
             for event in &events {
-                retries.0.remove(&event.address);
+                retries.0.borrow_mut().remove(&event.address);
             }
             &|_| true
         }

@@ -8,13 +8,16 @@ use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
 
-use super::{Event, RESPONSE_TIME_MAX};
+use super::{Event, REQUESTS_PER_QUEUE_MAX, RESPONSE_TIME_MAX};
 use crate::config;
 use crate::runtime::http_client::{HttpClient, Limits};
 
 /// Only the status of an answer is read.
-const LIMITS: Limits =
-    Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: QUEUES as usize };
+const LIMITS: Limits = Limits {
+    time_max: RESPONSE_TIME_MAX,
+    body_bytes_max: 0,
+    requests_max: QUEUES as usize * REQUESTS_PER_QUEUE_MAX,
+};
 
 pub(super) struct Webhook {
     pub(super) name: String,

@@ -15,7 +15,7 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 const JOIN: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
 
 /// Passes on the stanzas that the other server receives.
-async fn listen(scene: FaultTargets, stanzas: UnboundedSender<Element>) {
+pub(super) async fn listen(scene: FaultTargets, stanzas: UnboundedSender<Element>) {
     loop {
         let mut connection = Connection::new(scene.network.accept(OUTSIDE, Port::Servers).await);
         let stanzas = stanzas.clone();

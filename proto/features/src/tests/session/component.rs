@@ -176,3 +176,39 @@ fn a_new_connection_does_not_overtake_another_one() {
     let (to_one, to_other) = (world.hears(one).len(), world.hears(other).len());
     assert!(to_one > 0 && to_other > 0 && to_one + to_other == 20, "{to_one} {to_other}");
 }
+
+/// Sixteen senders write one message each.
+fn crowd_calls(world: &mut World, id: u32) {
+    for user in 0..16 {
+        world.arrives(&format!("<message from='u{user}@capulet.lit' to='{GATEWAY}' id='{id}'/>"));
+    }
+}
+
+#[test]
+fn one_connection_serves_all_partitions_and_the_next_gets_the_unconfirmed_stanzas_in_order() {
+    let mut world = world();
+    world.options.components[0].partitions = 4;
+    let first = component(&mut world);
+    crowd_calls(&mut world, 1);
+    crowd_calls(&mut world, 2);
+    assert_eq!(world.hears(first).len(), 32);
+    world.acks(first, 16);
+    world.leaves(first);
+    crowd_calls(&mut world, 3);
+    assert!(world.component(GATEWAY).unwrap().unconfirmed_count() < 32, "other partitions have the rest");
+    let second = world.connect_component(&format!("partition-2@{GATEWAY}"));
+    let mut heard = world.hears(second);
+    heard.sort_by_key(|stanza| stanza.from.as_ref().map(ToString::to_string));
+    assert_eq!(ids(heard).concat(), "23".repeat(16));
+}
+
+#[test]
+fn an_answer_reaches_the_asking_connection_in_any_partition() {
+    let mut world = world();
+    world.options.components[0].partitions = 2;
+    for link in [component(&mut world), world.connect_component(&format!("partition-1@{GATEWAY}"))] {
+        let ping = "<ping xmlns='urn:xmpp:ping'/>";
+        world.says(link, &format!("<iq type='get' id='p' from='{GATEWAY}' to='capulet.lit'>{ping}</iq>"));
+        assert_eq!(ids(world.hears(link)), ["p"]);
+    }
+}

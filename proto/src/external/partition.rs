@@ -1,0 +1,108 @@
+//! The partitions of an external domain. Each is an entity with a slot of its own, so a busy domain uses many nodes.
+//!
+//! The bare address of a sender selects the partition, which keeps the order of that sender's stanzas. Each socket belongs
+//! to one partition. The number of partitions is a setting, because the peer must accept several connections.
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::{ExternalDomain, Protocol};
+use crate::machine::{Effect, Env, Order, SocketId, Step};
+use crate::options::Options;
+use crate::remote_domain::Usage;
+use crate::stanza::Stanza;
+
+/// The greatest number of partitions of one domain.
+pub const PARTITIONS_MAX: u8 = 64;
+/// The localpart of a partition's address, before its number. Partition 0 has the address of the domain.
+const PREFIX: &str = "partition-";
+
+/// A message between two partitions of one domain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PartitionMessage {
+    /// The traffic of another server since the last report.
+    Usage(Usage),
+    /// This partition has the socket of a component's connection with this name.
+    Opened(u8, SocketId, Box<str>),
+    /// The connection of this socket is lost.
+    Closed(SocketId),
+    /// This partition knows no connection, and asks for [`Self::Opened`].
+    Query(u8),
+    /// Write this stanza to this socket.
+    Relay(SocketId, Origin, Stanza),
+    /// The peer has confirmed the relayed stanzas up to this one.
+    Acked(Origin),
+}
+
+/// The place of a relayed stanza in the partition of its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The partition.
+    pub partition: u8,
+    /// The number of the connection there.
+    pub sid: u64,
+    /// The number of the stanza in the queue of that connection.
+    pub number: u32,
+}
+
+/// The number of partitions of the domain of an address: at least 1.
+fn count(address: &Jid, options: &Options) -> u8 {
+    let domain = address.domain().as_str();
+    match options.component(domain) {
+        Some(component) => component.partitions.max(1),
+        None => options.federation.rules().rule_for(domain).partitions.max(1),
+    }
+}
+
+/// Selects a partition by the FNV-1a hash of a key, which is the same in all builds.
+fn select(key: &[u8], count: u8) -> u8 {
+    let add = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    let hash = key.iter().fold(0x811c_9dc5, add);
+    u8::try_from((hash ^ (hash >> 16)) % u32::from(count)).unwrap_or_default()
+}
+
+/// The address of the entity of a partition.
+pub fn address(domain: &Jid, partition: u8) -> BareJid {
+    if partition == 0 {
+        return domain.to_domain();
+    }
+    BareJid::stored(&format!("{PREFIX}{partition}@{}", domain.domain().as_str()))
+        .unwrap_or_else(|_| domain.to_domain())
+}
+
+/// The partition that has this [`address`]; 0 for any other address.
+pub fn number(entity: &Jid) -> u8 {
+    let number = entity.node().and_then(|node| node.as_str().strip_prefix(PREFIX)?.parse::<u8>().ok());
+    number.filter(|number| *number < PARTITIONS_MAX).unwrap_or(0)
+}
+
+/// The entity that takes a stanza for an external address. Without a stanza, `to` names the partition.
+pub fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> BareJid {
+    let of_sender = |from: &Jid| select(from.as_bare_str().as_bytes(), count(to, options));
+    address(to, stanza.map_or_else(|| number(to), |stanza| stanza.from.as_ref().map_or(0, of_sender)))
+}
+
+/// The partition of a connection that the peer has opened.
+pub fn of_socket(domain: &Jid, socket: SocketId, options: &Options) -> u8 {
+    select([socket.node, socket.number].map(u64::to_le_bytes).as_flattened(), count(domain, options))
+}
+
+impl<P: Protocol> ExternalDomain<P> {
+    /// The number of partitions of this domain.
+    pub(crate) fn partitions(&self, env: &Env<'_>) -> u8 {
+        count(&self.address, env.options)
+    }
+
+    /// Sends a message to another partition. Messages between two partitions keep their order.
+    pub(crate) fn tell(&self, partition: u8, message: PartitionMessage, step: &mut Step<'_, Self>) {
+        let order = Order::Partition(Box::new(message));
+        step.out.effects.push(Effect::Order(address(&self.address, partition), order));
+    }
+
+    /// Sends a message to all other partitions.
+    pub(crate) fn tell_others(&self, message: &PartitionMessage, step: &mut Step<'_, Self>) {
+        for other in (0..self.partitions(step)).filter(|other| *other != self.partition) {
+            self.tell(other, message.clone(), step);
+        }
+    }
+}
