@@ -8,6 +8,7 @@ mod limits;
 mod outages;
 mod partitions;
 mod pubsub;
+mod replication;
 mod sleep;
 
 use std::time::Duration;
