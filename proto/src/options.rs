@@ -178,6 +178,8 @@ pub struct Component {
     pub rights: Rights,
     /// The policy for stanzas that a lost connection has not confirmed.
     pub unconfirmed: Unconfirmed,
+    /// The number of [partitions](crate::external::partition). 0 counts as 1.
+    pub partitions: u8,
     /// The name of the site to which it connects. Empty or unknown: the primary site.
     pub site: String,
 }
@@ -311,6 +313,8 @@ crate::with_defaults! {
 
         /// Occupants of one room.
         pub room_occupants_max: usize = 2_000,
+        /// Occupants who enter a room beyond this number exchange no presence with others.
+        pub room_presence_occupants_max: usize = 2_100,
         /// Affiliations (owners, admins, members, outcasts) of one room.
         pub room_affiliations_max: usize = 5_000,
         /// Messages in the history of one room.

@@ -2,13 +2,16 @@
 //! another owner.
 //!
 //! The new owner also gets the number of the last stanza that was written to the client, and sends the rest.
+//! It gets the client's last acknowledgement too, which its replica can lack.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use actix::Context;
 use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::component::Component;
+use muster_proto::external::partition;
 use muster_proto::machine::{Input, SessionRequest, SocketId};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Session, SmEvent};
@@ -120,6 +123,14 @@ fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
 }
 
 impl Socket {
+    /// The address of the entity of this connection, which has authenticated as `account`.
+    pub(super) fn entity_address<'a>(&self, account: &'a BareJid) -> Cow<'a, BareJid> {
+        match self.partition {
+            0 => Cow::Borrowed(account),
+            number => Cow::Owned(partition::address(account, number)),
+        }
+    }
+
     /// Sends an input to the entity that this connection belongs to.
     pub(super) fn call_entity(&self, address: &BareJid, input: Input, delivery: DeliveryContext) {
         let kind = match self.listener.profile {
@@ -127,11 +138,16 @@ impl Socket {
             Profile::Server => RemoteDomain::ID,
             Profile::Component => Component::ID,
         };
-        self.context.call(kind, address, Call::Input(input, delivery));
+        self.context.call(kind, &self.entity_address(address), Call::Input(input, delivery));
     }
 
     /// Requests a session.
     pub(super) fn request_session(&mut self, request: SessionRequest) {
+        if let Some(domain) = self.stream.account().filter(|_| !self.stream.is_client()) {
+            let dialled = self.attempt.as_ref().and_then(|attempt| attempt.partition());
+            self.partition =
+                dialled.unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options));
+        }
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);
@@ -154,8 +170,30 @@ impl Socket {
         }
     }
 
-    /// Sends an event to the session, which confirms it.
+    /// Whether the event is a client's acknowledgement that needs no confirmation, because [`Self::owner_lost`] repeats it.
+    ///
+    /// It must cover all written stanzas. The stream drops repetitions, so a client cannot evade the window.
+    /// No event may be unconfirmed, because the confirmation would also release that event.
+    fn is_complete_ack(&self, event: &SessionEvent) -> bool {
+        matches!(event, SessionEvent::SmEvent(SmEvent::Acked(h)) if Some(*h) == self.stream.last_written())
+            && self.events_sent == self.events_handled
+            && self.stream.is_client()
+    }
+
+    /// Sends an acknowledgement of the client that the session does not confirm.
+    fn send_ack(&self, h: Option<u32>) {
+        if let (Some(h), Some(sid), Some(account)) = (h, self.sid, self.stream.account()) {
+            let input = Input::SmEvent { sid: sid.get(), socket: self.id, event: SmEvent::Acked(h) };
+            self.call_entity(account, input, DeliveryContext::default());
+        }
+    }
+
+    /// Sends an event to the session, and keeps it for the next owner.
     pub(super) fn send_event(&mut self, event: SessionEvent) {
+        if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
+            self.read_rate.element(clock::now());
+            return self.send_ack(self.stream.last_written());
+        }
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
         self.events_sent += 1;
         match event.stanza() {
@@ -234,7 +272,8 @@ impl Socket {
         if self.sid.is_some() {
             self.count_death();
             self.reattach();
-            return self.resend(ctx);
+            self.resend(ctx);
+            return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()));
         }
         self.send_session_request(None);
     }

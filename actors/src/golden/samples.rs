@@ -2,6 +2,7 @@
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
+use muster_proto::external::partition::{Origin, PartitionMessage};
 use muster_proto::external::{self, Protocol};
 use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
@@ -34,6 +35,7 @@ use super::Record;
 use crate::completion::IdempotencyKey;
 use crate::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
 use crate::kinds::EntityKind;
+use crate::message::batch::{Acks, Batch};
 use crate::message::body::DecodedBody;
 use crate::message::{Attempt, LostState, NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
@@ -109,6 +111,8 @@ pub(super) fn writes() -> Vec<Write> {
     ]
 }
 
+const ORIGIN: Origin = Origin { partition: 1, sid: 2, number: 3 };
+
 pub(super) fn orders() -> Vec<Order> {
     let error = muster_proto::stanza::Condition::RemoteServerTimeout.into();
     vec![
@@ -125,6 +129,12 @@ pub(super) fn orders() -> Vec<Order> {
         Order::LogOut("phone".into()),
         Order::Relocate,
         Order::CheckArchive,
+        Order::Partition(Box::new(PartitionMessage::Usage(Default::default()))),
+        Order::Partition(Box::new(PartitionMessage::Opened(1, SOCKET, "name".into()))),
+        Order::Partition(Box::new(PartitionMessage::Closed(SOCKET))),
+        Order::Partition(Box::new(PartitionMessage::Query(1))),
+        Order::Partition(Box::new(PartitionMessage::Relay(SOCKET, ORIGIN, iq()))),
+        Order::Partition(Box::new(PartitionMessage::Acked(ORIGIN))),
     ]
 }
 
@@ -140,6 +150,7 @@ pub(super) fn items() -> Vec<Item> {
 
 fn delta() -> JournalDelta {
     JournalDelta {
+        seen_earlier: key().into_iter().collect(),
         seen: key(),
         pending: Some(PendingEffects { number: 9, items: items(), deaths: 0 }),
         done: vec![7, 8],
@@ -239,6 +250,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
     let config = Config { name: "A Dark Cave".into(), password: Some("x".into()), ..Config::default() };
     let seat = |jid| OccupantSession { jid: full(jid), presence: presence() };
     let occupant = Occupant {
+        is_hidden: false,
         jid: full(ROOM),
         user: bare(JULIET),
         affiliation: Affiliation::Member,
@@ -291,6 +303,8 @@ fn external_changes<P: Protocol>(state: P, changes: [P::Change; 2]) -> Vec<exter
         Change::Attached(2, 3, SOCKET),
         Change::Sent(3, message(), AT),
         Change::Sent(3, iq(), AT),
+        Change::Relayed(3, ORIGIN),
+        Change::HeldBy(3, 1),
         Change::Acked(3, 1),
         Change::InboundHandled(3, 4),
         Change::Detached(3, Detached { until: AT, sent: 2 }),
@@ -396,6 +410,14 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
     ]
 }
 
+/// A batch of two messages, with acknowledgements of each kind.
+fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
+    let mut batch = Batch::default();
+    assert!(batch.add(message(1)).is_none() && batch.add(message(300)).is_none());
+    batch.acks = Acks { deliveries: vec![(300, 2)], replicas: vec![(Session::ID, bare(JULIET), 300)] };
+    NodeMessage::Batch(batch)
+}
+
 /// The messages with a body for one kind of entity. The machine is the result of all the changes.
 pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
     let (epoch, lsn, kind, body) = (12, 300, M::ID, DecodedBody::default);
@@ -458,9 +480,19 @@ fn without_body() -> Vec<NodeMessage> {
         all.push(NodeMessage::ReplicaNack { kind, address: address(), lsn, why });
     }
     all.extend([
-        NodeMessage::Confirmed { numbers: vec![1, 300] },
+        batch(|number| NodeMessage::Socket {
+            socket: SocketId { number, ..SOCKET },
+            message: ToSocket::Stanza(message()),
+        }),
+        batch(|number| NodeMessage::Delivery {
+            epoch,
+            number,
+            key: key(),
+            attempt: Attempt::First,
+            routed: routed().remove(0),
+            arrival: None,
+        }),
         NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], is_requested: true },
-        NodeMessage::ReplicaAck { kind, address: address(), lsn },
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
         NodeMessage::WriteQueue(QueueState::Full),

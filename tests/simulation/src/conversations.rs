@@ -6,7 +6,9 @@ mod guests;
 mod impaired;
 mod limits;
 mod outages;
+mod partitions;
 mod pubsub;
+mod replication;
 mod sleep;
 
 use std::time::Duration;
