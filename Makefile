@@ -124,7 +124,6 @@ $(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
 	$(call need,command -v node && command -v npm,nodejs npm ca-certificates)
 	@printf '%s\n' v18.17 "$$(node --version)" | sort -VC || \
 	  { echo "The web chat needs Node.js 18.17 or newer, and this is $$(node --version). Install a newer one, and run make again." >&2; exit 1; }
-
 	@mkdir -p $(WEB) && cp node/web/package.json node/web/package-lock.json $(WEB)/
 	@npm ci --prefix $(WEB) --install-links=false --omit=dev --ignore-scripts --no-audit --no-fund --loglevel=error || \
 	  { echo "npm could not fetch Converse.js for the web chat. Check the network and the error above, and run make again." >&2; exit 1; }
@@ -151,14 +150,13 @@ harness: quick
 
 .PHONY: up
 up: demo $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
-	
 	@exec $(QUICK) up --sites $(SITES) --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
 	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(DETACH)),--detach) \
 	  $(if $(COMPONENTS),--components "$(COMPONENTS)") $(if $(PEERS),--peers "$(PEERS)")
 
 .PHONY: down
 down: ## Stop what `make up DETACH=1` started in DIR
-		@[ -x $(QUICK) ] || { echo "Nothing to stop: make up has not run here."; exit; }; exec $(QUICK) down --dir $(DIR)
+	@[ -x $(QUICK) ] || { echo "Nothing to stop: make up has not run here."; exit; }; exec $(QUICK) down --dir $(DIR)
 
 # Parts that are joined by + run at the same time. Chaos and clients mostly wait, and the other parts use the idle processors.
 # With BUILT=1 the parts do not call cargo for their programs, because that call would wait for the compiler of another part.

@@ -32,4 +32,3 @@ cpSync(join(here, "LICENSE-libomemo.txt"), join(omemo, "LICENSE-libomemo.txt"));
 
 // This file tells make that the directory is complete.
 add("chat.html", join(here, "chat/chat.html"));
-

@@ -82,7 +82,6 @@ def runs(pid):
     try:
         status = Path(f"/proc/{pid}/status").read_text()
         return "State:\tZ" not in status or "Threads:\t1\n" not in status
-
     except (FileNotFoundError, ProcessLookupError):
         return False
 

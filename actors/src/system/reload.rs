@@ -102,7 +102,6 @@ pub(super) fn start(node: &Arc<NodeContext>) {
         }
         if std::mem::replace(&mut losses, context.storage.losses()) != losses || lacks_writer {
             context.store_outage.has_found_loss.store(true, Ordering::Relaxed);
-
             context.store_outage.needs_reload.store(true, Ordering::Relaxed);
             untold = context.membership.others();
         }

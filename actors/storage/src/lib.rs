@@ -45,7 +45,6 @@ pub use pending::Pending;
 pub use postgres::{Standbys, standbys};
 pub use remote::RemoteStore;
 pub use remote::recent_writes::muster_storage_missing_writes_total;
-
 pub use retrying::RetryingStorage;
 pub use scan::{Position, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;

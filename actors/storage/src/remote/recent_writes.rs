@@ -16,7 +16,7 @@ use super::{Request, RequestBody};
 use crate::{Batch, BatchId, Config, Pending, budget};
 
 muster_metrics::declare! {
-        pub Counter muster_storage_missing_writes_total(outcome = ["repeated", "lost"]):
+    pub Counter muster_storage_missing_writes_total(outcome = ["repeated", "lost"]):
         "Acknowledged writes that the store lacked later, by outcome (repeated, lost). More can be lost than counted.";
 }
 
@@ -146,7 +146,6 @@ impl RecentWrites {
             kept.rollback = kept.rollback.into_iter().chain(since).min();
         }
         batches.retain(|(it, _)| is_missing(it));
-
         let mut lost: BTreeSet<_> = removed.into_iter().filter(is_missing).collect();
         while let Some((old, _)) = batches.pop_front_if(|(it, _)| now.duration_since(it.at) > AGE_MAX) {
             lost.insert(old);
