@@ -18,19 +18,21 @@ const RAW: u8 = 128;
 const HEX_RUN: u8 = 129;
 /// A length and so many digits of [`BASE64`] follow.
 const BASE64_RUN: u8 = 130;
+/// A length and so many digits of [`WORDS`] follow.
+const WORDS_RUN: u8 = 131;
 /// The 16 bytes of a UUID in lower case follow.
-const UUID: u8 = 131;
+const UUID: u8 = 132;
 /// The index of an earlier run follows.
-const REPEAT: u8 = 132;
+const REPEAT: u8 = 133;
 /// The code of the first of the [`own_phrases`].
-const OWN_PHRASE: u8 = 133;
+const OWN_PHRASE: u8 = 134;
 /// The code of the first of the [`PHRASES`].
-const PHRASE: u8 = 136;
+const PHRASE: u8 = 137;
 
 const UUID_BYTES: usize = 36;
 const UUID_HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
-/// Frequent markup and resources.
+/// Frequent markup, and the resources of common clients.
 const PHRASES: &[&str] = &[
     "<message xmlns='jabber:client' to='",
     "<message xmlns='jabber:client' from='",
@@ -38,13 +40,16 @@ const PHRASES: &[&str] = &[
     "' to='",
     "' id='",
     "' type='chat'>",
+    "' type='chat'><body>",
+    "' type='chat'><received xmlns='urn:xmpp:receipts' id='",
+    "' type='chat'><displayed xmlns='urn:xmpp:chat-markers:0' id='",
     "' type='chat' xml:lang='",
     "' type='groupchat'>",
     "' type='groupchat' xml:lang='",
     "' type='normal'>",
     "' xml:lang='",
-    " xmlns='urn:xmpp:",
-    " xmlns='http://jabber.org/protocol/",
+    "='urn:xmpp:",
+    "='http://jabber.org/protocol/",
     "'/>",
     "'>",
     "</message>",
@@ -94,9 +99,6 @@ const PHRASES: &[&str] = &[
     "/converse.js-",
     "/dino.",
     "/gajim.",
-    "/desktop",
-    "/mobile",
-    "/phone",
 ];
 
 /// A phrase with its code.
@@ -129,6 +131,7 @@ struct Alphabet {
 
 static HEX: Alphabet = Alphabet::new(b"0123456789abcdef");
 static BASE64: Alphabet = Alphabet::new(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/");
+static WORDS: Alphabet = Alphabet::new(b"abcdefghijklmnopqrstuvwxyz .,?!-");
 
 impl Alphabet {
     const fn new(digits: &'static [u8]) -> Self {
@@ -185,10 +188,12 @@ fn first_run(text: &[u8]) -> Option<(u8, usize)> {
     if text.len() >= UUID_BYTES && (0..UUID_BYTES).all(fits_uuid) {
         return Some((UUID, UUID_BYTES));
     }
-    let [hex, base64] =
-        [&HEX, &BASE64].map(|alphabet| bytes().take_while(|byte| alphabet.has(*byte)).count());
+    let [hex, base64, words] =
+        [&HEX, &BASE64, &WORDS].map(|alphabet| bytes().take_while(|byte| alphabet.has(*byte)).count());
     if hex >= 6 && hex * 2 >= base64 {
         Some((HEX_RUN, hex))
+    } else if words >= 8 && words >= base64 {
+        Some((WORDS_RUN, words))
     } else {
         (base64 >= 12).then_some((BASE64_RUN, base64))
     }
@@ -202,6 +207,7 @@ fn write_run(code: u8, run: &[u8], packed: &mut Vec<u8>) {
     match code {
         RAW => packed.extend_from_slice(run),
         BASE64_RUN => BASE64.write(run, packed),
+        WORDS_RUN => WORDS.write(run, packed),
         _ => HEX.write(run, packed),
     }
 }
@@ -257,6 +263,7 @@ pub(super) fn unpack(owner: &str, id: u64, packed: &[u8]) -> Option<Vec<u8>> {
             }
             HEX_RUN => HEX.read(packed.next()?, &mut packed, &mut xml)?,
             BASE64_RUN => BASE64.read(packed.next()?, &mut packed, &mut xml)?,
+            WORDS_RUN => WORDS.read(packed.next()?, &mut packed, &mut xml)?,
             UUID => {
                 HEX.read(32, &mut packed, &mut xml)?;
                 UUID_HYPHENS.iter().for_each(|at| xml.insert(start + at, b'-'));
@@ -283,20 +290,20 @@ mod tests {
 
     /// A receipt with each kind of code.
     const RECEIPT: &str = "<message xmlns='jabber:client' to='romeo@x/0a1b2c3' from='zoë@x/Zm9vYmFyYmF6+' \
-        id='6f1c2a9e-03bd-4c57-9a10-e2d4b8c7f305' type='chat'>\
+        id='6f1c2a9e-03bd-4c57-9a10-e2d4b8c7f305' type='chat'><body>Ay me, good night!</body>\
         <received xmlns='urn:xmpp:receipts' id='6f1c2a9e-03bd-4c57-9a10-e2d4b8c7f305'/>\
         <stanza-id xmlns='urn:xmpp:sid:0' by='romeo@x' id='7'/></message>";
 
     #[test]
     fn the_packed_format_stays_readable() {
-        let stored = "88852f8107a0b1c2038a7a6f8002c3ab86820e7f66f62f6616326616ba0f8c83f6c1a2e930dbc475a9012e4d8b7c3f508d9d84039587";
+        let stored = "89862f8107a0b1c2038b7a6f8002c3ab87820e7f66f62f6616326616ba0f8d84f6c1a2e930dbc475a9012e4d8b7c3f508f4183115833c2b5716ee886cc991e9da185039988";
         let stored = HEXLOWER.decode(stored.as_bytes()).unwrap();
         assert_eq!(unpack("romeo@x", 7, &stored).unwrap(), RECEIPT.as_bytes());
         assert_eq!(pack("romeo@x", 7, RECEIPT.as_bytes()).unwrap(), stored);
         let digest = openssl::sha::sha1(PHRASES[..65].join("\n").as_bytes());
         assert_eq!(
             HEXLOWER.encode(&digest),
-            "5fc6fef29c552c453e02d94b86b3923f3afac02d",
+            "92eeb2c2c290cafd4f37996a0f5a26a41508dcd0",
             "a phrase has changed"
         );
     }
@@ -314,12 +321,24 @@ mod tests {
             }
         }
         for length in (0..300).chain([XML_BYTES_MAX]) {
-            [b'f', b'Z', u8::MAX].iter().for_each(|byte| check("x", &vec![*byte; length]));
+            [b'f', b'z', b'Z', u8::MAX].iter().for_each(|byte| check("x", &vec![*byte; length]));
         }
         let many_runs: Vec<_> = (0..580).map(|n| format!("{:06}", n % 290)).collect();
         check("x", many_runs.join(" ").as_bytes());
         check("x", PHRASES.concat().as_bytes());
         assert_eq!(pack("x", 7, &[0; XML_BYTES_MAX + 1]), None);
+    }
+
+    #[test]
+    fn a_changed_byte_causes_no_panic_and_no_long_output() {
+        let packed = pack("romeo@x", 7, RECEIPT.as_bytes()).unwrap();
+        for at in 0..packed.len() {
+            for byte in 0..=u8::MAX {
+                let changed = [&packed[..at], &[byte][..], &packed[at + 1..]].concat();
+                let Some(xml) = unpack("romeo@x", 7, &changed) else { continue };
+                assert_eq!(unpack("romeo@x", 7, &pack("romeo@x", 7, &xml).unwrap()), Some(xml));
+            }
+        }
     }
 
     #[test]

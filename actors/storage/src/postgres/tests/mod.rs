@@ -3,6 +3,7 @@
 pub(crate) mod citus;
 mod concurrency;
 mod failover;
+mod sizes;
 mod tables;
 
 use std::sync::Arc;
