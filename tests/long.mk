@@ -184,7 +184,8 @@ PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
 long-bench-million: $(if $(MUSTER),,build) generator ## N=1020000 bare sessions talk for MINUTES=5; then a node is killed and another is added
-	$(LOAD_RUN) --pipelined --sessions $(or $(N),1020000) --rate $(or $(RATE),16000)
+	MUSTER_LIMITS__IDLE_SECONDS_MAX=3600 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 \
+	  $(LOAD_RUN) --pipelined --sessions $(or $(N),1020000) --rate $(or $(RATE),1000)
 
 .PHONY: long-bench-phones
 long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added

@@ -113,22 +113,11 @@ impl Nodes {
         accounts: &Accounts,
         count: usize,
     ) -> anyhow::Result<()> {
-        Self::import_with(program, directory, accounts, count, &[])
-    }
-
-    /// The same with these settings over those of the first node.
-    pub(crate) fn import_with(
-        program: &Path,
-        directory: &Path,
-        accounts: &Accounts,
-        count: usize,
-        settings: &[(&str, &str)],
-    ) -> anyhow::Result<()> {
         let file = directory.join("bench-accounts");
         accounts.write(&file, count, &scram_keys(&accounts.password, SCRAM_ROUNDS)?)?;
         let mut import = Command::new(program);
         import.args(["user", "import"]).arg(&file).arg("--config").arg(directory.join("node-0/muster.toml"));
-        if !import.envs(settings.iter().copied()).stdout(Stdio::null()).status()?.success() {
+        if !import.stdout(Stdio::null()).status()?.success() {
             bail!("`muster user import` failed");
         }
         Ok(())

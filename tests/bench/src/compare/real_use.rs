@@ -36,9 +36,12 @@ pub(super) const METRICS: &[Metric] = &[
     metric("p99 ms of a room message, saturated", p99_ms::<ROOM_HIGH>),
 ];
 
-/// The CPU time of a user's busiest hour in milliseconds: two logins, 20 chat messages and five room messages, near saturation.
+/// The CPU time of a user's busiest hour in milliseconds: two logins, five presence changes, and near saturation 20 chat
+/// messages and five room messages.
 pub(super) fn busy_hour_ms(report: &Report) -> f64 {
-    2.0 * cpu_ms::<LOGIN>(report) + 20.0 * cpu_ms::<CHAT_HIGH>(report) + 5.0 * cpu_ms::<ROOM_HIGH>(report)
+    2.0 * cpu_ms::<LOGIN>(report)
+        + 20.0 * cpu_ms::<CHAT_HIGH>(report)
+        + 5.0 * (cpu_ms::<ROOM_HIGH>(report) + cpu_ms::<PRESENCE>(report))
 }
 
 fn of(report: &Report, phase: usize, figure: impl Fn(&Report) -> Option<f64>) -> f64 {

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::LoadParameters;
 use super::resumption::ResumableSession;
 
-const PRESENCE: &[u8] = b"<presence/>";
 const TICK: Duration = Duration::from_millis(10);
+/// The longest poll while no messages are due.
+const SILENT_TICK: Duration = Duration::from_millis(100);
 /// The backoff step. After n failures a client waits n steps, at most 10.
 const RETRY: Duration = Duration::from_millis(100);
 /// The number of attempts before a client gives up, about two minutes in total.
@@ -253,8 +254,6 @@ impl Load for HeldSessions {
             return;
         }
         member.session = ResumableSession::new(login_result.id);
-        clients.send(id, PRESENCE);
-        member.session.sent(PRESENCE);
         match before {
             MemberState::New => self.status.came += 1,
             MemberState::Up | MemberState::Disconnected | MemberState::GaveUp => self.status.ended += 1,
@@ -303,7 +302,10 @@ impl Load for HeldSessions {
         let now = clients.now();
         self.connect(now, clients);
         match (self.controller)(now, &self.status) {
-            Phase::Hold => self.next_at = None,
+            Phase::Hold => {
+                self.next_at = None;
+                return Some(SILENT_TICK);
+            }
             Phase::Talk => self.talk(now, clients),
             Phase::End => return None,
         }

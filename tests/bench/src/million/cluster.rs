@@ -3,18 +3,20 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use muster_dev::postgres::Postgres;
 use muster_testbed::client::{Security, Targets};
 use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
 use muster_testbed::phones::population::{MEMBERS, phone};
-use muster_testbed::phones::stanzas::{self, Action};
+use muster_testbed::phones::stanzas;
+use rustix::process::{Signal, kill_process};
 
+use super::copies::{Group, multiply};
 use super::{Options, POLL_INTERVAL, STALL_MAX};
 use crate::load::{RealUse, Relay};
 use crate::nodes::{Nodes, free_range};
@@ -22,17 +24,19 @@ use crate::nodes::{Nodes, free_range};
 /// The nodes are idle when each uses at most this share of a core on average, in several consecutive samples.
 const IDLE_CPU_MAX: f64 = 0.02;
 const IDLE_SAMPLES: u32 = 3;
-/// The phones that are connected together before they sleep, and those that log in at the same time.
-const SLEEPERS_CONNECTED: usize = 5_000;
-const SLEEPERS_CONCURRENCY: usize = 100;
-/// The sleeping accounts that get a message at the end.
-const SLEEPERS_CHECKED_MAX: usize = 100;
+/// Nodes that check their sleeping accounts do not become idle.
+const IDLE_WAIT_SECONDS_MAX: u32 = 60;
+/// The rooms of sleeping accounts that get a message at the end.
+const ROOMS_CHECKED_MAX: usize = 20;
+const POSTGRES_SETTINGS: &str = "max_connections = 300\nshared_buffers = 1GB\nmax_wal_size = 4GB\n";
 
-/// A running cluster. Dropping it stops the nodes, and then the database.
+/// A running cluster. Dropping it kills the nodes, and then stops the database.
 pub(super) struct Cluster<'a> {
     options: &'a Options,
     pub(super) nodes: Nodes,
     settings: Vec<(&'static str, String)>,
+    directory: PathBuf,
+    push_service: Relay,
     _database: Option<Postgres>,
 }
 
@@ -41,7 +45,7 @@ fn borrowed<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str
 }
 
 impl<'a> Cluster<'a> {
-    /// Creates the accounts, and starts the nodes. The accounts are those with sessions, the sleeping ones, and one that writes to those.
+    /// Creates the accounts, and starts the nodes.
     pub(super) fn start(options: &'a Options, count: usize) -> anyhow::Result<Self> {
         let (program, dir) = (std::path::absolute(&options.muster)?, prepare(&options.dir)?);
         let (count, domain) =
@@ -54,27 +58,27 @@ impl<'a> Cluster<'a> {
         ];
         let mut database = options.postgres.then(Postgres::temporary).transpose()?;
         if let Some(database) = &mut database {
-            database.start_empty("max_connections = 1000\n")?;
+            database.start_empty(POSTGRES_SETTINGS)?;
             settings.push(("MUSTER_STORAGE__KIND", "postgres".into()));
             settings.push(("MUSTER_STORAGE__URL", database.url()));
         }
+        let backup = create_accounts(options, &program, &dir.join("originals"))?;
         let (port, variables) = (free_range(count + 1)?.to_string(), borrowed(&settings));
-        let arguments = ["--port", port.as_str(), "--components", "relay"];
-        // The first start creates the store.
-        drop(Nodes::start_with(&program, &dir, 1, domain, &variables, &arguments)?);
-        let accounts = options.first_sleeper() + options.sleepers + 1;
-        Nodes::import_with(&program, &dir, &options.users.accounts(0), accounts, &variables)?;
+        let arguments = ["--port", port.as_str(), "--components", "relay", "--no-demo"];
         // The node that joins later needs its files, too.
         let mut up = Command::new(&program);
         up.args(["up", "--prepare", "--plaintext", "--domain", domain, "--nodes"])
             .arg((count + 1).to_string());
-        up.args(arguments).arg("--dir").arg(&dir).stdout(Stdio::null());
-        ensure!(up.status()?.success(), "`muster up --prepare` failed");
+        execute(up.args(arguments).arg("--dir").arg(&dir))?;
+        let (began, mut restore) = (Instant::now(), Command::new(&program));
+        restore.arg("restore").arg(backup).arg("--config").arg(dir.join("node-0/muster.toml"));
+        execute(restore.envs(variables.iter().copied()))?;
+        eprintln!("the store was filled in {} s", began.elapsed().as_secs());
         let nodes = Nodes::start_with(&program, &dir, count, domain, &variables, &arguments)?;
+        let (name, secret) = (format!("relay.{domain}"), nodes.component_secret()?);
+        let push_service = Relay::connect(nodes.component, &name, &secret, &options.users.accounts(0))?;
         wait_until_idle(&nodes)?;
-        let cluster = Self { options, nodes, settings, _database: database };
-        cluster.add_sleepers()?;
-        Ok(cluster)
+        Ok(Self { options, nodes, settings, directory: dir, push_service, _database: database })
     }
 
     /// The addresses for the clients.
@@ -93,51 +97,74 @@ impl<'a> Cluster<'a> {
         wait_until(|| is_ready(address).unwrap_or(false)).context("the added node is not ready")
     }
 
-    fn push_service(&self) -> String {
-        format!("relay.{}", self.options.users.domain)
-    }
-
-    /// Each phone registers for push notifications, joins a room and ends its session.
-    fn add_sleepers(&self) -> anyhow::Result<()> {
-        let (options, service) = (self.options, self.push_service());
-        for done in (0..options.sleepers).step_by(SLEEPERS_CONNECTED) {
-            let count = SLEEPERS_CONNECTED.min(options.sleepers - done);
-            let population = options.users.population(options.first_sleeper() + done, count)?;
-            let targets = Targets::of(&self.nodes.plain);
-            let mut load = RealUse::with(&population, targets, Security::Plain, SLEEPERS_CONCURRENCY)?;
-            for creates_room in [true, false] {
-                let phones =
-                    (0..count).filter(|user| user.is_multiple_of(MEMBERS) == creates_room).map(phone);
-                load.play(phones, |population, id| stanzas::register_for_push(population, id, &service))?;
-            }
-            load.wait_until_quiet()?;
-            load.log_out()?;
-            eprintln!("{} of {} phones sleep", done + count, options.sleepers);
-        }
-        Ok(())
-    }
-
-    /// Writes to a sample of the sleeping accounts. Fails if fewer notifications arrive.
+    /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a notification, and no phone got one before.
     pub(super) fn check_sleepers(&self) -> anyhow::Result<()> {
-        let (options, count) = (self.options, self.options.sleepers.min(SLEEPERS_CHECKED_MAX));
-        if count == 0 {
-            return Ok(());
+        let (options, groups) = (self.options, self.options.sleepers / MEMBERS);
+        let arrived = || self.push_service.notifications.load(Ordering::Relaxed);
+        ensure!(arrived() == 0, "{} were woken without a message", arrived());
+        let (first, rooms) = (options.first_sleeper(), groups.min(ROOMS_CHECKED_MAX));
+        let guests = options.users.population(first + options.sleepers, MEMBERS)?;
+        let mut load = RealUse::with(&guests, Targets::of(&self.nodes.plain), Security::Plain, 1)?;
+        for at in 0..rooms {
+            let room = options.users.population(first + at * groups / rooms * MEMBERS, MEMBERS)?.room(0);
+            load.play(std::iter::once(phone(0)), |_, _| stanzas::visit(&room))?;
         }
-        let (sleepers, secret) =
-            (options.users.accounts(options.first_sleeper()), self.nodes.component_secret()?);
-        let relay = Relay::connect(self.nodes.component, &self.push_service(), &secret, &sleepers)?;
-        let senders = options.users.population(sleepers.first + options.sleepers, MEMBERS)?;
-        let mut load = RealUse::with(&senders, Targets::of(&self.nodes.plain), Security::Plain, 1)?;
-        let message =
-            |at: usize| Action::Stanza(stanzas::chat(&sleepers.bare(at * options.sleepers / count), at));
-        load.play(std::iter::once(phone(0)), |senders, _| {
-            vec![(0..count).map(message).collect(), vec![stanzas::ping(senders)]]
-        })?;
-        let arrived = || relay.notifications.load(Ordering::Relaxed);
-        wait_until(|| arrived() >= count)
-            .with_context(|| format!("{} of {count} notifications", arrived()))?;
-        load.log_out()
+        load.log_out()?;
+        let expected = rooms * MEMBERS;
+        wait_until(|| arrived() >= expected)
+            .with_context(|| format!("{} of {expected} notifications", arrived()))
     }
+}
+
+impl Drop for Cluster<'_> {
+    fn drop(&mut self) {
+        // An orderly stop would hand all sessions from node to node.
+        for (pid, _) in muster_dev::processes::running(&self.directory) {
+            let _ = kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
+/// Returns a backup with the accounts that get sessions, the sleeping accounts, and one guest. A separate node creates one group
+/// of each through XMPP, and the others are copies.
+fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
+    let (users, first_sleeper) = (&options.users, options.first_sleeper());
+    let (size, guest) =
+        (users.accounts_for(users.group_sessions(options.sessions)), first_sleeper + options.sleepers);
+    let groups = [
+        Group { numbers: 0..size, copies: first_sleeper / size },
+        Group { numbers: first_sleeper..first_sleeper + MEMBERS, copies: options.sleepers / MEMBERS },
+        Group { numbers: guest..guest + 1, copies: 1 },
+    ];
+    eprintln!("creating {guest} accounts");
+    let node =
+        Nodes::start_with(program, dir, 1, &users.domain, &[], &["--components", "relay", "--no-demo"])?;
+    for Group { numbers, .. } in groups.iter().filter(|group| group.copies > 0) {
+        Nodes::import(program, dir, &users.accounts(numbers.start), numbers.len())?;
+    }
+    if users.phones {
+        RealUse::new(&users.population(0, size)?, &node.starttls)?.prepare()?;
+    }
+    if options.sleepers > 0 {
+        let (sleepers, service) =
+            (users.population(first_sleeper, MEMBERS)?, format!("relay.{}", users.domain));
+        let mut load = RealUse::new(&sleepers, &node.starttls)?;
+        load.play_on_phones(stanzas::create_rooms)?;
+        load.play_on_phones(|population, id| stanzas::register_for_push(population, id, &service))?;
+        load.wait_until_quiet()?;
+        load.log_out()?;
+    }
+    drop(node);
+    let (backup, config) = (dir.join("backup"), dir.join("node-0/muster.toml"));
+    execute(Command::new(program).args(["backup", "--no-files"]).arg(&backup).arg("--config").arg(config))?;
+    std::fs::write(&backup, multiply(&std::fs::read(&backup)?, &groups)?)?;
+    Ok(backup)
+}
+
+fn execute(command: &mut Command) -> anyhow::Result<()> {
+    let output = command.output()?;
+    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }
 
 fn is_ready(address: SocketAddr) -> std::io::Result<bool> {
@@ -171,15 +198,14 @@ fn prepare(dir: &Path) -> anyhow::Result<PathBuf> {
 
 /// Waits until the nodes are idle. Ready nodes may still be agreeing on a view and building replicas.
 fn wait_until_idle(nodes: &Nodes) -> anyhow::Result<()> {
-    let (servers, began) = (Processes::new(nodes.pids.clone()), Instant::now());
-    let (mut busy, mut looks) = (servers.cpu(), 0);
-    while looks < IDLE_SAMPLES {
-        std::thread::sleep(POLL_INTERVAL);
-        let now = servers.cpu();
-        let used = now.saturating_sub(std::mem::replace(&mut busy, now)).as_secs_f64();
-        looks = if used <= IDLE_CPU_MAX * nodes.pids.len() as f64 { looks + 1 } else { 0 };
-        if interrupt::is_interrupted() || began.elapsed() > STALL_MAX {
-            bail!("the nodes do not come to rest: they use {used:.2} cores");
+    let (servers, mut samples) = (Processes::new(nodes.pids.clone()), 0);
+    for _ in 0..IDLE_WAIT_SECONDS_MAX {
+        let before = servers.cpu();
+        interrupt::sleep(POLL_INTERVAL)?;
+        let used = servers.cpu().saturating_sub(before).as_secs_f64();
+        samples = if used <= IDLE_CPU_MAX * nodes.pids.len() as f64 { samples + 1 } else { 0 };
+        if samples == IDLE_SAMPLES {
+            break;
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use muster_testbed::client::{
     Accounts, ClientSettings, Engine, Mechanism, PairPlacement, Purpose, Security, SourceAddresses, Targets,
 };
 use muster_testbed::measure::Processes;
-use muster_testbed::phones::population::MEMBERS;
+use muster_testbed::phones::population::GROUP_USERS;
 use serde::{Deserialize, Serialize};
 
 use crate::load::{FinalFigures, HeldSessions, LoadParameters, Phase, Population, RealUse, Status};
@@ -41,9 +41,9 @@ pub(super) struct Users {
     /// Each user has two sessions, 50 contacts, five rooms and OMEMO keys
     #[arg(long)]
     pub(super) phones: bool,
-    /// An earlier run with the same sessions and generators has created the contacts, rooms and keys
+    /// An earlier run with the same sessions has created the contacts, rooms and keys
     #[arg(long, requires = "phones", requires = "target")]
-    prepared: bool,
+    pub(super) prepared: bool,
     /// The domain of the accounts
     #[arg(long, default_value = "localhost")]
     pub(super) domain: String,
@@ -78,9 +78,9 @@ impl Users {
         if self.phones { sessions / 2 } else { sessions }
     }
 
-    /// The sessions of one room or one pair. Each generator has a multiple of them.
-    pub(super) fn group_sessions(&self) -> usize {
-        if self.phones { 2 * MEMBERS } else { 2 }
+    /// The sessions of one group of users, or of one pair. Each generator has a multiple of them.
+    pub(super) fn group_sessions(&self, sessions: usize) -> usize {
+        if self.phones { sessions.min(2 * GROUP_USERS) } else { 2 }
     }
 }
 

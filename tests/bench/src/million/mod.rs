@@ -3,6 +3,7 @@
 //! Without a target, the run starts nodes on this machine, ends one of them and adds another. It fails if anything is lost.
 
 mod cluster;
+mod copies;
 mod fleet;
 mod generator;
 mod limits;
@@ -40,7 +41,7 @@ const QUIET_MAX: Duration = Duration::from_secs(30);
 /// Concurrent logins of all generators. The number is high, so that a node finds several logins each time it is scheduled.
 const CONCURRENCY: usize = 2_160;
 /// Concurrent logins of phone-like users, for each generator.
-const PHONES_CONCURRENCY: usize = 8;
+const PHONES_CONCURRENCY: usize = 32;
 
 /// The number of sessions and the duration of a run.
 #[derive(Args)]
@@ -52,7 +53,7 @@ pub struct Options {
     #[arg(long, default_value_t = 5.0)]
     minutes: f64,
     /// Messages in a second, all together
-    #[arg(long, default_value_t = 16_000.0)]
+    #[arg(long, default_value_t = 1_000.0)]
     rate: f64,
     #[command(flatten)]
     users: Users,
@@ -65,7 +66,7 @@ pub struct Options {
     /// A command that starts this program on another machine, such as "ssh load1 muster-bench"; can be repeated
     #[arg(long, requires = "target")]
     via: Vec<String>,
-    /// Further accounts, each with a sleeping phone in a room of 20
+    /// Further accounts, each with a sleeping phone in five rooms of 20
     #[arg(long, default_value_t = 0)]
     sleepers: usize,
     /// Connect all clients to one node, and drain that node instead of killing it
@@ -123,12 +124,13 @@ impl Options {
 
     /// Divides the sessions among `count` generators. Users write only to users of their own generator.
     fn parts(&self, count: usize, targets: &[SocketAddr]) -> Vec<Generator> {
-        let group = self.users.group_sessions();
+        let (group, mut users) = (self.users.group_sessions(self.sessions), self.users.clone());
+        users.prepared |= self.target.is_empty();
         let first = |part: usize| group * (self.sessions / group * part / count);
         let part = |part: usize| {
             let clients = first(part + 1) - first(part);
             Generator {
-                users: self.users.clone(),
+                users: users.clone(),
                 targets: targets.to_vec(),
                 placement: if self.drain { PairPlacement::Last } else { PairPlacement::Apart },
                 first: self.users.accounts_for(first(part)),
@@ -146,7 +148,8 @@ impl Options {
 /// # Errors
 /// A limit is too low, something cannot be started, the run was interrupted, or a session or a message was lost.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let (machine, sessions, group) = (OsLimits::this(), options.sessions, options.users.group_sessions());
+    let (machine, sessions, group) =
+        (OsLimits::this(), options.sessions, options.users.group_sessions(options.sessions));
     ensure!(sessions > 0 && sessions.is_multiple_of(group), "--sessions must be a multiple of {group}");
     ensure!(options.sleepers.is_multiple_of(MEMBERS), "--sleepers must be a multiple of {MEMBERS}");
     ensure!(options.rate.is_finite() && options.rate >= 1.0, "--rate must be at least 1");
@@ -168,8 +171,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     std::fs::write(options.out.join("run.json"), serde_json::to_string_pretty(&outcome)?)?;
     std::fs::write(options.out.join("run.md"), &text)?;
     print!("{text}");
-    outcome.check(options.thread_percent_max)?;
-    cluster.map_or(Ok(()), |cluster| cluster.check_sleepers())
+    outcome.check(options.thread_percent_max)
 }
 
 struct MillionRun<'a> {
@@ -178,7 +180,7 @@ struct MillionRun<'a> {
 }
 
 impl MillionRun<'_> {
-    fn run(&self, cluster: Option<&mut Cluster<'_>>) -> anyhow::Result<Outcome> {
+    fn run(&self, mut cluster: Option<&mut Cluster<'_>>) -> anyhow::Result<Outcome> {
         let options = self.options;
         let (targets, servers) = match &cluster {
             Some(cluster) => (cluster.targets().to_vec(), Processes::new(cluster.nodes.pids.clone())),
@@ -201,7 +203,7 @@ impl MillionRun<'_> {
         let threads = servers.threads();
         outcome.talk = self.talk(&mut fleet, &servers, &generators, options.minutes * 60.0)?;
         outcome.threads = ThreadReport::between(&threads, servers.threads());
-        if let Some(cluster) = cluster.filter(|_| self.division.nodes > 1) {
+        if let Some(cluster) = cluster.as_mut().filter(|_| self.division.nodes > 1) {
             self.end_node(&cluster.nodes, &mut fleet, &mut outcome)?;
             cluster.add_node()?;
             let servers = Processes::new(cluster.nodes.pids.clone());
@@ -216,6 +218,7 @@ impl MillionRun<'_> {
             let is_complete = status.delivered >= status.sent && status.connected == status.clients;
             !status.is_talking && (is_complete || last.1.elapsed() > QUIET_MAX)
         })?;
+        outcome.sleepers_fault = cluster.and_then(|it| it.check_sleepers().err()).map(|it| format!("{it:#}"));
         outcome.finish(fleet.status()?, fleet.end()?);
         Ok(outcome)
     }
@@ -320,12 +323,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generators_get_whole_rooms_and_separate_accounts() {
-        let line = "run --phones --sessions 200 --rate 50".split(' ');
+    fn generators_get_whole_groups_and_separate_accounts() {
+        let line = "run --phones --sessions 2000 --rate 50".split(' ');
         let matches = Options::augment_args(clap::Command::new("run")).get_matches_from(line);
         let options = Options::from_arg_matches(&matches).unwrap();
         let parts: Vec<_> = options.parts(2, &[]).iter().map(|it| (it.first, it.clients, it.rate)).collect();
-        assert_eq!(parts, [(0, 80, 20.0), (40, 120, 30.0)]);
-        assert_eq!((options.parts(9, &[]).len(), options.first_sleeper()), (5, 100));
+        assert_eq!(parts, [(0, 800, 20.0), (400, 1200, 30.0)]);
+        assert_eq!((options.parts(9, &[]).len(), options.first_sleeper()), (5, 1000));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use muster_testbed::measure::{Percentiles, Processes, SequenceErrors};
 use serde::Serialize;
 
@@ -100,6 +100,7 @@ pub(super) struct Outcome {
     generators: usize,
     rate: f64,
     pub(super) sleepers: usize,
+    pub(super) sleepers_fault: Option<String>,
     pub(super) threads: Vec<ThreadReport>,
     pub(super) came: usize,
     pub(super) log_in_seconds: f64,
@@ -124,6 +125,7 @@ impl Outcome {
             generators: division.generators,
             rate,
             sleepers: 0,
+            sleepers_fault: None,
             threads: Vec::new(),
             came: 0,
             log_in_seconds: 0.0,
@@ -159,6 +161,9 @@ impl Outcome {
             "{delivered} deliveries: {:?}",
             self.faults
         );
+        if let Some(fault) = &self.sleepers_fault {
+            bail!("sleeping phones: {fault}");
+        }
         if let Some(ThreadReport { name, percent, .. }) = self.threads.first() {
             ensure!(*percent <= thread_percent_max, "the thread {name} has {percent:.1} % of its process");
         }
@@ -180,10 +185,11 @@ impl Outcome {
         let each = |after: u64, before: u64| (after as f64 - before as f64) / self.came.max(1) as f64;
         let _ = writeln!(
             text,
-            "{} sessions of {} in one domain of {} nodes ({} generators), logged in within {:.0} s ({:.0} a second, {:.2} ms of \
+            "{} sessions of {} beside {} sleeping accounts on {} nodes ({} generators), logged in within {:.0} s ({:.0} a second, {:.2} ms of \
              CPU each)\n",
             self.came,
             self.sessions,
+            self.sleepers,
             self.nodes,
             self.generators,
             self.log_in_seconds,
@@ -195,7 +201,7 @@ impl Outcome {
             "| memory | without sessions, MiB | with them, MiB | KiB per session |\n|---|---:|---:|---:|"
         );
         let rows = [
-            ("nodes (session, its second copy, socket, link)", self.held.nodes, self.empty.nodes),
+            ("nodes, including sleeping accounts", self.held.nodes, self.empty.nodes),
             ("kernel (both ends of each connection)", self.held.kernel, self.empty.kernel),
             ("generators", self.held.generators, self.empty.generators),
             ("all, by what is no longer free", self.empty.free, self.held.free),

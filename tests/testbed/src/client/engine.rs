@@ -107,7 +107,7 @@ impl Engine {
                     self.clients.writable(id);
                 }
                 if event.is_readable() {
-                    self.read(id, load);
+                    self.read(id, event.is_read_closed(), load);
                 }
             }
             self.clients.flush();
@@ -132,7 +132,7 @@ impl Engine {
         }
     }
 
-    fn read(&mut self, id: ClientId, load: &mut impl Load) {
+    fn read(&mut self, id: ClientId, is_closed: bool, load: &mut impl Load) {
         let Self { clients, buffer, .. } = self;
         loop {
             if clients.connections[id].transport.is_handshaking() && !clients.secure(id) {
@@ -150,7 +150,8 @@ impl Engine {
             clients.connections[id].framer = framer;
             clients.continue_login(id);
             // A short read has emptied the socket (epoll(7)). With TLS only the next read shows that.
-            if clear && length < buffer.len() {
+            // An end that arrived with these bytes causes no further event.
+            if clear && !is_closed && length < buffer.len() {
                 return;
             }
         }

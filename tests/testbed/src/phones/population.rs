@@ -12,6 +12,8 @@ const CONTACTS: usize = 50;
 pub const ROOMS: usize = 5;
 /// The users in each room.
 pub const MEMBERS: usize = 20;
+/// A multiple of this number of users is divided into equal groups, which share no contact and no room.
+pub const GROUP_USERS: usize = 200;
 
 /// Users with a phone and a desktop each. User p has the account p, the phone 2p and the desktop 2p + 1.
 #[derive(Clone, Debug)]
@@ -24,6 +26,8 @@ pub struct Population {
     pub rooms: Vec<Vec<usize>>,
     /// The number of users.
     pub users: usize,
+    /// The number of users in each group.
+    group: usize,
 }
 
 impl Population {
@@ -37,20 +41,25 @@ impl Population {
             fills_rooms,
             "the number of users must be at least 4, and from {MEMBERS} on a multiple of {MEMBERS}"
         );
-        let (mut order, mut rng): (Vec<_>, _) = ((0..users).collect(), StdRng::seed_from_u64(1));
-        let mut rooms = Vec::new();
+        let group = if users.is_multiple_of(GROUP_USERS) { GROUP_USERS } else { users };
+        let (mut order, mut rng): (Vec<_>, _) = ((0..group).collect(), StdRng::seed_from_u64(1));
+        let mut rooms: Vec<Vec<usize>> = Vec::new();
         for _ in 0..ROOMS {
             order.shuffle(&mut rng);
             rooms.extend(order.chunks(MEMBERS).map(<[usize]>::to_vec));
         }
-        Ok(Self { accounts, conference, rooms, users })
+        let of_group =
+            |first: usize| rooms.iter().map(move |room| room.iter().map(|it| first + it).collect::<Vec<_>>());
+        let rooms = (0..users).step_by(group).flat_map(of_group).collect();
+        Ok(Self { accounts, conference, rooms, users, group })
     }
 
-    /// The contacts of a user: the neighbours in a ring of all users, in turn a later and an earlier one.
+    /// The contacts of a user: the neighbours in a ring of the group, in turn a later and an earlier one.
     pub fn contacts(&self, user: usize) -> Vec<usize> {
+        let (first, group) = (user - user % self.group, self.group);
         let both_sides =
-            |distance| [(user + distance) % self.users, (user + self.users - distance) % self.users];
-        (1..=CONTACTS.min(self.users - 1) / 2).flat_map(both_sides).collect()
+            |distance: usize| [user + distance, user + group - distance].map(|it| first + it % group);
+        (1..=CONTACTS.min(group - 1) / 2).flat_map(both_sides).collect()
     }
 
     /// The numbers of a user's rooms.
@@ -58,9 +67,10 @@ impl Population {
         (0..self.rooms.len()).filter(|room| self.rooms[*room].contains(&user)).collect()
     }
 
-    /// The address of a room. Populations with other accounts have other rooms.
+    /// The address of a room. The numbers of a group's rooms begin at that of its first account.
     pub fn room(&self, room: usize) -> String {
-        format!("room{}@{}", self.accounts.first + room, self.conference)
+        let each = ROOMS * self.group.div_ceil(MEMBERS);
+        format!("room{}@{}", self.accounts.first + room / each * self.group + room % each, self.conference)
     }
 
     /// The account and the resource of a device.
@@ -95,7 +105,7 @@ mod tests {
 
     #[test]
     fn contacts_are_mutual_and_every_user_has_five_full_rooms() {
-        for (users, contacts, members) in [(4, 2, 4), (20, 18, 20), (200, 50, 20)] {
+        for (users, contacts, members) in [(4, 2, 4), (20, 18, 20), (200, 50, 20), (400, 50, 20)] {
             let population = Population::new(Accounts::default(), String::new(), users).unwrap();
             assert!(population.rooms.iter().all(|room| room.len() == members));
             for user in 0..users {

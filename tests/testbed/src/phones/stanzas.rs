@@ -8,7 +8,7 @@ use openssl::sha::sha1;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::population::{MEMBERS, Population, ROOMS, application, is_phone};
+use super::population::{Population, ROOMS, application, is_phone};
 use crate::client::{ClientId, attribute};
 
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
@@ -104,8 +104,7 @@ fn query(to: &str, namespace: &str) -> Action {
     request("get", to, format!("<query xmlns='{namespace}'/>"))
 }
 
-/// A ping of the server.
-pub fn ping(population: &Population) -> Action {
+fn ping(population: &Population) -> Action {
     request("get", &population.accounts.domain, "<ping xmlns='urn:xmpp:ping'/>".into())
 }
 
@@ -214,12 +213,8 @@ pub fn first_use(population: &Population, device: ClientId) -> Script {
         format!("<conference xmlns='{BOOKMARKS}' autojoin='true'><nick>{name}</nick></conference>");
     for room in population.rooms_of(user) {
         actions.push(publish(BOOKMARKS, &population.room(room), &bookmark, ""));
-        if population.rooms[room][0] == user {
-            actions.push(join(population, device, room, ""));
-            actions.push(configure(population, room));
-        }
     }
-    actions.into_iter().map(|action| vec![action]).collect()
+    actions.into_iter().map(|action| vec![action]).chain(create_rooms(population, device)).collect()
 }
 
 /// One of the three rounds in which users become contacts: a request, its approval with a request in return, and the second
@@ -268,14 +263,30 @@ pub fn login(population: &Population, device: ClientId) -> Script {
     ]
 }
 
-/// Registers at a push service (XEP-0357), and joins one room. The first of each [`MEMBERS`] users creates that room.
+/// Creates the user's own rooms.
+pub fn create_rooms(population: &Population, device: ClientId) -> Script {
+    let own =
+        population.rooms_of(device / 2).into_iter().filter(|room| population.rooms[*room][0] == device / 2);
+    own.flat_map(|room| [vec![join(population, device, room, "")], vec![configure(population, room)]])
+        .collect()
+}
+
+/// Registers at a push service (XEP-0357), and joins the user's rooms.
 pub fn register_for_push(population: &Population, device: ClientId, service: &str) -> Script {
-    let (user, name) = (device / 2, population.account(device).name);
+    let name = population.account(device).name;
     let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='{name}'/>");
     vec![
         vec![Action::Stanza("<presence/>".into()), request("set", "", enable)],
-        vec![join(population, device, user / MEMBERS, "")],
-        user.is_multiple_of(MEMBERS).then(|| configure(population, user / MEMBERS)).into_iter().collect(),
+        population.rooms_of(device / 2).into_iter().map(|room| join(population, device, room, "")).collect(),
+    ]
+}
+
+/// Joins a room as a guest, and sends a message to it.
+pub fn visit(room: &str) -> Script {
+    let presence = format!("<presence to='{room}/guest'><x xmlns='{MUC}'/></presence>");
+    vec![
+        vec![Action::Join { room: room.into(), presence }],
+        vec![Action::Stanza(groupchat(room, 0)), query(room, INFO)],
     ]
 }
 

@@ -312,7 +312,10 @@ impl<'a> RealUse<'a> {
         })
     }
 
-    fn play_on_phones(&mut self, script: impl Fn(&Population, ClientId) -> Script) -> anyhow::Result<()> {
+    pub(crate) fn play_on_phones(
+        &mut self,
+        script: impl Fn(&Population, ClientId) -> Script,
+    ) -> anyhow::Result<()> {
         self.play((0..self.devices.population.users).map(phone), script)
     }
 
