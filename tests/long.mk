@@ -183,9 +183,9 @@ LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES)
 PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
-long-bench-million: $(if $(MUSTER),,build) generator ## N=1020000 bare sessions talk for MINUTES=5; then a node is killed and another is added
+long-bench-million: $(if $(MUSTER),,build) generator ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
 	MUSTER_LIMITS__IDLE_SECONDS_MAX=3600 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 \
-	  $(LOAD_RUN) --pipelined --sessions $(or $(N),1020000) --rate $(or $(RATE),1000)
+	  $(LOAD_RUN) --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),1000)
 
 .PHONY: long-bench-phones
 long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added
@@ -196,5 +196,5 @@ long-bench-threads: $(if $(MUSTER),,build) generator needs-postgres ## NODES=3 w
 	$(LOAD_RUN) $(PHONE_USERS) --nodes $(NODES) --threads 16 --thread-percent-max 15 --sessions $(or $(N),800) --rate $(or $(RATE),150)
 
 .PHONY: long-drain
-long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 400
+long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 1000
 	$(LOAD_RUN) --pipelined --drain --sessions $(or $(N),200000) --rate $(or $(RATE),2000)

@@ -4,8 +4,8 @@ use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Files that a node needs besides its sessions: links, store, log, listeners.
-pub(super) const NODE_FILES: usize = 400;
+/// Files that a node needs besides its sessions. It reserves 896, and some logins are in progress.
+pub(super) const NODE_FILES: usize = 1_000;
 /// Files that a generator needs besides its sessions.
 const GENERATOR_FILES: usize = 50;
 /// The maximum number of clients of a generator, which has only one thread.

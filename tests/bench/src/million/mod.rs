@@ -47,7 +47,7 @@ const PHONES_CONCURRENCY: usize = 32;
 #[derive(Args)]
 pub struct Options {
     /// Sessions
-    #[arg(long, default_value_t = 1_020_000)]
+    #[arg(long, default_value_t = 1_000_000)]
     sessions: usize,
     /// Minutes of messages before a node is killed
     #[arg(long, default_value_t = 5.0)]
