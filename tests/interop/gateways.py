@@ -86,9 +86,8 @@ async def channel(cluster, base, irc, chosen):
 
     for number in range(MESSAGES):
         if number == MESSAGES // 2:
-                        # On a busy machine the node can have a backlog, which would be lost with it.
+            # On a busy machine the node can have a backlog, which would be lost with it.
             await until_async(lambda: str(number - 5) in heard)
-
             os.kill(int((cluster / f"node-{killed}" / "pid").read_text()), signal.SIGKILL)
         romeo.send_message(room, str(number), mtype="groupchat")
         nurse.say(f"PRIVMSG {CHANNEL} :{number}")

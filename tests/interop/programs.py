@@ -127,10 +127,11 @@ async def scene(muster, folder, base, hook_port, redis_port):
     await juliet.plugin["xep_0045"].join_muc_wait(room, "Juliet")
     await juliet.plugin["xep_0045"].set_room_config(room, await juliet.plugin["xep_0045"].get_room_config(room))
 
-    said = []
+    # Before Python 3.12, `wait_for` can ignore a cancellation. So an event ends the task.
+    said, restarted = [], asyncio.Event()
 
     async def speaks():
-        while True:
+        while not restarted.is_set():
             said.append(str(len(said)))
             juliet.send_message(room, said[-1], mtype="groupchat")
             await juliet.hears(said[-1])
@@ -140,7 +141,8 @@ async def scene(muster, folder, base, hook_port, redis_port):
     # Her own node stays, because a client that returns is the subject of other tests.
     for node, how in ((1, signal.SIGTERM), (2, signal.SIGTERM), (1, signal.SIGKILL)):
         await restart(muster, folder, node, base, how)
-    speaking.cancel()
+    restarted.set()
+    await speaking
 
     for _ in range(20 * WAIT):
         added, entries = await stream(redis_port)
