@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::wire::frame::{self, HEADER, PAYLOAD_MAX};
-use crate::wire::{codec, variants};
+use crate::wire::{Unreadable, codec, variants};
 
 /// Appends a message to `out` as a whole frame. Returns whether it fits one.
 pub fn encode_into<M: Serialize>(message: &M, out: &mut Vec<u8>) -> bool {
@@ -36,6 +36,11 @@ pub fn decode_frames<M: DeserializeOwned>(frames: &[u8]) -> Option<M> {
 /// Reads a message from the frame's payload.
 pub fn decode<M: DeserializeOwned>(payload: &[u8]) -> Option<M> {
     codec::decode(payload).ok()
+}
+
+/// What a receiver learns of a payload. `None`: the payload can be decoded.
+pub fn unreadable<M: DeserializeOwned>(payload: &[u8]) -> Option<Unreadable<'_>> {
+    codec::decode::<M>(payload).err().map(|error| Unreadable::new::<M>(payload, error))
 }
 
 /// The names of an enum's variants, in order.

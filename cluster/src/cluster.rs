@@ -35,6 +35,14 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
         work()
     }
 
+    /// Can shorten the encoded message, which begins at `start`. A message of several frames must stay unchanged.
+    fn pack(&self, _frame: &mut Vec<u8>, _start: usize) {}
+
+    /// Calls `read` with the bytes that a payload had before [`Message::pack`].
+    fn with_unpacked<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
+        read(payload)
+    }
+
     /// Whether the message may arrive before earlier content of the link's [`Draft`].
     fn may_overtake_draft(&self) -> bool {
         false
@@ -127,19 +135,17 @@ impl<M: Message> DecodingSink<M> {
 }
 
 impl<M: Message> Sink for DecodingSink<M> {
-    fn deliver<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>> {
-        crate::simulation::receives(payload, crate::wire::variants::<M>);
-        match self.message(version, payload) {
-            Ok(message) => {
-                self.0.receive(from, message);
-                Ok(())
-            }
-            Err(error) => {
+    fn deliver(&self, from: &Peer, version: u8, packed: &[u8]) -> Result<(), (&'static str, String)> {
+        let message = M::with_unpacked(packed, |payload| {
+            crate::simulation::receives(payload, packed.len(), crate::wire::variants::<M>);
+            self.message(version, payload).map_err(|error| {
                 let unreadable = Unreadable::new::<M>(payload, error);
                 self.0.unreadable(from, &unreadable);
-                Err(unreadable)
-            }
-        }
+                (unreadable.kind, unreadable.to_string())
+            })
+        })?;
+        self.0.receive(from, message);
+        Ok(())
     }
 
     fn decode(&self, version: u8, payload: &[u8]) -> Option<Delivery> {
@@ -290,8 +296,7 @@ impl<M: Message> Cluster<M> {
         let version = self.shared.remotes.load().get(&to).and_then(|remote| remote.version);
         let Some(version) = version else { return Err(SendError::Unreachable(message)) };
         let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
-        let put = || codec::encode_message(&mut frames, version, &(&message, body), bytes_max);
-        match M::with_version(version, put) {
+        match codec::encode_packed(&mut frames, version, (&message, body), bytes_max) {
             Ok(count) => Ok(Encoded { version, frames, count }),
             Err(CodecError::Oversized(_)) => Err(SendError::TooLarge(message)),
             Err(_) => Err(SendError::Unknown(message)),
@@ -344,8 +349,7 @@ impl<M: Message> Cluster<M> {
             frame.clear();
             frame.shrink_to(FRAME_BUFFER_BYTES_MAX);
             let bytes_max = self.shared.message_bytes_max;
-            let put = || codec::encode_message(frame, version, &(&message, body), bytes_max);
-            let count = match M::with_version(version, put) {
+            let count = match codec::encode_packed(frame, version, (&message, body), bytes_max) {
                 Ok(count) => count,
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),
                 Err(_) => return Err(SendError::Unknown(message)),

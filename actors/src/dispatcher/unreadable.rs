@@ -68,3 +68,45 @@ impl NodeContext {
         self.send_to_socket(socket, ToSocket::Interrupt(why));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::time::Duration;
+
+    use muster_cluster::bench;
+    use muster_proto::hooks::Features;
+    use muster_proto::stanza::{PresenceType, Stanza};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::deliveries::InFlight;
+    use crate::message::RoutedMessage;
+    use crate::message::batch::Batch;
+    use crate::testing;
+
+    #[test]
+    fn an_unreadable_batch_interrupts_its_sockets_and_its_acknowledgements_count() {
+        actix::System::new().block_on(async {
+            let context = testing::context(Features::new(vec![]), Default::default()).await;
+            let (socket, mut client) = testing::connection(&context);
+            context.executors[0].barrier().await;
+            let routed = RoutedMessage::Fanout(Stanza::presence(PresenceType::Available), vec![]);
+            let in_flight = InFlight { routed, delivery: Default::default(), since: Instant::now() };
+            let mut batch = Batch::default();
+            batch.acks.deliveries.push((context.deliveries.of(8).lock().push(in_flight), 1));
+            assert!(batch.add(NodeMessage::Socket { socket, message: ToSocket::Ack(1) }).is_none());
+            let mut payload = bench::payload(&NodeMessage::Batch(batch)).unwrap();
+            payload.pop();
+
+            context.refuse_unreadable(8, &bench::unreadable::<NodeMessage>(&payload).unwrap());
+            assert_eq!(context.deliveries.count(), 0);
+            let read = tokio::task::spawn_blocking(move || {
+                let mut text = String::new();
+                client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                client.read_to_string(&mut text).map(|_| text)
+            });
+            assert!(read.await.unwrap().unwrap().contains("please resume"));
+        });
+    }
+}

@@ -1,10 +1,11 @@
 //! Related messages for one node, with their common parts stated once.
 //!
-//! A batch has either outputs that share sockets or stanzas, or stanzas for one entity. Unrelated messages are not merged.
+//! A batch has outputs that share sockets or stanzas, or stanzas for one entity, or events of one socket.
 //! The receiver restores the single messages in their order, so keys, numbers and views apply as without a batch.
 
 use jid::BareJid;
 use muster_proto::machine::{Input, SocketId, ToSocket};
+use muster_proto::session::SmEvent;
 use muster_proto::stanza::{PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
@@ -51,14 +52,16 @@ pub type BatchHead = (Acks, Vec<SocketId>, Vec<u64>);
 #[derive(Default, Serialize, Deserialize)]
 pub struct Batch {
     pub(crate) acks: Acks,
-    /// The receivers of `outputs`.
+    /// The receivers of `outputs`, or the sender of `events`.
     sockets: Vec<SocketId>,
     /// The delivery number of each of `stanzas`.
     numbers: Vec<u64>,
     outputs: Vec<Output>,
-    /// The epoch of the sender's view, and the receiver of `stanzas`.
+    /// The epoch of the sender's view, and the receiver of `stanzas` or `events`.
     entity: Option<(u64, KindId, BareJid)>,
     stanzas: Vec<(Option<IdempotencyKey>, Stanza)>,
+    /// Each event has its number at the socket, and its session.
+    events: Vec<(Option<u64>, u64, SmEvent)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,8 +85,8 @@ fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
 
 /// Whether the stanzas differ at most in `to`.
 fn is_copy(one: &Stanza, other: &Stanza) -> bool {
-    (&one.trace, &one.kind, &one.id, &one.from, &one.inner)
-        == (&other.trace, &other.kind, &other.id, &other.from, &other.inner)
+    (one.trace.0, &one.kind, &one.id, &one.from, &one.inner)
+        == (other.trace.0, &other.kind, &other.id, &other.from, &other.inner)
         && (&one.lang, &one.extra, &one.facts, &one.payload)
             == (&other.lang, &other.extra, &other.facts, &other.payload)
 }
@@ -100,13 +103,18 @@ impl Batch {
                 arrival: None,
                 ..
             } => Some(stanza.bytes()),
+            NodeMessage::Input { input: Input::SmEvent { event, .. }, .. } => match event {
+                SmEvent::Stanza(_, stanza) => Some(stanza.bytes()),
+                SmEvent::Acked(_) | SmEvent::AckRequested(_) | SmEvent::Active(_) => Some(0),
+                _ => None,
+            },
             _ => None,
         }
     }
 
     /// The number of messages, without the acknowledgements.
     pub(super) fn count(&self) -> usize {
-        self.outputs.len() + self.stanzas.len()
+        self.outputs.len() + self.stanzas.len() + self.events.len()
     }
 
     /// Adds a message. Gives the message back if it shares nothing with the others.
@@ -115,7 +123,7 @@ impl Batch {
             self.entity.as_ref().is_none_or(|it| it.0 == epoch && it.1 == kind && it.2 == *address)
         };
         match message {
-            NodeMessage::Socket { socket, message } if self.stanzas.is_empty() => {
+            NodeMessage::Socket { socket, message } if self.entity.is_none() => {
                 self.add_output(socket, message)
             }
             NodeMessage::Delivery {
@@ -125,10 +133,25 @@ impl Batch {
                 attempt: Attempt::First,
                 routed: RoutedMessage::Input(kind, address, Input::Stanza(stanza)),
                 arrival: None,
-            } if self.outputs.is_empty() && is_for(epoch, kind, &address) => {
+            } if self.sockets.is_empty() && is_for(epoch, kind, &address) => {
                 self.entity = Some((epoch, kind, address));
                 self.numbers.push(number);
                 self.stanzas.push((key, stanza));
+                None
+            }
+            NodeMessage::Input {
+                epoch,
+                origin,
+                kind,
+                address,
+                input: Input::SmEvent { sid, socket, event },
+            } if self.count() == self.events.len()
+                && self.sockets.iter().copied().chain(origin.map(|it| it.0)).all(|it| it == socket)
+                && is_for(epoch, kind, &address) =>
+            {
+                self.entity = Some((epoch, kind, address));
+                self.sockets.resize(1, socket);
+                self.events.push((origin.map(|it| it.1), sid, event));
                 None
             }
             message => Some(message),
@@ -172,7 +195,12 @@ impl Batch {
         for Output { socket, message, .. } in self.outputs.drain(..) {
             take(NodeMessage::Socket { socket: *self.sockets.get(socket)?, message });
         }
-        let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
+        let mut entities = std::iter::repeat_n(self.entity.take(), self.count());
+        for (number, sid, event) in self.events.drain(..) {
+            let ((epoch, kind, address), socket) = (entities.next()??, *self.sockets.first()?);
+            let (origin, input) = (number.map(|it| (socket, it)), Input::SmEvent { sid, socket, event });
+            take(NodeMessage::Input { epoch, origin, kind, address, input });
+        }
         for (index, ((key, stanza), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
             let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
             let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
@@ -197,6 +225,7 @@ impl Batch {
         self.numbers.clear();
         self.outputs.clear();
         self.stanzas.clear();
+        self.events.clear();
     }
 }
 
@@ -250,8 +279,29 @@ mod tests {
     #[test]
     fn deliveries_are_merged_only_for_one_entity_and_one_view() {
         let mut batch = merged(vec![delivery(1, 5, "a@b"), delivery(1, 7, "a@b")]);
+        let head: BatchHead = (Acks::default(), vec![], vec![5, 7]);
+        assert!(bench::payload(&batch).unwrap().starts_with(&bench::payload(&head).unwrap()));
         for other in [delivery(2, 8, "a@b"), delivery(1, 8, "c@b"), output(1, "a")] {
             assert!(batch.add(other).is_some());
+        }
+    }
+
+    #[test]
+    fn events_are_merged_only_for_one_socket() {
+        let event = |number, at_socket: Option<u64>| {
+            let (socket, address) = (SocketId { node: 7, number }, BareJid::new("a@b").unwrap());
+            let input = Input::SmEvent { sid: 4, socket, event: SmEvent::Acked(9) };
+            NodeMessage::Input {
+                epoch: 1,
+                origin: at_socket.map(|it| (socket, it)),
+                kind: KindId(0),
+                address,
+                input,
+            }
+        };
+        let mut batch = merged(vec![event(1, Some(5)), event(1, None), event(1, Some(6))]);
+        for other in [event(2, None), delivery(1, 8, "a@b"), output(1, "a")] {
+            assert!(merged(vec![batch.add(other).unwrap()]).add(event(1, None)).is_some());
         }
     }
 

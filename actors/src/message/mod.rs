@@ -3,6 +3,7 @@
 pub mod batch;
 pub mod body;
 pub mod draft;
+mod markup;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Message, Role, SendError};
@@ -190,6 +191,18 @@ impl Message for NodeMessage {
     fn with_version<R>(version: u8, work: impl FnOnce() -> R) -> R {
         let _in_force = wire::VersionGuard::new(version);
         work()
+    }
+
+    /// Snapshots and requests are rare, and can contain credentials.
+    fn pack(&self, frame: &mut Vec<u8>, start: usize) {
+        if matches!(self, Self::Delivery { .. } | Self::Batch(_) | Self::Socket { .. } | Self::Changes { .. })
+        {
+            markup::pack(frame, start);
+        }
+    }
+
+    fn with_unpacked<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
+        markup::with_unpacked(payload, read)
     }
 
     /// A backup and a receiver can be different nodes, so no order holds between changes and effects.

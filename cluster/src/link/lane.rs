@@ -130,10 +130,10 @@ async fn read(
 
 /// Delivers one message. A message that cannot be decoded is counted and logged with its kind.
 fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
-    let Err(error) = context.receivers.sink.deliver(&remote.peer, version, payload) else { return };
-    metrics::muster_link_unreadable_total(error.kind).increment(1);
-    if let Some(times) = context.log_throttle.due(error.kind) {
-        let (peer, kind) = (&remote.peer.node, error.kind);
+    let Err((kind, error)) = context.receivers.sink.deliver(&remote.peer, version, payload) else { return };
+    metrics::muster_link_unreadable_total(kind).increment(1);
+    if let Some(times) = context.log_throttle.due(kind) {
+        let peer = &remote.peer.node;
         tracing::error!(%peer, kind, version, times, %error, "a message cannot be decoded");
     }
 }

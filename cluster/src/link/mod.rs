@@ -34,7 +34,7 @@ use crate::simulation::Environment;
 use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::frame::FrameError;
-use crate::wire::{Control, Refusal, Unreadable};
+use crate::wire::{Control, Refusal};
 use crate::{Incarnation, Limits, Peer, clock, metrics};
 
 /// The members with whom this node links, by incarnation.
@@ -45,8 +45,8 @@ pub(crate) trait Sink: Send + Sync {
     /// Takes a message that was encoded in that version.
     ///
     /// # Errors
-    /// The message cannot be decoded. The application has been informed.
-    fn deliver<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>>;
+    /// The kind of a message that cannot be decoded, and the reason. The application has been informed.
+    fn deliver(&self, from: &Peer, version: u8, payload: &[u8]) -> Result<(), (&'static str, String)>;
 
     /// Decodes a message that was encoded in that version, on any thread. `None`: it cannot be decoded, and the
     /// application has not been informed.

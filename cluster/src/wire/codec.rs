@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::Control;
 use super::frame::{self, HEADER, Kind, PAYLOAD_MAX};
+use crate::Message;
 
 /// Memory that a decoder may claim, in bytes. A collection of small elements can need more than the size of its
 /// payload.
@@ -74,7 +75,29 @@ pub(crate) fn encode_message<T: Serialize>(
     message: &T,
     bytes_max: usize,
 ) -> Result<u64, CodecError> {
-    let mut start = write(out, message, bytes_max.min(MESSAGE_MAX))?;
+    let start = write(out, message, bytes_max.min(MESSAGE_MAX))?;
+    Ok(finish_frames(out, start, version))
+}
+
+/// As [`encode_message`], for a message with its body, and with [`Message::pack`].
+///
+/// # Errors
+/// As [`encode_message`]. The limit applies before the packing.
+pub(crate) fn encode_packed<M: Message>(
+    out: &mut Vec<u8>,
+    version: u8,
+    (message, body): (&M, &impl Serialize),
+    bytes_max: usize,
+) -> Result<u64, CodecError> {
+    M::with_version(version, || {
+        let start = write(out, &(message, body), bytes_max.min(MESSAGE_MAX))?;
+        message.pack(out, start + HEADER);
+        Ok(finish_frames(out, start, version))
+    })
+}
+
+/// Divides the message at `start` into frames, and returns their number.
+fn finish_frames(out: &mut Vec<u8>, mut start: usize, version: u8) -> u64 {
     let length = out.len() - start - HEADER;
     let count = length.div_ceil(PAYLOAD_MAX).max(1);
     // Each part gets a header. The last part moves first, so no second buffer is needed: a snapshot can be large.
@@ -90,7 +113,7 @@ pub(crate) fn encode_message<T: Serialize>(
         start = end;
     }
     frame::finish(out, start, Kind::Message(version));
-    Ok(count as u64)
+    count as u64
 }
 
 /// A control frame as bytes.

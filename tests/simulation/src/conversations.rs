@@ -5,6 +5,7 @@ mod groups;
 mod guests;
 mod impaired;
 mod limits;
+mod links;
 mod outages;
 mod partitions;
 mod pubsub;

@@ -1,0 +1,50 @@
+//! One link between nodes is slow and full.
+
+use muster_cluster::Limits;
+
+use super::*;
+use crate::environment::name;
+use crate::sites::User;
+
+const ACCOUNTS: usize = 100;
+const DELAY: Duration = Duration::from_millis(400);
+
+/// The local parts whose addresses have this owner, and the second node as their backup node.
+fn owned_by(scene: &FaultTargets, owner: usize, domain: &str) -> Vec<String> {
+    let is_there = |local: &String| {
+        let ring =
+            scene.nodes.ask(0, |system| system.ring(&format!("{local}@{domain}").parse().unwrap())).unwrap();
+        [ring.owner, ring.backup] == [owner, 1].map(|place| Some(name(place).to_string()))
+    };
+    (0..ACCOUNTS).map(|number| format!("u{number}")).filter(is_there).collect()
+}
+
+#[test]
+fn one_slow_link_delays_only_the_rooms_that_use_it() {
+    let limits = Limits { outbox_bytes_max: 256 << 10, ..Limits::default() };
+    let script = Script { nodes: Some(3), limits, ..Script::default() };
+    simulate(0, script, false, async |scene, _, mut rng| {
+        start(&scene, ACCOUNTS, Duration::ZERO, &mut rng).await;
+        sleep(Duration::from_secs(10)).await;
+        let (service, accounts) = (format!("conference.{DOMAIN}"), owned_by(&scene, 0, DOMAIN));
+        let rooms = owned_by(&scene, 0, &service);
+        let [free, delayed] = [0, 1].map(|index| format!("{}@{service}", rooms[index]));
+        let near = User::connect(&scene, 0, &accounts[0], "r").await.unwrap();
+        let flooder = User::connect(&scene, 0, &accounts[1], "r").await.unwrap();
+        let far = User::connect(&scene, 2, &owned_by(&scene, 2, DOMAIN)[0], "r").await.unwrap();
+        near.enter(&free, "near").await;
+        near.enter(&delayed, "near").await;
+        far.enter(&delayed, "far").await;
+
+        scene.network.slow(0, 2, DELAY);
+        let status = "x".repeat(8_000);
+        flooder
+            .send(&format!("<presence to='{}'><status>{status}</status></presence>", far.bare()).repeat(20));
+        sleep(DELAY / 8).await;
+        near.say(&delayed, "late");
+        near.say(&free, "prompt");
+        assert!(near.within(DELAY / 4, &["<body>prompt"]).await.is_some());
+        assert!(near.within(DELAY / 4, &["<body>late"]).await.is_none(), "the link is not full");
+        far.expect("<body>late").await;
+    });
+}
