@@ -21,7 +21,7 @@ table! {
 }
 
 /// The number of queues for one receiver. The events of an address always go to the same queue, in order.
-pub const QUEUES: u8 = 32;
+pub const QUEUES: u8 = 8;
 
 /// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,9 +66,7 @@ pub fn queue(receiver: &str, number: u8) -> String {
 
 fn queue_of(address: &BareJid) -> u8 {
     let hash = |hash: u32, byte: u8| hash.wrapping_mul(31).wrapping_add(byte.into());
-    // The low bits alone are equal for many similar names.
-    let mixed = address.as_str().bytes().fold(7, hash).wrapping_mul(0x9e37_79b1) >> 16;
-    (mixed % u32::from(QUEUES)) as u8
+    (address.as_str().bytes().fold(7, hash) % u32::from(QUEUES)) as u8
 }
 
 impl Receiver {

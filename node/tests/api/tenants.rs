@@ -359,15 +359,20 @@ fn domains_take_turns_in_a_queue_of_events_and_a_suspended_one_waits() {
     tenant.act("resume");
     assert_eq!(next_event(&webhook), "200");
 
-    // An open request delays no other address of its queue.
-    let event = |user: &str| {
+    // A node has 32 requests open, each for another address. The next one begins when one of them ends.
+    let event = |user: u8| {
         EVENTS.set(events::queue("shop", 0), &format!("b.test {user}@b.test {:016}", 1), &b"1".to_vec())
     };
-    tenant.store(["v", "w"].into_iter().map(event));
-    let (mut open, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
+    tenant.store((0..33).map(event));
+    let accept = |_| eventually(|| webhook.accept().map_err(|error| error.to_string())).0;
+    let mut open: Vec<_> = (0..32).map(accept).collect();
+    for socket in &mut open {
+        socket.set_nonblocking(true).unwrap();
+        assert_eq!(socket.read_to_end(&mut vec![]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+    assert!(webhook.accept().is_err());
+    open.pop();
     assert_eq!(next_event(&webhook), "1");
-    open.set_nonblocking(true).unwrap();
-    assert_eq!(open.read_to_end(&mut vec![]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Next, Singleton};
@@ -22,6 +22,7 @@ use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
 use muster_proto::store::{FieldRange, StoreError};
 use openssl::sha::sha256;
+use tokio::sync::SemaphorePermit;
 
 use crate::config::Config;
 use redis_stream::RedisStream;
@@ -38,8 +39,6 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
 const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The number of events in one read.
 const PAGE: usize = 100;
-/// The number of addresses of one queue whose events a webhook gets at the same time.
-const REQUESTS_PER_QUEUE_MAX: usize = 8;
 
 muster_metrics::declare! {
     Counter muster_events_sent_total(receiver): "Events that programs have accepted, by receiver.";
@@ -93,6 +92,14 @@ impl Receiver {
     fn is_ordered(&self, one: &str, next: &str) -> bool {
         matches!(self, Self::RedisStream(_))
             || parse_field(one).map(|it| it.0) == parse_field(next).map(|it| it.0)
+    }
+
+    /// Waits until the receiver can take a further request of this node.
+    async fn permit(&self) -> Option<SemaphorePermit<'_>> {
+        match self {
+            Self::Webhook(webhook) => webhook.permits.acquire().await.ok(),
+            Self::RedisStream(_) => None,
+        }
     }
 
     /// Sends events and waits until they are accepted.
@@ -150,8 +157,13 @@ type Positions = HashMap<String, String>;
 struct RetrySchedule(RefCell<HashMap<String, (u32, Instant)>>);
 
 impl RetrySchedule {
-    fn is_in_backoff(&self, address: &str) -> bool {
-        self.0.borrow().get(address).is_some_and(|(_, until)| *until > Instant::now())
+    /// Whether an event of the address of this field waits for its next attempt. Later events must not pass it.
+    fn has_refused(&self, field: &str) -> bool {
+        parse_field(field).is_some_and(|(address, _)| self.0.borrow().contains_key(address))
+    }
+
+    fn is_in_backoff(&self, address: &str, now: Instant) -> bool {
+        self.0.borrow().get(address).is_some_and(|(_, until)| *until > now)
     }
 
     fn record_failure(&self, address: &str) -> Duration {
@@ -197,17 +209,13 @@ async fn send_turn(
     while !has_sent {
         let fields = EVENTS.names(queue, range.clone()).read(&*system.storage()).await?;
         let sequences = fields.chunk_by(|one, next| receiver.is_ordered(one, next));
-        let sends: Vec<_> = sequences.map(|it| send_in_order(system, receiver, queue, it, retries)).collect();
+        let sends = sequences.map(|it| send_in_order(system, receiver, queue, it, retries));
         // An error cancels no open request, which could then arrive after a later event.
-        let results: Vec<_> = stream::iter(sends).buffer_unordered(REQUESTS_PER_QUEUE_MAX).collect().await;
-        for result in results {
+        for result in join_all(sends).await {
             has_sent |= result?;
         }
         let Some(last) = fields.get(PAGE - 1) else { return Ok(None) };
-        // The later events of an address must not pass its refused ones.
-        let is_refused =
-            parse_field(last).is_some_and(|(address, _)| retries.0.borrow().contains_key(address));
-        let skipped = last.rsplit_once(' ').filter(|_| is_refused);
+        let skipped = last.rsplit_once(' ').filter(|_| retries.has_refused(last));
         range.after = skipped.map_or_else(|| last.clone(), |(address, _)| format!("{address}!"));
     }
     Ok(Some(range.after))
@@ -221,12 +229,15 @@ async fn send_in_order(
     fields: &[String],
     retries: &RetrySchedule,
 ) -> Result<bool, StoreError> {
-    let mut has_sent = false;
+    let (_permit, mut has_sent) = (receiver.permit().await, false);
     for fields in fields.chunks(receiver.batch_size()) {
         let events = read(system, queue, fields, retries).await?;
         if !events.is_empty() {
             send(system, receiver, queue, events, retries).await?;
             has_sent = true;
+        }
+        if fields.iter().any(|field| retries.has_refused(field)) {
+            break;
         }
     }
     Ok(has_sent)
@@ -240,9 +251,10 @@ async fn read(
     retries: &RetrySchedule,
 ) -> Result<Vec<Event>, StoreError> {
     let date = system.options().retention_clock.date(system.accounts().clocks());
-    let mut events = vec![];
+    let (mut events, now) = (vec![], Instant::now());
     for field in fields {
-        let Some((address, at)) = parse_field(field).filter(|(address, _)| !retries.is_in_backoff(address))
+        let Some((address, at)) =
+            parse_field(field).filter(|(address, _)| !retries.is_in_backoff(address, now))
         else {
             continue;
         };

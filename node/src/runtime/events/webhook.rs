@@ -3,27 +3,25 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use muster_actors::now;
-use muster_proto::events::QUEUES;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
+use tokio::sync::Semaphore;
 
-use super::{Event, REQUESTS_PER_QUEUE_MAX, RESPONSE_TIME_MAX};
+use super::{Event, RESPONSE_TIME_MAX};
 use crate::config;
 use crate::runtime::http_client::{HttpClient, Limits};
 
-/// Only the status of an answer is read.
-const LIMITS: Limits = Limits {
-    time_max: RESPONSE_TIME_MAX,
-    body_bytes_max: 0,
-    requests_max: QUEUES as usize * REQUESTS_PER_QUEUE_MAX,
-};
+/// Only the status of an answer is read. Each open request of this node needs a thread.
+const LIMITS: Limits = Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: 32 };
 
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
     settings: config::Webhook,
     client: HttpClient,
+    /// Senders wait here for a thread, because a wait in the client counts against the time limit.
+    pub(super) permits: Semaphore,
 }
 
 impl Webhook {
@@ -33,7 +31,14 @@ impl Webhook {
             .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
             .ok()?;
         let client = HttpClient::new(&webhook.url, None, LIMITS);
-        Some(Self { name: webhook.name.clone(), url: webhook.url.clone(), settings: webhook.clone(), client })
+        let permits = Semaphore::new(LIMITS.requests_max);
+        Some(Self {
+            name: webhook.name.clone(),
+            url: webhook.url.clone(),
+            settings: webhook.clone(),
+            client,
+            permits,
+        })
     }
 
     /// Sends one event and waits until it is accepted.
