@@ -443,6 +443,15 @@ tests:
       - { eval_time: 60m, expr: 'count by (job) (ALERTS{alertname="MusterFederationFailing", alertstate="firing"})',
           exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
 
+  - name: MusterPartitionBusy
+    interval: 1m
+    input_series:
+      - { series: 'muster_partitions_busy_total{job="muster", instance="a"}', values: 0x19 1+1x20 }
+    promql_expr_test:
+      - { eval_time: 21m, expr: 'count by (job) (ALERTS{alertname="MusterPartitionBusy", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 30m, expr: 'count by (job) (ALERTS{alertname="MusterPartitionBusy", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
   - name: MusterPushFailing
     interval: 1m
     input_series:

@@ -336,6 +336,13 @@ groups:
           description: >-
             Read the errors on the page Servers of the dashboard. Check DNS, the firewall for outgoing connections, and your certificate.
 
+      - alert: MusterPartitionBusy
+        expr: increase(muster_partitions_busy_total[15m]) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: One thread handles over 5,000 stanzas a second for another server or a component.
+          description: The log names the domain. Raise its setting partitions, and let it open several connections.
+
       - alert: MusterPushFailing
         expr: |-
           sum by (namespace, job) (rate(muster_push_failures_total[15m]))

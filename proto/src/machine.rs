@@ -153,6 +153,8 @@ pub struct Out<M: Machine> {
     pub expired: Option<ExpiredEntries>,
     /// Reports about push notifications, for metrics.
     pub pushes: Vec<PushReport>,
+    /// This [partition](crate::external::partition) has so much traffic that its domain needs more.
+    pub is_partition_busy: bool,
 }
 
 /// Entries were removed from an archive because of its limits, for metrics and the log.
@@ -233,6 +235,7 @@ impl<M: Machine> Default for Out<M> {
             budget_excess: None,
             expired: None,
             pushes: Vec::new(),
+            is_partition_busy: false,
         }
     }
 }

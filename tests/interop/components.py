@@ -1,7 +1,7 @@
 """Three instances of a component share a domain. An instance, its node and the owner of the domain are killed while people talk to it.
 
-Usage: components.py MUSTER DIR PORT   (the binary; the folder of `make up`; the STARTTLS port of its first node). The components connect
-to port PORT + 90.
+Usage: components.py MUSTER DIR PORT DOMAIN SECRET   (the binary; the folder of `make up`; the STARTTLS port of its first node; the
+name and the secret of the component). The components connect to port PORT + 90.
 """
 
 import asyncio
@@ -19,7 +19,6 @@ from slix import Client
 MESSAGES = 1_000
 # What an earlier run has left does not count.
 RUN = str(os.getpid())
-DOMAIN = "bot.localhost"
 PEOPLE = ("romeo", "juliet", "admin")
 
 
@@ -40,7 +39,7 @@ class Person(Client):
                 (self.refused if is_error else self.heard).append(int(number))
 
 
-async def owner_of(muster, folder, domain=DOMAIN):
+async def owner_of(muster, folder, domain):
     """The number of the node that owns the session of the component."""
     config = folder / "node-0" / "muster.toml"
     process = await asyncio.create_subprocess_exec(muster, "cluster", "ring", domain, "--config", config, stdout=asyncio.subprocess.PIPE)
@@ -48,9 +47,8 @@ async def owner_of(muster, folder, domain=DOMAIN):
     return int(next(line.split()[1] for line in lines if line.startswith("owner")).removeprefix("node-"))
 
 
-async def scene(muster, folder, base):
+async def scene(muster, folder, base, secret):
     accounts = dict(line.split() for line in (folder / "accounts").read_text().splitlines() if line.strip())
-    secret = dict(line.split() for line in (folder / "components").read_text().splitlines())[DOMAIN]
     for node in range(3):
         if not runs(int((folder / f"node-{node}" / "pid").read_text())):
             await restart(muster, folder, node, base, signal.SIGTERM)
@@ -67,7 +65,7 @@ async def scene(muster, folder, base):
             bots.append(await asyncio.create_subprocess_exec(*command, stderr=log))
         await until_async(lambda: len(chosen) > number)
 
-    owner = await owner_of(muster, folder)
+    owner = await owner_of(muster, folder, DOMAIN)
     # The people's own node lives: how clients return is the subject of other tests.
     home, other = (owner + 1) % 3, (owner + 2) % 3
     jids = [jid for jid in accounts if jid.split("@")[0] in PEOPLE]
@@ -120,5 +118,5 @@ async def talk(people, bots, start, kill_node, kill_owner):
 
 
 if __name__ == "__main__":
-    program, directory, port = sys.argv[1:]
-    asyncio.run(asyncio.wait_for(scene(program, Path(directory), int(port)), 150))
+    program, directory, port, DOMAIN, secret = sys.argv[1:]
+    asyncio.run(asyncio.wait_for(scene(program, Path(directory), int(port), secret), 150))

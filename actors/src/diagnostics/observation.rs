@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::external::Connection;
-use muster_proto::machine::{Effect, Input, Machine, Out, SessionRequest, SocketId, ToSocket};
+use muster_proto::machine::{Effect, Input, Machine, Order, Out, SessionRequest, SocketId, ToSocket};
 use muster_proto::ns;
 use muster_proto::push::{PushOutcome, PushReport};
 use muster_proto::session::offline::OFFLINE;
@@ -193,8 +193,8 @@ impl Observation {
                     self.add_for_peer(stanza, outcome, device);
                 }
                 Effect::Persist(writes, _) => self.add_stored(writes, queue),
-                // The step that gets the answer has the outcome.
-                Effect::Query(..) => self.expects_delivery = false,
+                // The step that gets the answer, or the relayed stanza, has the outcome.
+                Effect::Query(..) | Effect::Order(_, Order::Partition(_)) => self.expects_delivery = false,
                 _ => {}
             }
         }

@@ -1,12 +1,30 @@
 //! Counts and logs the limits that the step of an entity has reached.
 
 use muster_proto::BareJid;
-use muster_proto::machine::{BudgetExcess, ExpiredEntries};
+use muster_proto::machine::{BudgetExcess, ExpiredEntries, Machine, Out};
 
 use crate::context::NodeContext;
 
+muster_metrics::declare! {
+    Counter muster_partitions_busy_total(): "Minutes in which a partition of a peer or component was busy.";
+}
+
+/// Reports the limits that a step of the entity at `address` has reached.
+pub fn report<M: Machine>(context: &NodeContext, address: &BareJid, out: &Out<M>) {
+    out.budget_excess.iter().for_each(|excess| over_budget(context, excess));
+    out.expired.iter().for_each(|expired| archive_expired(context, expired));
+    if out.is_partition_busy {
+        busy_partition(address.domain().as_str());
+    }
+}
+
+fn busy_partition(domain: &str) {
+    muster_partitions_busy_total().increment(1);
+    tracing::warn!(domain, "a partition is busy; raise `partitions` of this peer or component");
+}
+
 /// An account is over one of its budgets.
-pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
+fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     if excess.account.node().is_none() {
         return crate::federation::peer_metrics::limited(excess);
     }
@@ -19,7 +37,7 @@ pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
 }
 
 /// An archive has lost entries because of its limits.
-pub fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
+fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let (messages, bytes) = (expired.size.entries, expired.size.bytes);
     crate::metrics::muster_archive_removed_total().increment(messages);
     crate::metrics::muster_archive_removed_bytes_total().increment(bytes);

@@ -395,8 +395,7 @@ impl<M: EntityKind> EntityActor<M> {
             let queue = context.storage.queue_state();
             observation.finish(&machine.peers(), machine.is_unknown_account(), &out, queue);
         }
-        out.budget_excess.iter().for_each(|excess| limits::over_budget(&context, excess));
-        out.expired.iter().for_each(|expired| limits::archive_expired(&context, expired));
+        limits::report(&context, &self.address, &out);
         out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, now));
         if delivery.arrival.is_some() {
             if out.changed {

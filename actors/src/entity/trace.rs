@@ -14,7 +14,7 @@ impl<M: EntityKind> EntityActor<M> {
         match &self.state {
             State::Ready(machine) if self.context.diagnostics.tracer.is_on() => Observation::begin(
                 &self.context.diagnostics.tracer,
-                &self.address,
+                machine.external_domain().unwrap_or(&self.address),
                 input,
                 input.and_then(super::input::stanza),
                 |stanza| machine.blocks(stanza, &self.context.env()),

@@ -129,7 +129,6 @@ pub(super) fn orders() -> Vec<Order> {
         Order::LogOut("phone".into()),
         Order::Relocate,
         Order::CheckArchive,
-        Order::Partition(Box::new(PartitionMessage::Usage(Default::default()))),
         Order::Partition(Box::new(PartitionMessage::Opened(1, SOCKET, "name".into()))),
         Order::Partition(Box::new(PartitionMessage::Closed(SOCKET))),
         Order::Partition(Box::new(PartitionMessage::Query(1))),

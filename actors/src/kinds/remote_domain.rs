@@ -23,6 +23,10 @@ impl EntityKind for RemoteDomain {
         Self::unconfirmed_count(self)
     }
 
+    fn external_domain(&self) -> Option<&BareJid> {
+        Some(&self.address)
+    }
+
     fn peers(&self) -> Vec<Peer<'_>> {
         self.connections.iter().map(Peer::external).collect()
     }

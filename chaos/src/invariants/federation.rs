@@ -8,7 +8,7 @@ use crate::history::{History, Kind};
 pub(super) const FEW_STREAMS: Invariant = Invariant {
     name: "no-stream-storm",
     description: "within 10 s, two clusters open at most 30 connections to each other, whatever fails",
-    source: "docs/federation.md: one connection for each pair of domains, and a pause after a failure",
+    source: "docs/federation.md: one connection for each partition and local domain, and a pause after a failure",
     check: few_streams,
 };
 

@@ -13,9 +13,6 @@ use super::check::host_port;
 use super::error::ConfigErrors;
 use super::sections::ListenerTls;
 
-/// The smallest share of `connections_max` for a partition. Incoming connections do not spread evenly.
-const CONNECTIONS_PER_PARTITION_MIN: usize = 8;
-
 muster_proto::with_defaults! {
     /// Communication with other servers.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,13 +163,7 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut Config
             let message = format!("{:?} is not the name of a domain", peer.name);
             errors.at(&format!("peer.{index}.name"), message, example);
         }
-        let path = format!("peer.{index}.partitions");
-        check_partitions(&path, peer.partitions, errors);
-        let needed =
-            peer.partitions.filter(|it| *it > 1).map_or(0, usize::from) * CONNECTIONS_PER_PARTITION_MIN;
-        if peer.connections_max.unwrap_or(*connections_max) < needed {
-            errors.at(&path, format!("needs {needed} connections"), "raise connections_max of this peer");
-        }
+        check_partitions(&format!("peer.{index}.partitions"), peer.partitions, errors);
         if peer.tls == ListenerTls::None {
             errors.at(&format!("peer.{index}.tls"), "server connections require TLS", "leave it out");
         }

@@ -36,6 +36,17 @@ fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
 }
 
 #[test]
+fn the_number_of_partitions_has_bounds() {
+    for section in ["peer", "component"] {
+        let is_refused = |count: u8| {
+            let text = format!("{LEAST}[[{section}]]\nname = 'push.example'\npartitions = {count}\n");
+            parse(&text, &[]).is_err_and(|error| error.issues.iter().any(|it| it.message.contains("1 to 32")))
+        };
+        assert_eq!([0, 1, 32, 33].map(is_refused), [true, false, false, true]);
+    }
+}
+
+#[test]
 fn text_that_is_not_toml_is_refused_with_its_line() {
     let errors = parse("[node]\nid = muster\nweight = = 2\n", &[]).unwrap_err().issues;
     assert!(errors[0].location.ends_with("muster.toml:2"), "{errors:#?}");

@@ -62,7 +62,7 @@ impl Cluster {
             "[[listener]]\nkind = \"link\"\naddress = \"127.0.0.1:{}\"\n\
              [[listener]]\nkind = \"gossip\"\naddress = \"{}\"\n\
              [[listener]]\nkind = \"component\"\naddress = \"127.0.0.1:{}\"\n\
-             [[component]]\nname = \"{COMPONENT}\"\nsecret_file = \"{at}/secret\"\n\
+             [[component]]\nname = \"{COMPONENT}\"\npartitions = 8\nsecret_file = \"{at}/secret\"\n\
              [cluster]\nkey_file = \"{at}/secret\"\nca = \"{at}/ca.pem\"\ncertificate = \"{at}/{node}.crt\"\n\
              key = \"{at}/{node}.key\"\nseeds = {:?}\n{}",
             free_port(),
@@ -197,6 +197,12 @@ fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
     }
     juliet.say(&message(COMPONENT, "bot"));
     bot.until("id='bot'");
+    eventually(|| {
+        let page = nodes[2].does("GET", "/components", "/components", Value::Null);
+        (page["peers"][0]["connections"] == 1 && page["peers"][1].is_null())
+            .then_some(())
+            .ok_or(page.to_string())
+    });
     let error =
         format!("<forbidden xmlns='{0}'/><text xmlns='{0}'>{SECRET}</text>", muster_proto::ns::STANZAS);
     let head = format!("type='error' id='bot' from='{COMPONENT}' to='{JULIET}/phone'");
@@ -254,6 +260,7 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     OUTCOMES.iter().for_each(|fields| trace.expect(&nodes[2], fields));
     room.expect(&nodes[1], &["feast", "out", "delivered", "device phone"]);
     component.expect(&nodes[1], &["bot", "in", "sent"]);
+    assert!(find(&component.events, &["bot", "not_delivered"]).is_err());
     assert!(find(&room.events, &["offline"]).is_err() && trace.lost == 0);
 
     let owner = nodes[0].owner(JULIET);

@@ -43,10 +43,7 @@ impl ComponentConnection {
 
 impl Protocol for ComponentConnection {
     type Change = RequestChange;
-    /// The earliest cluster time of the next query to the other partitions, in milliseconds.
-    type Transient = u64;
-
-    const HAS_OWN_CONNECTIONS: bool = false;
+    type Transient = ();
 
     fn apply(&mut self, change: RequestChange) {
         self.requests.apply(change);
@@ -85,8 +82,8 @@ impl Protocol for ComponentConnection {
 
     fn send(domain: &mut Component, mut stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
         let asked_by = stanza.is_answer().then(|| domain.requesting_connection(&mut stanza)).flatten();
-        let Some(sid) = asked_by.or_else(|| domain.connection_for(&stanza, step)) else {
-            domain.query_connections(step);
+        let known = asked_by.or_else(|| domain.connection_for(&stanza, step));
+        let Some(sid) = known.or_else(|| domain.query_connections(step)) else {
             return refuse(&stanza, Self::unavailable(&domain.address), step);
         };
         domain.send_on(sid, stanza, step);

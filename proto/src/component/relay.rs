@@ -5,11 +5,12 @@
 
 use super::{Component, ComponentConnection, Requests};
 use crate::external::partition::PartitionMessage;
-use crate::external::{Change, Protocol};
-use crate::machine::{Machine, Step};
+use crate::external::{Change, NO_SOCKET, Protocol};
+use crate::machine::{ClusterTime, Machine, Step};
+use crate::sm_queue::Detached;
 
-/// The minimum interval between two queries of a partition that knows no connection.
-const QUERY_INTERVAL_MILLIS: u64 = 1_000;
+/// How long stanzas wait in a partition that knows no connection. It covers a failover of the holder.
+const QUERY_MILLIS_MAX: u64 = 10_000;
 
 impl Component {
     pub(super) fn handle_partition_message(&mut self, message: PartitionMessage, step: &mut Step<'_, Self>) {
@@ -37,7 +38,6 @@ impl Component {
                 self.commit(Change::Relayed(sid, origin), step);
             }
             PartitionMessage::Acked(origin) => self.commit(Change::Acked(origin.sid, origin.number), step),
-            PartitionMessage::Usage(_) => {}
         }
     }
 
@@ -54,12 +54,18 @@ impl Component {
         }
     }
 
-    /// Asks for connections. A partition forgets them if its owner and its backup node die together.
-    pub(super) fn query_connections(&mut self, step: &mut Step<'_, Self>) {
-        if self.transient <= step.now.0 {
-            self.transient = step.now.0 + QUERY_INTERVAL_MILLIS;
-            self.tell_others(&PartitionMessage::Query(self.partition), step);
+    /// Asks the other partitions for connections, if there are others. Returns a queue in which stanzas wait meanwhile.
+    ///
+    /// A partition knows no connection if it is new, has lost both its copies, or a stanza has overtaken the announcement.
+    pub(super) fn query_connections(&mut self, step: &mut Step<'_, Self>) -> Option<u64> {
+        if self.partitions(step) == 1 {
+            return None;
         }
+        self.tell_others(&PartitionMessage::Query(self.partition), step);
+        let sid = self.add(NO_SOCKET, ComponentConnection::new(step.random), step);
+        let until = ClusterTime(step.now.0 + QUERY_MILLIS_MAX);
+        self.commit(Change::Detached(sid, Detached { until, sent: 0 }), step);
+        Some(sid)
     }
 
     /// Sends the waiting stanzas of a lost connection, after another connection was added.

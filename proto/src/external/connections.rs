@@ -65,8 +65,8 @@ impl<P: Protocol> ExternalDomain<P> {
             Some(_) | None => 0,
         };
         self.commit(Change::Sent(sid, stanza, step.now), step);
-        let shares = if P::HAS_OWN_CONNECTIONS { usize::from(self.partitions(step)) } else { 1 };
-        let bytes_max = sm_queue::bytes_max(self.connections.len() * shares, &step.options.limits);
+        step.out.is_partition_busy |= self.load.count(step.now);
+        let bytes_max = sm_queue::bytes_max(self.connections.len(), &step.options.limits);
         if self.connection(sid).is_some_and(|it| it.queue.overflows(bytes_max, (presences, 0), step)) {
             self.overflowing.push(sid);
         }

@@ -70,7 +70,7 @@ impl<P: Protocol> ExternalDomain<P> {
         if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
-        self.budgets.shares = self.partitions(step);
+        step.out.is_partition_busy |= self.load.count(step.now);
         match step.features.filter_external(step, &mut self.budgets, &mut stanza) {
             Verdict::Pass => step.route(stanza),
             Verdict::Drop => {}

@@ -19,7 +19,10 @@ use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 
 pub(crate) use connections::refuse;
-use partition::Origin;
+use partition::{LoadMeter, Origin};
+
+/// A placeholder for the socket of a connection that has never had one.
+pub(crate) const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
 
 /// The rules for one type of connection. The implementing type is the state that each such connection has.
 pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
@@ -27,9 +30,6 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
     /// State of the domain that is not replicated.
     type Transient: Clone + Default + Send;
-
-    /// Whether each partition has only its own connections. The partitions then divide the memory limit of the queues.
-    const HAS_OWN_CONNECTIONS: bool;
 
     /// Applies a change.
     fn apply(&mut self, change: Self::Change);
@@ -105,6 +105,8 @@ pub struct ExternalDomain<P: Protocol> {
     /// Connections whose queue exceeds its limit. They end with this step.
     #[serde(skip)]
     overflowing: Vec<u64>,
+    #[serde(skip)]
+    load: LoadMeter,
 }
 
 /// A connection of an [`ExternalDomain`].
@@ -177,6 +179,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             transient: P::Transient::default(),
             budgets: Budgets::default(),
             overflowing: vec![],
+            load: LoadMeter::default(),
         }
     }
 

@@ -2,26 +2,27 @@
 //!
 //! The bare address of a sender selects the partition, which keeps the order of that sender's stanzas. Each socket belongs
 //! to one partition. The number of partitions is a setting, because the peer must accept several connections.
+//! All limits of the domain apply to each partition, so the partitions of another server exchange no messages.
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::{ExternalDomain, Protocol};
-use crate::machine::{Effect, Env, Order, SocketId, Step};
+use crate::machine::{ClusterTime, Effect, Env, Order, SocketId, Step};
 use crate::options::Options;
-use crate::remote_domain::Usage;
 use crate::stanza::Stanza;
 
-/// The greatest number of partitions of one domain.
-pub const PARTITIONS_MAX: u8 = 64;
+/// The greatest number of partitions of one domain. A node dials at most so many connections to a domain at once.
+pub const PARTITIONS_MAX: u8 = 32;
+/// A partition is busy if it sends and receives this number of stanzas within [`BUSY_MILLIS`]: 5,000 a second.
+const BUSY_STANZAS: u32 = 300_000;
+const BUSY_MILLIS: u64 = 60_000;
 /// The localpart of a partition's address, before its number. Partition 0 has the address of the domain.
 const PREFIX: &str = "partition-";
 
-/// A message between two partitions of one domain.
+/// A message between two partitions of a component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartitionMessage {
-    /// The traffic of another server since the last report.
-    Usage(Usage),
     /// This partition has the socket of a component's connection with this name.
     Opened(u8, SocketId, Box<str>),
     /// The connection of this socket is lost.
@@ -43,6 +44,25 @@ pub struct Origin {
     pub sid: u64,
     /// The number of the stanza in the queue of that connection.
     pub number: u32,
+}
+
+/// Notices that a domain needs more partitions.
+#[derive(Clone, Default)]
+pub(super) struct LoadMeter {
+    stanzas: u32,
+    /// The cluster time at which the count restarts, in milliseconds.
+    until: u64,
+}
+
+impl LoadMeter {
+    /// Counts a stanza. Returns true once in each period in which the partition is busy.
+    pub(super) fn count(&mut self, now: ClusterTime) -> bool {
+        if now.0 >= self.until {
+            *self = Self { stanzas: 0, until: now.0 + BUSY_MILLIS };
+        }
+        self.stanzas = self.stanzas.saturating_add(1);
+        self.stanzas == BUSY_STANZAS
+    }
 }
 
 /// The number of partitions of the domain of an address: at least 1.
@@ -104,5 +124,19 @@ impl<P: Protocol> ExternalDomain<P> {
         for other in (0..self.partitions(step)).filter(|other| *other != self.partition) {
             self.tell(other, message.clone(), step);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_partition_is_reported_once_a_minute() {
+        let reports = |per_milli: u64| {
+            let mut meter = LoadMeter::default();
+            (0..2 * BUSY_MILLIS * per_milli).filter(|it| meter.count(ClusterTime(it / per_milli))).count()
+        };
+        assert_eq!([4, 5, 11].map(reports), [0, 2, 2]);
     }
 }

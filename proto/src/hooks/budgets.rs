@@ -12,16 +12,13 @@ pub struct Budgets {
     buckets: BTreeMap<&'static str, TokenBucket>,
     /// The time at which all budgets have recovered.
     pub(crate) full_at: Option<ClusterTime>,
-    /// The number of machines that divide each rate among them. 0 counts as 1.
-    pub(crate) shares: u8,
 }
 
 impl Budgets {
     /// Takes one token from the bucket of this name, if it has one.
     pub fn take(&mut self, name: &'static str, rate: &Rate, now: ClusterTime) -> bool {
-        let cost = u64::from(self.shares).min(rate.tokens).max(1);
         let bucket = self.buckets.entry(name).or_default();
-        let (is_taken, full_at) = (bucket.take(cost, rate, Duration::from_millis(now.0)), bucket.full_at());
+        let (is_taken, full_at) = (bucket.take(1, rate, Duration::from_millis(now.0)), bucket.full_at());
         self.keep_until(full_at);
         is_taken
     }

@@ -9,8 +9,7 @@ mod budget;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::external::partition::{self, PartitionMessage};
-use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
+use crate::external::{Change, Connection, ExternalDomain, NO_SOCKET, Protocol, partition, refuse};
 use crate::machine::{
     ClusterTime, Connect, Effect, Env, Machine, Order, SessionRequest, SocketId, Step, ToSocket, Unreachable,
 };
@@ -18,10 +17,7 @@ use crate::options::RemoteKind;
 use crate::session::budget::Budget;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
-pub use budget::Usage;
 
-/// A placeholder for the socket while a connection is being made.
-const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
 /// The backoff after a failed connection attempt.
 const BACKOFF_MILLIS: u64 = 10_000;
 /// A stanza older than this is refused when its connection is lost, because the stanza may be the cause.
@@ -48,10 +44,8 @@ pub struct ServerLimits {
     failures: Vec<(ClusterTime, Unreachable)>,
     /// The bytes and the stanzas that the domain may still send.
     budget: Budget,
-    /// Our requests minus their answers, in all partitions. It is negative if several partitions have counted the same request.
-    open_requests: i64,
-    /// The traffic that the other partitions do not know yet.
-    unreported: Usage,
+    /// The answers that the domain may send without a charge.
+    free_answers: u32,
 }
 
 impl Direction {
@@ -67,8 +61,6 @@ impl Direction {
 impl Protocol for Direction {
     type Change = Self;
     type Transient = ServerLimits;
-
-    const HAS_OWN_CONNECTIONS: bool = true;
 
     fn apply(&mut self, direction: Self) {
         *self = direction;
@@ -176,11 +168,6 @@ impl Protocol for Direction {
     }
 
     fn handle_order(domain: &mut RemoteDomain, order: Order, step: &mut Step<'_, ExternalDomain<Self>>) {
-        if let Order::Partition(message) = &order
-            && let PartitionMessage::Usage(usage) = &**message
-        {
-            domain.charge_reported(usage, step);
-        }
         if let Order::Unreachable(failure) = order
             && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
         {
@@ -234,8 +221,8 @@ impl RemoteDomain {
                 return Err(Condition::Conflict.text("There is a connection between these domains already."));
             }
         }
-        if (self.connections.len() + 1) * usize::from(self.partitions(step))
-            > step.options.federation.rules().rule_for(self.address.as_str()).connections_max
+        if self.connections.len()
+            >= step.options.federation.rules().rule_for(self.address.as_str()).connections_max
         {
             return Err(
                 Condition::ResourceConstraint.text("There are too many connections between these servers.")

@@ -28,7 +28,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The burst size of the budget for work, as the time in which the budget recovers.
 const WORK_PERIOD: Duration = Duration::from_secs(5);
 /// If an account exceeds its budget by more than this, its stanzas are refused.
-pub(crate) const DEBT_MAX: Duration = Duration::from_secs(10);
+const DEBT_MAX: Duration = Duration::from_secs(10);
 /// A longer debt resets the budget. One large stanza can cause it under a very low limit.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// After a refusal, stanzas are accepted again when the budget divided by this number has recovered.
@@ -139,12 +139,6 @@ impl Budget {
         }
         bucket.charge(cost, rate, now);
         wait
-    }
-
-    /// Charges a cost that cannot be refused any more.
-    pub(crate) fn debit(&mut self, is_message: bool, cost: u64, rate: &Rate, now: Duration) {
-        let bucket = if is_message { &mut self.messages } else { &mut self.work };
-        bucket.charge(cost, rate, now);
     }
 
     /// The cluster time at which the budget has recovered.

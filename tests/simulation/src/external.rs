@@ -63,7 +63,6 @@ pub fn set_partitions(options: &mut Options, partitions: u8) {
     options.components[0].partitions = partitions;
     let mut rules = Rules::clone(&options.federation.rules());
     rules.peers[0].rule.partitions = partitions;
-    rules.peers[0].rule.connections_max *= usize::from(partitions);
     options.federation.replace(rules);
 }
 

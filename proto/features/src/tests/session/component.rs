@@ -212,3 +212,23 @@ fn an_answer_reaches_the_asking_connection_in_any_partition() {
         assert_eq!(ids(world.hears(link)), ["p"]);
     }
 }
+
+#[test]
+fn added_partitions_find_the_existing_connection() {
+    let mut world = world();
+    let link = component(&mut world);
+    world.options.components[0].partitions = 4;
+    crowd_calls(&mut world, 1);
+    assert_eq!(world.hears(link).len(), 16);
+}
+
+#[test]
+fn a_partition_that_finds_no_connection_refuses_its_stanzas() {
+    let mut world = world();
+    world.options.components[0].partitions = 4;
+    let juliet = world.enter(JULIET);
+    calls(&mut world, juliet, 1);
+    assert!(world.hears(juliet).is_empty());
+    world.wait(10);
+    assert!(world.hears_xml(juliet).concat().contains("<service-unavailable"));
+}

@@ -291,39 +291,27 @@ fn a_page_of_items_fits_into_a_stanza_of_another_server() {
     assert_eq!(world.hears_xml(link).concat().matches("<item ").count(), 2);
 }
 
-/// A world with a low rate limit, and an incoming connection in each partition.
-fn partitioned(partitions: u8) -> (World, Vec<Client>) {
-    let mut world = world();
-    let rule = Rule { partitions, connections_max: 4, stanzas_per_minute_max: 60, ..Rule::default() };
-    world.options.federation.replace(Rules { dns: true, default_rule: rule, ..Rules::default() });
-    let mut links = vec![connects_to(&mut world, Inbound)];
-    links.extend((1..partitions).map(|it| world.connect_server(&format!("partition-{it}@{OTHER}"), Inbound)));
-    (world, links)
-}
-
 #[test]
-fn partitions_share_the_limits_of_their_domain() {
-    let (mut world, links) = partitioned(4);
-    let fifth = connects_to(&mut world, Inbound);
-    assert!(world.refused(fifth).is_some());
-    let juliet = world.enter(JULIET);
-    assert_eq!(floods(&mut world, links[0], juliet, 60), (60, 0), "one connection can use the whole rate");
-    let more: usize = links.iter().map(|link| floods(&mut world, *link, juliet, 30).0).sum();
-    assert!(more <= 11, "{more}");
-}
-
-#[test]
-fn each_of_our_requests_permits_one_answer_beyond_the_rate_limit() {
-    for partitions in [1, 4] {
-        let (mut world, links) = partitioned(partitions);
-        let juliet = world.enter(JULIET);
-        let request =
-            format!("<iq type='get' id='p' from='{JULIET}' to='{OTHER}'><ping xmlns='urn:xmpp:ping'/></iq>");
-        (0..100).for_each(|_| world.arrives(&request));
-        assert_eq!(connects(&mut world).len(), 1, "one sender needs one connection");
-        let answer = format!("<iq type='result' id='p' from='{OTHER}' to='{JULIET}'/>");
-        links.iter().cycle().take(300).for_each(|link| world.says(*link, &answer));
-        let delivered = world.hears(juliet).len();
-        assert!((169..=171).contains(&delivered), "{delivered}");
-    }
+fn our_requests_permit_small_answers_beyond_the_rate_limit() {
+    // Returns how many answers to 400 requests pass one connection.
+    let delivered = |partitions: u8, answers: usize, bytes: usize| {
+        let mut world = world();
+        let rule = Rule { partitions, stanzas_per_minute_max: 60, ..Rule::default() };
+        world.options.federation.replace(Rules { dns: true, default_rule: rule, ..Rules::default() });
+        let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
+        let child = format!("<x xmlns='urn:example'>{}</x>", "x".repeat(bytes));
+        for user in 0..400 {
+            world.arrives(&format!(
+                "<iq type='get' id='p' from='u{user}@capulet.lit' to='{OTHER}'>{child}</iq>"
+            ));
+        }
+        assert_eq!(connects(&mut world).len(), usize::from(partitions));
+        let answer = format!("<iq type='result' id='p' from='{OTHER}' to='{JULIET}'>{child}</iq>");
+        (0..answers).for_each(|_| world.says(link, &answer));
+        world.hears(juliet).len()
+    };
+    let charged = delivered(1, 400, 1_024);
+    assert!(charged < 80, "{charged}");
+    assert_eq!(delivered(1, 600, 1), 400 + charged);
+    assert_eq!(delivered(4, 400, 1), 400);
 }
