@@ -1,9 +1,10 @@
 //! How an actor treats each input, for all kinds of entities: its order and its repetition.
 
 use jid::BareJid;
+use muster_proto::classify::{Content, classify};
 use muster_proto::machine::{Input, Order, SessionRequest};
 use muster_proto::session::SmEvent;
-use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
+use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
 use crate::poison::Fingerprint;
 use crate::sabotage;
@@ -70,6 +71,21 @@ pub(crate) fn is_relocation(input: &Input) -> bool {
 /// Whether the input is a message to all occupants of a room.
 pub fn is_groupchat(input: &Input) -> bool {
     stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
+}
+
+/// Whether the input can have an effect on an account after its sessions have ended. The answers to a login have none.
+pub fn outlasts_sessions(input: &Input) -> bool {
+    let Input::Stanza(stanza) = input else { return true };
+    match stanza.kind {
+        Kind::Presence(PresenceType::Available | PresenceType::Probe) => false,
+        Kind::Presence(PresenceType::Unavailable) => classify(stanza).is_self_presence(),
+        Kind::Iq(IqType::Get | IqType::Result) | Kind::Message(MessageType::Headline) => false,
+        Kind::Message(_) => {
+            !stanza.facts.contains(Facts::RESULT)
+                && !matches!(classify(stanza).content, Content::Subject | Content::Typing)
+        }
+        Kind::Presence(_) | Kind::Iq(_) => true,
+    }
 }
 
 /// Whether the stanza is the result or the error of an IQ request.

@@ -221,6 +221,17 @@ impl DeliveryJournal {
         self.all_pending.iter()
     }
 
+    /// Frees spare capacity.
+    pub fn shrink(&mut self) {
+        self.sources.shrink_to_fit();
+        self.all_pending.shrink_to_fit();
+    }
+
+    /// Whether a new journal would repeat numbers of this one, because a burst of steps has overtaken the clock.
+    pub fn is_ahead_of(&self, now: ClusterTime) -> bool {
+        self.last != 0 && self.last.wrapping_sub(now.0 as u32) < BEHIND_MAX
+    }
+
     /// Whether the journal is empty.
     pub fn is_empty(&self) -> bool {
         self.sources.is_empty() && self.all_pending.is_empty()

@@ -31,6 +31,7 @@ mod moving_slots;
 mod nodes;
 pub mod other_sites;
 mod overload;
+mod packed;
 mod poison;
 mod redacted;
 mod registration;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Body, BodyError, Role};
+use muster_proto::hooks::Features;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::session::sleeping::Summary;
@@ -23,6 +24,7 @@ use crate::kinds::{EntityKind, KindId};
 use crate::mailbox::{Mailbox, Recipient};
 use crate::message::NodeMessage;
 use crate::message::body::{self, ChangesBody, DecodedBody, EntitySnapshot};
+use crate::packed::Packed;
 use crate::poison::panic_guard::PanicGuard;
 use crate::replicas::Replicas;
 use crate::store_outage::StoreOutage;
@@ -43,8 +45,23 @@ type Start = Box<dyn Fn(&Executor, BareJid, u16, Option<EntitySnapshot>) -> Reci
 /// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
 type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
 
-/// The summaries of the sleeping accounts of one slot.
-type Summaries = HashMap<BareJid, Box<dyn Summary>>;
+/// A sleeping account whose packed state is larger is loaded from the store.
+const SLEEPING_BYTES_MAX: usize = 16 * 1024;
+
+/// An account with sleeping devices that has no entity. It is not replicated, because the store has the same data.
+pub struct SleepingAccount {
+    summary: Box<dyn Summary>,
+    /// Starts the entity without the store, so an outage stops no notification.
+    machine: Option<Packed<Session>>,
+}
+
+impl SleepingAccount {
+    /// Describes an idle account. `None`: no device sleeps.
+    pub fn of(session: &Session, features: &Features) -> Option<Self> {
+        let summary = (features.sleep_hooks()?.summary)(session)?;
+        Some(Self { summary, machine: Packed::new(session).filter(|it| it.bytes() <= SLEEPING_BYTES_MAX) })
+    }
+}
 
 /// A call that no entity has received.
 pub enum Undelivered {
@@ -73,8 +90,8 @@ pub struct EntityRegistry {
 struct Shard {
     executor: Executor,
     actors: Mutex<HashMap<BareJid, Recipient<Call>>>,
-    /// At most one summary for each account of this node that is not in `actors`, by slot. It is locked after `actors`.
-    summaries: Mutex<BTreeMap<u16, Summaries>>,
+    /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is locked after `actors`.
+    sleeping: Mutex<BTreeMap<u16, HashMap<BareJid, SleepingAccount>>>,
 }
 
 impl Shard {
@@ -84,9 +101,9 @@ impl Shard {
 
     /// Decides for a stanza to an account that is not in memory.
     fn decide(&self, slot: u16, address: &BareJid, stanza: &Stanza, options: &Options) -> Unloaded {
-        let summaries = self.summaries.lock();
-        let summary = summaries.get(&slot).and_then(|all| all.get(address));
-        if summary.is_some_and(|it| it.ignores(stanza)) && !options.may_be_elsewhere(address) {
+        let sleeping = self.sleeping.lock();
+        let account = sleeping.get(&slot).and_then(|all| all.get(address));
+        if account.is_some_and(|it| it.summary.ignores(stanza)) && !options.may_be_elsewhere(address) {
             return Unloaded::Skip(None);
         }
         Unloaded::decide(stanza, options)
@@ -99,7 +116,7 @@ impl EntityRegistry {
         let shard = |executor: &Executor| Shard {
             executor: executor.clone(),
             actors: Mutex::default(),
-            summaries: Mutex::default(),
+            sleeping: Mutex::default(),
         };
         Self {
             kind,
@@ -157,7 +174,6 @@ impl EntityRegistry {
                 {
                     return Err(Undelivered::Skipped(answer, delivery));
                 }
-                self.forget_summary(slot, address);
                 let mailbox = (self.start)(&shard.executor, address.clone(), slot, None);
                 let sent = mailbox.send(call, bound).map_err(Undelivered::Full);
                 if actors.insert(address.clone(), mailbox).is_none() {
@@ -186,7 +202,7 @@ impl EntityRegistry {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(Recipient::connected) {
-            self.forget_summary(slot, address);
+            self.forget_sleeping(slot, address);
             let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
             if actors.insert(address.clone(), mailbox).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
@@ -198,7 +214,7 @@ impl EntityRegistry {
     pub fn adopt(&self, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        self.forget_summary(slot, address);
+        self.forget_sleeping(slot, address);
         let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
         match actors.insert(address.clone(), mailbox) {
             // The received machine is newer than one that was loaded from the store.
@@ -216,12 +232,12 @@ impl EntityRegistry {
         }
     }
 
-    /// Removes an entity if no call waits for it. Returns whether it did. `summary` is evaluated under the lock of the shard.
+    /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated under the lock of the shard.
     pub fn retire_if_quiet(
         &self,
         slot: u16,
         address: &BareJid,
-        summary: impl FnOnce() -> Option<Box<dyn Summary>>,
+        account: impl FnOnce() -> Option<SleepingAccount>,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
         if !actors.get(address).is_none_or(Recipient::is_empty) {
@@ -229,33 +245,39 @@ impl EntityRegistry {
         }
         if actors.remove(address).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
-            let mut summaries = self.shard(slot).summaries.lock();
-            if let Some(summary) = summary() {
-                self.sleeping_devices.fetch_add(summary.devices(), Ordering::Relaxed);
-                summaries.entry(slot).or_default().insert(address.clone(), summary);
+            let mut sleeping = self.shard(slot).sleeping.lock();
+            if let Some(account) = account() {
+                self.sleeping_devices.fetch_add(account.summary.devices(), Ordering::Relaxed);
+                sleeping.entry(slot).or_default().insert(address.clone(), account);
             }
         }
         true
     }
 
-    /// Removes the summary of an account, because the account can change.
-    pub fn forget_summary(&self, slot: u16, address: &BareJid) {
-        let summary = self.shard(slot).summaries.lock().get_mut(&slot).and_then(|all| all.remove(address));
-        self.uncount(summary.into_iter());
+    /// Removes a sleeping account, and returns its state.
+    pub(crate) fn take_sleeping(&self, slot: u16, address: &BareJid) -> Option<Packed<Session>> {
+        let account = self.shard(slot).sleeping.lock().get_mut(&slot)?.remove(address)?;
+        self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
+        account.machine
     }
 
-    /// Removes the summaries of the slots that this node has lost.
-    pub(crate) fn forget_summaries(&self, is_lost: impl Fn(u16) -> bool) {
+    /// Removes a sleeping account. Its next input loads it from the store.
+    pub fn forget_sleeping(&self, slot: u16, address: &BareJid) {
+        self.take_sleeping(slot, address);
+    }
+
+    /// Removes the sleeping accounts of the slots that this node has lost.
+    pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(u16) -> bool) {
         for shard in &self.shards {
-            let lost: Vec<_> = shard.summaries.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
+            let lost: Vec<_> = shard.sleeping.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
             self.uncount(lost.into_iter().flat_map(|(_, all)| all.into_values()));
         }
     }
 
-    /// Removes the summaries of these accounts, and requests the check that loads them.
+    /// Removes these sleeping accounts, and requests the check that loads them.
     pub(crate) fn reload_sleeping(&self, is_selected: impl Fn(&BareJid) -> bool) {
         for shard in &self.shards {
-            for all in shard.summaries.lock().values_mut() {
+            for all in shard.sleeping.lock().values_mut() {
                 let before = all.len();
                 self.uncount(all.extract_if(|address, _| is_selected(address)).map(|(_, it)| it));
                 if all.len() < before {
@@ -265,8 +287,8 @@ impl EntityRegistry {
         }
     }
 
-    fn uncount(&self, summaries: impl Iterator<Item = Box<dyn Summary>>) {
-        for summary in summaries {
+    fn uncount(&self, accounts: impl Iterator<Item = SleepingAccount>) {
+        for SleepingAccount { summary, .. } in accounts {
             self.sleeping_devices.fetch_sub(summary.devices(), Ordering::Relaxed);
         }
     }
@@ -283,7 +305,7 @@ impl EntityRegistry {
 
     /// See [`Summary::pings`]. An account without a summary gives `None`, too.
     pub(crate) fn pings(&self, slot: u16, address: &BareJid, date: Timestamp) -> Option<Vec<Stanza>> {
-        self.shard(slot).summaries.lock().get(&slot)?.get(address)?.pings(date)
+        self.shard(slot).sleeping.lock().get(&slot)?.get(address)?.summary.pings(date)
     }
 
     /// Calls every entity for which the function returns a call.
@@ -305,7 +327,7 @@ impl EntityRegistry {
                 drop(mailbox.send(Call::Discard, usize::MAX));
             }
         }
-        self.forget_summaries(|_| true);
+        self.forget_sleeping_in(|_| true);
     }
 
     /// The number of entities.
@@ -318,7 +340,7 @@ impl EntityRegistry {
         self.sessions.load(Ordering::Relaxed)
     }
 
-    /// The number of devices that stay in rooms without a session, in all entities and summaries.
+    /// The number of devices that stay in rooms without a session, in all entities and sleeping accounts.
     pub fn sleeping_devices(&self) -> usize {
         self.sleeping_devices.load(Ordering::Relaxed)
     }

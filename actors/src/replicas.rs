@@ -16,6 +16,7 @@ use crate::executor::Executor;
 use crate::journal::{JournalDelta, JournalTime};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::body::EntitySnapshot;
+use crate::packed::QUIET_TIME;
 use crate::poison::panic_guard::PanicGuard;
 
 /// With so many queued changes in a shard, the thread of the link applies them itself. The link then reads more slowly.
@@ -37,6 +38,8 @@ struct Shard {
     applying: Mutex<()>,
     /// Whether some replicas may be stale. If not, no search is needed.
     some_stale: AtomicBool,
+    /// The time of the last change of each replica that will be packed.
+    to_pack: Mutex<HashMap<BareJid, Instant>>,
 }
 
 pub(crate) struct Replica {
@@ -53,6 +56,27 @@ pub(crate) struct Replica {
 }
 
 impl Shard {
+    fn pack_later(&self, address: &BareJid) {
+        let mut to_pack = self.to_pack.lock();
+        match to_pack.get_mut(address) {
+            Some(changed) => *changed = Instant::now(),
+            None => drop(to_pack.insert(address.clone(), Instant::now())),
+        }
+    }
+
+    /// Packs these replicas. The entities of the thread run between two of them.
+    async fn pack(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>) {
+        for (address, _) in quiet {
+            if let Some(Replica { snapshot, .. }) = self.machines().get_mut(&address)
+                && let Some(packed) = snapshot.machine.packed()
+            {
+                snapshot.machine = packed;
+                snapshot.journal.shrink();
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
     fn apply_queued(&self) {
         let _applying = self.applying.lock();
         let queued = std::mem::take(&mut *self.queued.lock());
@@ -101,6 +125,9 @@ impl Replicas {
         if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
             return None;
         }
+        if snapshot.machine.is_candidate() {
+            self.shard(slot_of(&address)).pack_later(&address);
+        }
         Some(old_holders(machines.insert(address, Replica { owner, epoch, lsn, snapshot, stale: None })))
     }
 
@@ -120,10 +147,14 @@ impl Replicas {
         changes: Vec<M::Change>,
         (delta, time): (JournalDelta, JournalTime),
     ) -> bool {
-        let mut machines = self.shard(slot_of(address)).machines.lock();
+        let shard = self.shard(slot_of(address));
+        let mut machines = shard.machines.lock();
         let follows =
             |replica: &&mut Replica| replica.owner == of && replica.lsn + changes.len() as u64 == lsn;
         let Some(replica) = machines.get_mut(address).filter(follows) else { return false };
+        if let Some(machine) = replica.snapshot.machine.unpacked() {
+            replica.snapshot.machine = machine;
+        }
         let Some(machine) = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
             return false;
         };
@@ -131,6 +162,9 @@ impl Replicas {
             .guard(address.as_str(), || changes.into_iter().for_each(|change| machine.apply(change)));
         match applied {
             Ok(()) => {
+                if replica.snapshot.machine.is_candidate() {
+                    shard.pack_later(address);
+                }
                 replica.lsn = lsn;
                 replica.snapshot.journal.apply(delta, time.with_fanout(M::FANS_OUT));
             }
@@ -144,6 +178,18 @@ impl Replicas {
         let mut machines = self.machines(address);
         let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
         old_holders(is_its.then(|| machines.remove(address)).flatten())
+    }
+
+    /// Packs the replicas that have become quiet, each on the thread of its slot. Called periodically.
+    pub fn pack_quiet(&self, executors: &[Executor]) {
+        let now = Instant::now();
+        for (shard, executor) in self.shards.iter().zip(executors) {
+            let quiet: Vec<_> = shard.to_pack.lock().extract_if(|_, at| *at + QUIET_TIME <= now).collect();
+            if !quiet.is_empty() {
+                let shard = shard.clone();
+                executor.run(move || drop(actix_rt::spawn(shard.pack(quiet))));
+            }
+        }
     }
 
     /// Drops all replicas.
@@ -316,6 +362,29 @@ mod tests {
             Executor::Local.barrier().await;
             assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX + 2);
         });
+    }
+
+    #[test]
+    fn a_packed_replica_takes_the_next_change() {
+        let (replicas, address) = (Replicas::new(1), BareJid::new("juliet@capulet.lit").unwrap());
+        let mut session = Session::new(address.clone());
+        session.apply(Change::OfflineStored(1));
+        let (machine, journal) = (Box::new(session.clone()), DeliveryJournal::default());
+        replicas.insert(1, (1, 1), address.clone(), EntitySnapshot { machine, journal, old_holders: vec![] });
+        let read = || {
+            let machines = replicas.machines(&address);
+            (machines[&address].snapshot.machine.as_ref() as &dyn Any).downcast_ref::<Session>().cloned()
+        };
+        for lsn in [2, 3] {
+            let quiet = replicas.shards[0].to_pack.lock().drain().collect();
+            actix::System::new().block_on(replicas.shards[0].clone().pack(quiet));
+            assert_eq!(read(), None, "the replica is packed");
+            let journal = (JournalDelta::default(), muster_proto::machine::ClusterTime(1).into());
+            let changes = vec![Change::OfflineStored(lsn)];
+            assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, journal));
+            session.apply(Change::OfflineStored(lsn));
+            assert_eq!(read().as_ref(), Some(&session));
+        }
     }
 
     #[test]

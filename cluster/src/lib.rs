@@ -51,5 +51,5 @@ pub use status::{GossipReport, LinkStatus, Liveness, Load, MemberStatus, Phase, 
 pub use tls::{TlsReader, link_context_builder};
 pub use view::{Member, Role, Roles, State, View};
 pub use view_history::ViewChange;
-pub use wire::codec::encoded_len;
+pub use wire::codec::{encoded_len, from_bytes, to_bytes};
 pub use wire::{Body, BodyError, Unreadable};

@@ -6,6 +6,7 @@ mod files;
 mod groups;
 mod joining;
 mod leaving;
+mod lists;
 mod one_file;
 mod push;
 mod site_administration;

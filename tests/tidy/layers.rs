@@ -34,6 +34,7 @@ const ACTORS_LAYERS: &[&str] = &[
     "input",
     "store_outage",
     "kinds",
+    "packed",
     "message",
     "call",
     "replicas",

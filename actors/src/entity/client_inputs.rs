@@ -70,6 +70,8 @@ impl<M: EntityKind> EntityActor<M> {
                 });
             }
             _ => {
+                self.needs_keys =
+                    self.needs_keys || delivery.key.is_some() && input::outlasts_sessions(&input);
                 if delivery.key.is_some_and(|key| {
                     self.journal.record(
                         key,

@@ -4,19 +4,32 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::try_join_all;
 use muster_proto::machine::{Effect, Input, Step};
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
+use muster_proto::store::StoreError;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects};
+use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects, input};
 use crate::mailbox::Envelope;
 use crate::other_sites::{Lookup, Residence};
 
+/// The time for which messages of rooms wait for the load of their account.
+const LOAD_TIME_MAX: Duration = Duration::from_secs(300);
+/// The pause between two attempts of that load.
+const LOAD_RETRY: Duration = Duration::from_secs(2);
+
 impl<M: EntityKind> EntityActor<M> {
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
+        if let Some(machine) = self.context.kinds.of::<M>().take_sleeping(self.slot, &self.address)
+            && !self.context.options.may_be_elsewhere(&self.address)
+        {
+            return self.load_moved(machine.unpack(), ctx);
+        }
         if !self.context.options.sites.is_enabled() || !M::HAS_HOME {
             return self.load(ctx);
         }
@@ -30,6 +43,10 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn load(&mut self, ctx: &mut Context<Self>) {
+        self.load_until(Instant::now() + LOAD_TIME_MAX, ctx);
+    }
+
+    fn load_until(&mut self, deadline: Instant, ctx: &mut Context<Self>) {
         let (providers, address) = (self.context.providers.clone(), self.address.clone());
         let replies = async move {
             let queries = M::load(&address);
@@ -40,10 +57,35 @@ impl<M: EntityKind> EntityActor<M> {
             let parts = try_join_all(requests.map(|queries| providers.storage().query_all(queries.to_vec())));
             Ok(parts.await?.into_iter().flatten().collect())
         };
-        ctx.spawn(replies.into_actor(self).map(|replies, owner, ctx| owner.loaded(replies, ctx)));
+        ctx.spawn(replies.into_actor(self).map(move |replies, owner, ctx| {
+            let may_retry = matches!(replies, Err(StoreError::Unavailable(_))) && Instant::now() < deadline;
+            if M::IS_ACCOUNT && may_retry && owner.keep_room_messages() {
+                ctx.run_later(LOAD_RETRY, move |owner, ctx| owner.load_until(deadline, ctx));
+            } else {
+                owner.loaded(replies, ctx);
+            }
+        }));
     }
 
-    /// A room that has just moved continues with its occupants.
+    /// A load has failed. No room repeats its message to a sleeping device, so such messages wait, and other calls are refused.
+    /// Returns `false`, and does nothing, if no such message waits or the entity must end.
+    fn keep_room_messages(&mut self) -> bool {
+        let State::Loading(envelopes) = &mut self.state else { return false };
+        let is_kept = |it: &Envelope<Call>| match &it.body {
+            Call::Input(input @ Input::Stanza(_), _) => input::is_groupchat(input),
+            _ => false,
+        };
+        let ends = |it: &Envelope<Call>| matches!(it.body, Call::Leave(_) | Call::Discard | Call::Evict);
+        if !envelopes.iter().any(is_kept) || envelopes.iter().any(ends) {
+            return false;
+        }
+        let (kept, refused) = std::mem::take(envelopes).into_iter().partition(is_kept);
+        *envelopes = kept;
+        self.refuse_all(refused, Condition::ResourceConstraint);
+        true
+    }
+
+    /// A room that has just moved continues with its occupants, and a sleeping account with its packed state.
     fn load_moved(&mut self, machine: Box<dyn Any>, ctx: &mut Context<Self>) {
         let Ok(machine) = machine.downcast() else { return self.load(ctx) };
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
@@ -53,7 +95,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// The machine, if it has no sessions and no unfinished work.
-    fn at_rest(&mut self) -> Option<&M> {
+    pub(super) fn at_rest(&mut self) -> Option<&M> {
         let has_work =
             self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
         let is_safe = self.journal.is_settled() && self.unacked.is_clear() && self.leaving.is_none();

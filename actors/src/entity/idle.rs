@@ -1,5 +1,6 @@
 //! Removes an idle entity from memory.
 
+use std::any::Any;
 use std::time::Duration;
 
 use actix::{ActorContext, AsyncContext, Context};
@@ -7,6 +8,7 @@ use muster_cluster::Slot;
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, State};
+use crate::registry::SleepingAccount;
 
 /// How long an idle entity stays in memory.
 const LINGER: Duration = Duration::from_secs(10);
@@ -19,33 +21,43 @@ impl<M: EntityKind> EntityActor<M> {
             let until = self.dedup_until.map(|until| until.saturating_duration_since(Instant::now()));
             ctx.run_later(until.unwrap_or_default().max(LINGER), |owner, ctx| {
                 owner.lingering = false;
-                if !owner.is_idle() || owner.open_requests > 0 || owner.leaving.is_some() {
-                    return;
-                }
-                if owner
-                    .dedup_until
-                    .is_some_and(|until| until > Instant::now() || owner.context.store_outage.is_recent())
-                {
-                    return owner.after_step(ctx);
-                }
-                if owner.retire_if_quiet() {
-                    owner.replica.end::<M>(&owner.context, &owner.address);
-                    owner.state = State::Gone;
-                    ctx.stop();
-                } else {
+                owner.unpack();
+                if !owner.try_end(ctx) {
                     owner.after_step(ctx);
                 }
             });
         }
     }
 
-    /// Replaces the entity with its summary, unless a call waits.
+    /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
+    pub(super) fn try_end(&mut self, ctx: &mut Context<Self>) -> bool {
+        let is_busy = self.open_requests > 0 || !self.held.is_empty() || self.leaving.is_some();
+        if is_busy || !self.is_idle() || self.expects_repetitions() || !self.retire_if_quiet() {
+            return false;
+        }
+        self.replica.end::<M>(&self.context, &self.address);
+        self.state = State::Gone;
+        ctx.stop();
+        true
+    }
+
+    /// Whether the journal is still needed. A sleeping account does not wait for inputs that only its ended sessions took.
+    fn expects_repetitions(&self) -> bool {
+        let waits = self.needs_keys
+            || self.sessions.sleeping_devices == 0
+            || self.journal.is_ahead_of(self.context.now());
+        self.dedup_until
+            .is_some_and(|until| waits && until > Instant::now() || self.context.store_outage.is_recent())
+    }
+
+    /// Removes the entity from the registry, unless a call waits. A sleeping account stays there as data.
     fn retire_if_quiet(&self) -> bool {
         let State::Ready(machine) = &self.state else { return false };
         let (context, address) = (&self.context, &self.address);
-        let summary = machine.sleep_summary(&context.features);
+        let session = (machine.as_ref() as &dyn Any).downcast_ref();
+        let account = session.and_then(|session| SleepingAccount::of(session, &context.features));
         let still_ours = || context.membership.owns(M::ROLE, Slot(self.slot));
-        context.kinds.of::<M>().retire_if_quiet(self.slot, address, || summary.filter(|_| still_ours()))
+        context.kinds.of::<M>().retire_if_quiet(self.slot, address, || account.filter(|_| still_ours()))
     }
 
     /// Whether the entity can be removed from memory without a loss.

@@ -13,6 +13,7 @@ mod home;
 mod idle;
 mod limits;
 pub mod memory;
+mod packing;
 mod poison;
 mod queries;
 mod replica;
@@ -44,10 +45,11 @@ use crate::entity::unacked_inputs::UnackedInputs;
 use crate::executor::Executor;
 use crate::input;
 use crate::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
-use crate::kinds::{EntityInput, EntityKind};
+use crate::kinds::{EntityInput, EntityKind, RestoreTransient};
 use crate::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::message::body::EntitySnapshot;
 use crate::overload::backpressure::ByteReservation;
+use crate::packed::Packed;
 use crate::registry::{MUST_DELIVER_MAX, SessionCount};
 use crate::replication::sender::ReplicaSender;
 use backpressure::PostponedInputs;
@@ -103,6 +105,9 @@ pub struct EntityActor<M: EntityKind> {
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
+    pack_timer: packing::PackTimer,
+    /// Whether the journal may have the key of an input that [outlasts sessions](input::outlasts_sessions).
+    needs_keys: bool,
     /// Whether the timer that reports safe inputs runs.
     is_report_timer_set: bool,
     /// Whether the timer that checks for a lease or a link runs.
@@ -133,6 +138,7 @@ enum State<M: EntityKind> {
     /// waiting calls. A receiver that got the later ones first would drop the earlier ones as repetitions.
     Inherited(Box<M>, VecDeque<Envelope<Call>>),
     Ready(Box<M>),
+    Packed(Packed<M>, RestoreTransient<M>),
     Gone,
 }
 
@@ -158,6 +164,7 @@ impl<M: EntityKind> EntityActor<M> {
     ) -> Self {
         let (state, journal, old_holders) = match snapshot {
             Some(EntitySnapshot { machine, journal, old_holders }) => {
+                let machine = machine.unpacked().unwrap_or(machine);
                 let machine =
                     (machine as Box<dyn Any>).downcast().expect("a registry has machines of one kind");
                 (State::Inherited(machine, VecDeque::new()), journal, old_holders)
@@ -190,6 +197,8 @@ impl<M: EntityKind> EntityActor<M> {
             postponed: None,
             leaving: None,
             lingering: false,
+            pack_timer: packing::PackTimer::Off,
+            needs_keys: dedup_until.is_some(),
             is_report_timer_set: false,
             is_blocked: false,
             timer: None,
@@ -265,7 +274,7 @@ impl<M: EntityKind> EntityActor<M> {
         match call {
             Call::Input(input, delivery) => match self.state {
                 State::Gone => self.context.clone().call(M::ID, &self.address, Call::Input(input, delivery)),
-                State::Loading(_) | State::Inherited(..) | State::Ready(_) => {
+                State::Loading(_) | State::Inherited(..) | State::Ready(_) | State::Packed(..) => {
                     self.handle_input(input, delivery, ctx)
                 }
             },
@@ -438,6 +447,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
+        self.unpack();
+        self.pack_later(ctx);
         self.count_sessions();
         self.measure_later(ctx);
         if let State::Ready(machine) = &mut self.state {
@@ -520,6 +531,9 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }
+            // A packed machine has no connection on any node.
+            State::Packed(..) if matches!(envelope.body, Call::Input(Input::NodeLost(_), _)) => return,
+            State::Packed(..) => self.unpack(),
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }
         self.receive(envelope, ctx);
@@ -531,6 +545,7 @@ impl<M: EntityKind> Handler<DeferredCall<Self>> for EntityActor<M> {
     type Result = ();
 
     fn handle(&mut self, later: DeferredCall<Self>, ctx: &mut Context<Self>) {
+        self.unpack();
         later.run(self, ctx);
     }
 }

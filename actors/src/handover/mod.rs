@@ -73,7 +73,7 @@ impl NodeContext {
         let lost = if may_be_lost { self.inspect_inherited_slots(&diff, new.epoch()) } else { None };
         self.change_table(&new, &diff.dead);
         for registry in self.kinds.iter() {
-            registry.forget_summaries(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
+            registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
         }
         self.resume_pending(&promoted);
         if let Some(lost) = lost {

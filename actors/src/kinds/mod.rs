@@ -17,9 +17,8 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, Input, Machine, Step};
+use muster_proto::machine::{ClusterTime, Env, Input, Machine, Step};
 use muster_proto::options::Options;
-use muster_proto::session::sleeping::Summary;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +29,9 @@ use crate::other_sites::SiteHandle;
 /// outside this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KindId(pub u8);
+
+/// Puts the state that is not replicated back into an unpacked machine.
+pub type RestoreTransient<M> = Box<dyn FnOnce(&mut M)>;
 
 /// A state machine that the cluster runs as an entity, with one owner and one replica.
 pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
@@ -87,13 +89,13 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         0
     }
 
-    /// The facts that the registry keeps after this idle entity has left memory.
-    fn sleep_summary(&self, _features: &Features) -> Option<Box<dyn Summary>> {
-        None
+    /// Whether the machine may become a compressed snapshot while it is quiet. Such a machine has no connections.
+    fn is_packable(&self) -> bool {
+        false
     }
 
-    /// The domain, if the entity is one of its partitions. Traces use this address.
-    fn external_domain(&self) -> Option<&BareJid> {
+    /// Removes the state that a snapshot lacks, before the machine is packed. `None`: it is too early for that.
+    fn take_transient(&mut self, _now: ClusterTime) -> Option<RestoreTransient<Self>> {
         None
     }
 

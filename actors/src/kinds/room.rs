@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
-use muster_proto::machine::{Env, Input, Order};
+use muster_proto::machine::{ClusterTime, Env, Input, Order};
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
 use muster_proto::stanza::Stanza;
 
-use super::{EntityInput, EntityKind, KindId};
+use super::{EntityInput, EntityKind, KindId, RestoreTransient};
 
 impl EntityKind for Room {
     const ID: KindId = KindId(1);
@@ -33,6 +33,14 @@ impl EntityKind for Room {
 
     fn records(&self) -> usize {
         Self::records(self)
+    }
+
+    fn is_packable(&self) -> bool {
+        true
+    }
+
+    fn take_transient(&mut self, now: ClusterTime) -> Option<RestoreTransient<Self>> {
+        Some(Box::new(Self::take_transient(self, now)?))
     }
 
     fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {

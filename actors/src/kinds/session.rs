@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, Machine, Step};
+use muster_proto::machine::{ClusterTime, Env, Machine, Step};
 use muster_proto::options::Options;
-use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::Stanza;
 
-use super::{EntityKind, KindId};
+use super::{EntityKind, KindId, RestoreTransient};
 use crate::diagnostics::Peer;
 
 impl EntityKind for Session {
@@ -49,8 +48,12 @@ impl EntityKind for Session {
         features.sleeping_devices(self)
     }
 
-    fn sleep_summary(&self, features: &Features) -> Option<Box<dyn Summary>> {
-        (features.sleep_hooks()?.summary)(self)
+    fn is_packable(&self) -> bool {
+        self.resources.is_empty()
+    }
+
+    fn take_transient(&mut self, _: ClusterTime) -> Option<RestoreTransient<Self>> {
+        Some(Box::new(Self::take_transient(self)?))
     }
 
     fn peers(&self) -> Vec<Peer<'_>> {

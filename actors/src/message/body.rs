@@ -10,6 +10,7 @@ use muster_cluster::{Body, BodyError, Cluster, Incarnation, Slot};
 use crate::journal::{DeliveryJournal, JournalDelta};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::NodeMessage;
+use crate::packed::{self, Packed};
 
 /// The body of [`NodeMessage::Snapshot`], [`NodeMessage::Handover`] and [`NodeMessage::Orphan`].
 pub type MachineBody<M> = (BareJid, Box<M>, DeliveryJournal);
@@ -46,6 +47,21 @@ pub trait AnyMachine: Any + Send {
         address: &BareJid,
         journal: &DeliveryJournal,
     ) -> bool;
+
+    /// See [`packed::is_candidate`].
+    fn is_candidate(&self) -> bool {
+        false
+    }
+
+    /// The machine as a [`Packed`] one, if it is a candidate.
+    fn packed(&self) -> Option<Box<dyn AnyMachine>> {
+        None
+    }
+
+    /// The machine itself, if this is a [`Packed`] one.
+    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
+        None
+    }
 }
 
 impl<M: EntityKind> AnyMachine for M {
@@ -58,6 +74,30 @@ impl<M: EntityKind> AnyMachine for M {
     ) -> bool {
         let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
         cluster.send_with(Incarnation(to), message, &(address, self, journal)).is_ok()
+    }
+
+    fn is_candidate(&self) -> bool {
+        packed::is_candidate(self)
+    }
+
+    fn packed(&self) -> Option<Box<dyn AnyMachine>> {
+        Some(Box::new(packed::is_candidate(self).then(|| Packed::new(self))??))
+    }
+}
+
+impl<M: EntityKind> AnyMachine for Packed<M> {
+    fn send_orphan(
+        &self,
+        cluster: &Cluster<NodeMessage>,
+        to: u64,
+        address: &BareJid,
+        journal: &DeliveryJournal,
+    ) -> bool {
+        M::send_orphan(&self.unpack(), cluster, to, address, journal)
+    }
+
+    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
+        Some(self.unpack())
     }
 }
 

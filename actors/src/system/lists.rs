@@ -22,7 +22,7 @@ use crate::system::System;
 
 /// The time in which writes are collected for one update.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-/// The owner of a domain's name checks its lists after this time, and after each change of the view.
+/// The owner of a domain's name checks its lists after this time, and all but the very long ones after each change of the view.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a check that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -87,10 +87,17 @@ impl System {
             if self.is_ready().is_err() {
                 return outcome;
             }
-            if std::mem::replace(&mut epoch, self.epoch()) != epoch || next <= Instant::now() {
+            let is_hourly = next <= Instant::now();
+            if is_hourly {
                 next = Instant::now() + CHECK_INTERVAL;
+            }
+            if std::mem::replace(&mut epoch, self.epoch()) != epoch || is_hourly {
                 for domain in self.options().domains.iter().filter(|it| self.owns_name(&it.name)) {
-                    due.borrow_mut().extend(index::lists_of(&domain.name, &domain.conference));
+                    for list in index::lists_of(&domain.name, &domain.conference) {
+                        if is_hourly || !index::is_very_long(&**self.providers(), &list).await {
+                            due.borrow_mut().insert(list);
+                        }
+                    }
                 }
             }
             for list in due.take() {

@@ -118,7 +118,6 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             reload_all::<PubsubNode>(&context).await;
             reload_all::<Room>(&context).await;
             reload_all::<Session>(&context).await;
-            context.kinds.of::<Session>().forget_summaries(|_| true);
             context.kinds.of::<Session>().request_check();
         }
         Ok(Next::Interval)
@@ -127,10 +126,13 @@ pub(super) fn start(node: &Arc<NodeContext>) {
 
 async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
     let mut addresses = Vec::new();
+    // An account can start or end during the listing, so sleeping accounts are removed before and after it.
+    context.kinds.of::<M>().forget_sleeping_in(|_| true);
     context.kinds.of::<M>().call_each(|address| {
         addresses.push(address.clone());
         None
     });
+    context.kinds.of::<M>().forget_sleeping_in(|_| true);
     for some in addresses.chunks(ENTITIES_AT_ONCE) {
         join_all(some.iter().map(|address| reload::<M>(context, address))).await;
     }
@@ -157,6 +159,7 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
         tracing::warn!(jid = %context.redacted(address), "an entity is reloaded with unfinished work");
         call(Call::Evict);
     }
+    registry.forget_sleeping(slot, address);
 }
 
 #[cfg(test)]

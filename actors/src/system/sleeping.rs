@@ -44,6 +44,11 @@ struct LastCheck {
 }
 
 impl System {
+    /// Whether this node runs an entity for the account. A sleeping account needs none.
+    pub fn has_entity(&self, account: &BareJid) -> bool {
+        self.context.kinds.of::<Session>().is_running(crate::replicas::slot_of(account), account)
+    }
+
     /// Starts the task that checks the rooms and the deadlines of sleeping devices.
     pub fn check_sleeping_accounts(&self) {
         let (system, mut is_indexed) = (self.clone(), false);
@@ -124,7 +129,7 @@ async fn check_account(
 ) -> Result<Duration, StoreError> {
     let (store, registry) = (&*context.storage, context.kinds.of::<Session>());
     if !context.is_account(account) || !context.options.is_here(account) {
-        registry.forget_summary(slot, account);
+        registry.forget_sleeping(slot, account);
         // A move to another site or the removal of the domain erases the account, but not its entry.
         if !context.options.is_moving(account)
             && !FEATURES.contains(account, sleeping::STATE_NAME).read(store).await?

@@ -78,10 +78,7 @@ fn compress(log: &Key, id: u64, xml: &[u8]) -> io::Result<Vec<u8>> {
         Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok(entry(PACKED, &packed)),
         packed => packed,
     };
-    let frame = COMPRESSOR.with_borrow_mut(|compressor| match compressor {
-        Some(compressor) => compressor.compress(xml),
-        None => compressor.insert(Compressor::with_prepared_dictionary(&ENCODER)?).compress(xml),
-    })?;
+    let frame = compress_frame(xml)?;
     Ok(match packed {
         Some(packed) if packed.len() < frame.len() => entry(PACKED, &packed),
         _ => entry(ZSTANDARD, &frame),
@@ -93,6 +90,25 @@ fn decompress(owner: &str, id: u64, entry: &[u8]) -> io::Result<Vec<u8>> {
     if entry[0] == PACKED {
         return packing::unpack(owner, id, frame).ok_or_else(|| io::ErrorKind::InvalidData.into());
     }
+    decompress_frame(frame)
+}
+
+/// Compresses bytes into one frame of Zstandard, with the dictionary for XMPP.
+///
+/// # Errors
+/// Zstandard has no memory.
+pub fn compress_frame(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    COMPRESSOR.with_borrow_mut(|compressor| match compressor {
+        Some(compressor) => compressor.compress(bytes),
+        None => compressor.insert(Compressor::with_prepared_dictionary(&ENCODER)?).compress(bytes),
+    })
+}
+
+/// Reads the result of [`compress_frame`].
+///
+/// # Errors
+/// The frame is damaged, or its content exceeds 64 MiB.
+pub fn decompress_frame(frame: &[u8]) -> io::Result<Vec<u8>> {
     let bytes = get_frame_content_size(frame).ok().flatten().and_then(|bytes| usize::try_from(bytes).ok());
     let bytes = bytes.filter(|bytes| *bytes <= DECOMPRESSED_BYTES_MAX).ok_or(io::ErrorKind::InvalidData)?;
     DECOMPRESSOR.with_borrow_mut(|decompressor| match decompressor {

@@ -37,7 +37,7 @@ use muster_cluster::ViewRegister;
 use muster_store::{Query, QueueState, Reply, StoreError, Write};
 
 pub use clock::{ClockOffset, clock_offset};
-pub use compression::CompressedArchives;
+pub use compression::{CompressedArchives, compress_frame, decompress_frame};
 pub use config::{Config, Kind, Synchronous, Topology};
 pub use error::StartError;
 pub use measured::MeteredStorage;

@@ -130,6 +130,8 @@ pub struct FinalState {
     pub items_read: Vec<ClientId>,
     /// For each phone: how many push notifications it got. None: the service did not answer.
     pub pushes: Vec<(ClientId, Option<u64>)>,
+    /// For each sleeping phone: the notifications for one message to its room.
+    pub sleeper_pushes: Vec<(ClientId, u64)>,
     /// Logins with tokens, if there were any.
     pub tokens: Option<TokenLogins>,
     /// Archives after a restart of all nodes: the messages in order.

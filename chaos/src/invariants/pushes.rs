@@ -29,7 +29,10 @@ fn is_countable(history: &History, message: &Message) -> bool {
 }
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
-    let mut found = vec![];
+    let wrong = history.final_state.sleeper_pushes.iter().filter(|(_, count)| *count != 1);
+    let mut found: Vec<_> = wrong
+        .map(|(phone, count)| format!("the sleeping client {phone} got {count} notifications"))
+        .collect();
     for (phone, count) in &history.final_state.pushes {
         let to_phone = || {
             history.messages.iter().filter(|message| message.kind == Kind::Offline && message.to == *phone)
@@ -67,5 +70,8 @@ mod tests {
             history.final_state.pushes = vec![(1, count)];
             assert_eq!(check(&history, &terms()).len(), wrong, "{count:?}");
         }
+        history.final_state.pushes.clear();
+        history.final_state.sleeper_pushes = vec![(2, 0), (3, 1), (4, 2)];
+        assert_eq!(check(&history, &terms()).len(), 2);
     }
 }

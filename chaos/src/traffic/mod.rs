@@ -10,6 +10,7 @@ mod phones;
 mod poison;
 mod probes;
 mod rooms;
+mod sleepers;
 mod tokens;
 
 use std::time::Duration;
@@ -103,7 +104,7 @@ impl Size {
 pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
 
 /// All kinds.
-pub const ALL: [Kind; 14] = [
+pub const ALL: [Kind; 15] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -164,6 +165,12 @@ pub const ALL: [Kind; 14] = [
         name: "contacts",
         description: "contacts at all sites that change their presence during faults",
         make: contacts::make,
+        by_name: true,
+    },
+    Kind {
+        name: "sleepers",
+        description: "phones that sleep in a room through all faults; not with sites",
+        make: sleepers::make,
         by_name: true,
     },
     Kind {

@@ -50,17 +50,32 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     })
 }
 
+/// Makes the node of a phone, and registers the phone with it. Repeating both does no harm.
+pub(super) fn register(id: ClientId, service: &str, context: &mut TrafficContext<'_>) {
+    let max = "<field var='pubsub#max_items'><value>1000</value></field>";
+    let form = format!("<configure><x xmlns='jabber:x:data' type='submit'>{max}</x></configure>");
+    let node = format!("<pubsub xmlns='{PUBSUB}'><create node='push-{id}'/>{form}</pubsub>");
+    context.send(id, format!("<iq type='set' id='node' to='{service}'>{node}</iq>"));
+    let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='push-{id}'/>");
+    context.send(id, format!("<iq type='set' id='enable'>{enable}</iq>"));
+}
+
+/// Lets a client ask for the number of a phone's notifications.
+pub(super) fn ask_count(id: ClientId, phone: ClientId, service: &str, context: &mut TrafficContext<'_>) {
+    let query = format!("<query xmlns='http://jabber.org/protocol/disco#info' node='push-{phone}'/>");
+    context.send(id, format!("<iq type='get' id='count' to='{service}'>{query}</iq>"));
+}
+
+/// Reads the answer to [`ask_count`].
+pub(super) fn read_count(stanza: &[u8]) -> Option<u64> {
+    let text = String::from_utf8_lossy(stanza);
+    text.split_once("pubsub#num_items")?.1.split_once("<value>")?.1.split('<').next()?.parse().ok()
+}
+
 impl Phones {
-    /// Makes the node of a phone, and registers the phone with it. Repeating both does no harm.
     fn register(&mut self, pair: usize, context: &mut TrafficContext<'_>) {
         self.phones[pair] = Phone::Registering(0);
-        let (id, service) = (self.first + 2 * pair + 1, &self.service);
-        let max = "<field var='pubsub#max_items'><value>1000</value></field>";
-        let form = format!("<configure><x xmlns='jabber:x:data' type='submit'>{max}</x></configure>");
-        let node = format!("<pubsub xmlns='{PUBSUB}'><create node='push-{id}'/>{form}</pubsub>");
-        context.send(id, format!("<iq type='set' id='node' to='{service}'>{node}</iq>"));
-        let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='push-{id}'/>");
-        context.send(id, format!("<iq type='set' id='enable'>{enable}</iq>"));
+        register(self.first + 2 * pair + 1, &self.service, context);
     }
 
     fn registered(&mut self, pair: usize, stanza: &[u8], context: &mut TrafficContext<'_>) {
@@ -102,13 +117,7 @@ impl Traffic for Phones {
         let pair = (id - self.first) / 2;
         match attribute(stanza, "id").as_deref().filter(|_| stanza.starts_with(b"<iq")) {
             Some("node" | "enable") => self.registered(pair, stanza, context),
-            Some("count") => {
-                let text = String::from_utf8_lossy(stanza);
-                let field =
-                    text.split_once("pubsub#num_items").and_then(|(_, rest)| rest.split_once("<value>"));
-                let number = field.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
-                self.counted[pair] = number;
-            }
+            Some("count") => self.counted[pair] = read_count(stanza),
             _ => drop(context.receive(id, stanza)),
         }
     }
@@ -143,8 +152,7 @@ impl Traffic for Phones {
     fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
         for pair in 0..self.phones.len() {
             let id = self.first + 2 * pair + 1;
-            let query = format!("<query xmlns='http://jabber.org/protocol/disco#info' node='push-{id}'/>");
-            context.send(id, format!("<iq type='get' id='count' to='{}'>{query}</iq>", self.service));
+            ask_count(id, id, &self.service, context);
         }
     }
 

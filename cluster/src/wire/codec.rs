@@ -49,6 +49,17 @@ pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).unwrap_or(bytes.len())
 }
 
+/// A value in the encoding of links. `None`: it cannot be encoded.
+pub fn to_bytes<T: Serialize>(value: &T) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).ok().map(|_| bytes)
+}
+
+/// Reads the result of [`to_bytes`]. `None`: it is no value of that type.
+pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    decode(bytes).ok()
+}
+
 /// Appends room for a header and the value; on an error `out` is as it was. Returns where the frame begins.
 ///
 /// # Errors

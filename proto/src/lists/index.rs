@@ -16,6 +16,8 @@ use crate::store::{Codec, FieldRange, Key, Query, Store, StoreError, Write};
 
 /// A searchable list with more fields than this gets an index.
 const UNINDEXED_MAX: u64 = 1_000;
+/// A list with more fields than this is checked only once an hour.
+const CHECKED_AT_ONCE_MAX: u64 = 100_000;
 /// The number of addresses that are compared at once.
 const PAGE_SIZE: usize = 256;
 /// A batch ends after the entry with which it reaches this number of writes.
@@ -82,6 +84,11 @@ async fn index_state(store: &impl Store, list: &Key) -> Result<Option<IndexState
 /// Whether searches can use the index of a list.
 pub(super) async fn is_complete(store: &impl Store, list: &Key) -> Result<bool, StoreError> {
     Ok(index_state(store, list).await? == Some(IndexState::Complete))
+}
+
+/// Whether a [`check`] of this list is so costly that a change of the view must not cause it.
+pub async fn is_very_long(store: &impl Store, list: &Key) -> bool {
+    stored_count(store, list).await.is_ok_and(|count| count > Some(CHECKED_AT_ONCE_MAX))
 }
 
 /// Counts the fields of a list, and stores the number if the list is long.

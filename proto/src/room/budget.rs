@@ -79,6 +79,14 @@ struct UserBudget {
     search: LongSearch,
 }
 
+impl Budget {
+    /// Takes the common budgets, if those of all users have recovered.
+    pub(super) fn take_if_recovered(&mut self, now: ClusterTime) -> Option<Self> {
+        let is_recovered = self.users.values().all(|user| user.is_recovered(Duration::from_millis(now.0)));
+        is_recovered.then(|| Self { users: BTreeMap::new(), ..std::mem::take(self) })
+    }
+}
+
 impl UserBudget {
     fn is_recovered(&self, now: Duration) -> bool {
         [self.presences, self.sent, self.reading, self.guesses, self.group_guesses]

@@ -433,6 +433,15 @@ impl Room {
         self.occupants.session_count() + self.affiliations.len() + self.history.iter().count()
     }
 
+    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot.
+    /// `None`: the budget of a user has not recovered yet.
+    pub fn take_transient(&mut self, now: ClusterTime) -> Option<impl FnOnce(&mut Self) + use<>> {
+        use std::mem::take;
+        let budget = self.budget.take_if_recovered(now)?;
+        let parts = (budget, take(&mut self.writing), take(&mut self.transient), take(&mut self.granted));
+        Some(move |room: &mut Self| (room.budget, room.writing, room.transient, room.granted) = parts)
+    }
+
     /// The number of occupants.
     pub fn occupant_count(&self) -> usize {
         self.occupants.len()

@@ -1,6 +1,6 @@
 //! Accounts with devices that stay in rooms without a session.
 //!
-//! Such an account has no timer, so it leaves memory like any other. Its owner keeps only a [`Summary`], finds the account in
+//! Such an account has no timer, so its entity ends. Its owner keeps a [`Summary`] and a compressed snapshot, finds the account in
 //! [`SLEEPING`], and checks its rooms once an hour.
 
 use std::ops::Range;

@@ -72,6 +72,17 @@ impl Session {
         &mut self.transient.features
     }
 
+    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot. `None`: probes wait for a group.
+    pub fn take_transient(&mut self) -> Option<impl FnOnce(&mut Self) + use<>> {
+        if self.transient.groups.next_timer().is_some() {
+            return None;
+        }
+        // The next step reads the shared contacts again.
+        let transient =
+            TransientState { groups: GroupProgress::default(), ..std::mem::take(&mut self.transient) };
+        Some(move |session: &mut Self| session.transient = transient)
+    }
+
     /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers and counts pending queries.
     pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
         self.deliver_unwritten(step);

@@ -8,6 +8,7 @@ mod limits;
 mod links;
 mod outages;
 mod partitions;
+mod passes;
 mod pubsub;
 mod replication;
 mod sleep;

@@ -1,5 +1,8 @@
 //! A phone sleeps for days in a local room and in a room of another server, while the owner of its account changes.
 
+use muster_actors::storage::Batch;
+use muster_proto::domains::DomainState;
+use muster_proto::session::sleeping::{UNINDEXED, index_write};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::spawn_local;
 
@@ -52,8 +55,8 @@ async fn is_notified(scene: &FaultTargets, stanzas: &mut UnboundedReceiver<Eleme
     far_sends(scene, &format!("<iq from='mantua.lit' to='{ACCOUNT}' type='result' id='{id}'/>")).await;
 }
 
-/// Kills or drains the owner of the phone's account, and starts that node again.
-async fn replace_owner(scene: &FaultTargets, is_killed: bool) {
+/// Kills or drains the owner of the phone's account, and starts that node again. Returns its place.
+async fn restart_owner(scene: &FaultTargets, is_killed: bool) -> usize {
     let owner = scene.nodes.ask(0, |system| system.ring(&ACCOUNT.parse().unwrap()).owner).flatten().unwrap();
     let place = (0..3).find(|place| name(*place).to_string() == owner).unwrap();
     match is_killed {
@@ -63,6 +66,12 @@ async fn replace_owner(scene: &FaultTargets, is_killed: bool) {
     sleep(Duration::from_secs(8)).await;
     scene.nodes.start(place);
     wait_ready(&scene.nodes, place).await;
+    place
+}
+
+/// As [`restart_owner`]. The node then checks its sleeping accounts.
+async fn replace_owner(scene: &FaultTargets, is_killed: bool) {
+    let place = restart_owner(scene, is_killed).await;
     scene.nodes.spawn(place, async |system| system.check_sleeping_accounts());
     sleep(Duration::from_secs(8)).await;
 }
@@ -77,9 +86,12 @@ async fn friend(scene: &FaultTargets) -> Connection {
     friend
 }
 
+fn start_checks(scene: &FaultTargets) {
+    (0..3).for_each(|place| scene.nodes.spawn(place, async |system| system.check_sleeping_accounts()));
+}
+
 /// The phone joins both rooms and ends its session. Returns the stanzas that the other server gets.
 async fn fall_asleep(scene: &FaultTargets, mut clients: Vec<Connection>) -> UnboundedReceiver<Element> {
-    (0..3).for_each(|place| scene.nodes.spawn(place, async |system| system.check_sleeping_accounts()));
     let (sender, mut far) = unbounded_channel();
     scene.network.listen(OUTSIDE, Port::Servers);
     spawn_local(listen(scene.clone(), sender));
@@ -95,27 +107,99 @@ async fn fall_asleep(scene: &FaultTargets, mut clients: Vec<Connection>) -> Unbo
     far
 }
 
-#[test]
-fn a_sleeping_account_leaves_memory_and_its_room_loads_it_only_for_a_notification() {
+fn has_entity(scene: &FaultTargets) -> bool {
+    (0..3).any(|place| scene.nodes.ask(place, |it| it.has_entity(&ACCOUNT.parse().unwrap())) == Some(true))
+}
+
+fn far_message() -> String {
+    format!("<message from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'><body>supper</body></message>")
+}
+
+async fn mention(friend: &mut Connection) {
+    friend
+        .send(&format!("<message to='{ROOM}' type='groupchat'><body>1: supper</body></message>"))
+        .await
+        .unwrap();
+}
+
+/// Runs a test when the account of the sleeping phone has no entity any more.
+fn while_asleep(test: impl AsyncFnOnce(FaultTargets, UnboundedReceiver<Element>) + 'static) {
     on_three_nodes(0, 2, 5, async |scene, clients| {
-        let mut far = fall_asleep(&scene, clients).await;
-        // The account stays while it must recognise repeated inputs.
-        sleep(Duration::from_secs(700)).await;
-        let mut queries = Vec::new();
-        for room in [FAR_ROOM, "other@mantua.lit"] {
-            let before = scene.store.queries();
-            for _ in 0..20 {
-                far_sends(&scene, &format!("<presence from='{room}/host' to='{ACCOUNT}/r'/>")).await;
-                sleep(Duration::from_secs(15)).await;
-            }
-            queries.push(scene.store.queries() - before);
-        }
-        assert!(queries[0] + 10 <= queries[1], "only an unknown room loads the account: {queries:?}");
+        let far = fall_asleep(&scene, clients).await;
+        sleep(Duration::from_secs(12)).await;
+        assert!(!has_entity(&scene));
+        test(scene, far).await;
+    });
+}
+
+#[test]
+fn a_sleeping_account_gets_an_entity_only_for_a_notification() {
+    while_asleep(async |scene, mut far| {
+        far_sends(&scene, &format!("<presence from='{FAR_ROOM}/host' to='{ACCOUNT}/r'/>")).await;
+        assert!(!has_entity(&scene));
+        start_checks(&scene);
+        far_gets(&mut far, "id='sleep-ping'").await;
         skip_with_deadlines(DAY);
         far_gets(&mut far, "id='sleep-ping'").await;
-        let head = format!("from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'");
-        far_sends(&scene, &format!("<message {head}><body>supper</body></message>")).await;
+        assert!(!has_entity(&scene));
+        far_sends(&scene, &far_message()).await;
         is_notified(&scene, &mut far).await;
+        sleep(Duration::from_secs(30)).await;
+        assert!(has_entity(&scene), "the account must recognise a repetition of the message");
+        replace_owner(&scene, true).await;
+        far_sends(&scene, &far_message()).await;
+        is_notified(&scene, &mut far).await;
+    });
+}
+
+#[test]
+fn a_sleeping_phone_is_notified_during_an_outage_of_the_store() {
+    while_asleep(async |scene, mut far| {
+        let mut friend = friend(&scene).await;
+        scene.store.set_unavailable(true);
+        mention(&mut friend).await;
+        far_gets(&mut far, "<publish node='phone'").await;
+    });
+}
+
+#[test]
+fn a_new_owner_that_cannot_load_the_account_notifies_after_the_outage() {
+    while_asleep(async |scene, mut far| {
+        restart_owner(&scene, true).await;
+        assert!(!has_entity(&scene));
+        let mut server = external::connect(&scene.network, SERVER, 0).await.unwrap();
+        scene.store.set_unavailable(true);
+        server.send(&far_message()).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        scene.store.set_unavailable(false);
+        far_gets(&mut far, "<publish node='phone'").await;
+    });
+}
+
+#[test]
+fn the_sleeping_phones_of_a_suspended_domain_leave_their_rooms() {
+    while_asleep(async |scene, mut far| {
+        start_checks(&scene);
+        far_gets(&mut far, "id='sleep-ping'").await;
+        for place in 0..3 {
+            scene.nodes.spawn(place, async |system| {
+                system.options().domains.update(DOMAIN, |domain| domain.state = DomainState::Suspended);
+                system.close_inactive_domains();
+            });
+        }
+        far_gets(&mut far, "type='unavailable'").await;
+    });
+}
+
+#[test]
+fn the_sleeping_accounts_of_an_old_backup_are_checked() {
+    while_asleep(async |scene, mut far| {
+        let account = ACCOUNT.parse().unwrap();
+        let old = vec![index_write(&account, false), UNINDEXED.set(DOMAIN, &account, &())];
+        scene.store.put(Batch::unfenced(old)).await;
+        replace_owner(&scene, true).await;
+        far_gets(&mut far, "id='sleep-ping'").await;
+        assert!(!scene.store.select(UNINDEXED.contains(DOMAIN, &account)).await);
     });
 }
 
@@ -128,12 +212,10 @@ fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() 
             skip_with_deadlines(3 * DAY);
             replace_owner(&scene, is_killed).await;
             far_gets(&mut far, "<ping").await;
-            let head = format!("from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'");
-            far_sends(&scene, &format!("<message {head}><body>supper</body></message>")).await;
+            far_sends(&scene, &far_message()).await;
             is_notified(&scene, &mut far).await;
             let mut friend = friend(&scene).await;
-            let mention = format!("<message to='{ROOM}' type='groupchat'><body>1: supper</body></message>");
-            friend.send(&mention).await.unwrap();
+            mention(&mut friend).await;
             is_notified(&scene, &mut far).await;
         }
 

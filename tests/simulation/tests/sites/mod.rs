@@ -11,6 +11,7 @@ mod logs;
 mod moves;
 mod recovery;
 mod shared;
+mod sleep;
 mod steps;
 mod trust;
 

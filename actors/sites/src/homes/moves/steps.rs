@@ -285,7 +285,7 @@ impl Homes {
         let until = Instant::now() + REST_TIME_MAX;
         while self.holds_address(address) && Instant::now() < until {
             if !registry.is_running(slot, address) {
-                registry.forget_summary(slot, address);
+                registry.forget_sleeping(slot, address);
                 return Ok(None);
             }
             if !entry.is_room {
@@ -306,6 +306,6 @@ impl Homes {
     pub(in crate::homes) fn evict(&self, entry: &HomeEntry) {
         let (registry, slot) = self.registry_of(entry);
         registry.call_if_running(slot, &entry.address, Call::Evict);
-        registry.forget_summary(slot, &entry.address);
+        registry.forget_sleeping(slot, &entry.address);
     }
 }

@@ -9,67 +9,87 @@ use muster_proto::site::repair::is_check;
 use muster_proto::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
 use super::mentions::{is_mentioned, may_be_mentioned};
-use super::{PING_ID, count, is_not_joined_error, push, self_ping, sleepers};
+use super::{PING_ID, Sleeper, count, is_not_joined_error, push, self_ping, sleepers};
 
-struct SleepingAccount {
+struct Rooms {
     devices: usize,
-    /// The earliest end of a sleep.
+    /// From this date on, the account must do its own check.
     until: Timestamp,
-    /// In the order of the sleepers.
-    occupants: Box<[SleepingOccupant]>,
+    /// The address of each sleeper, and its rooms. Each line is an occupant address, which can follow [`WANTS_ALL`].
+    sleepers: Box<[(FullJid, Box<str>)]>,
 }
 
+/// No address contains this character.
+const WANTS_ALL: char = '\t';
+
 /// One device in one room.
-struct SleepingOccupant {
-    device: FullJid,
+struct SleepingOccupant<'a> {
+    device: &'a FullJid,
     /// The occupant address.
-    address: FullJid,
+    address: &'a str,
+    room: &'a str,
+    nick: &'a str,
     /// A message needs no mention to cause a notification.
     wants_all: bool,
 }
 
 /// Describes an account without clients. `None`: no device sleeps.
 pub(super) fn of(session: &Session) -> Option<Box<dyn Summary>> {
-    let until = sleepers(session).iter().map(|sleeper| sleeper.until).min()?;
-    let mut occupants = Vec::new();
-    for sleeper in sleepers(session) {
+    // Only the account's check permits the next notification about a lost room.
+    let due = |sleeper: &Sleeper| if sleeper.schedule.is_woken { Timestamp(0) } else { sleeper.until };
+    let until = sleepers(session).iter().map(due).min()?;
+    let describe = |sleeper: &Sleeper| {
+        let mut lines = String::new();
         for address in sleeper.occupancies.addresses() {
             let room = address.to_bare();
             let wants_all = sleeper.occupancies.get(&room).is_some_and(|it| it.is_private)
                 || push::wants_all(session, sleeper.registration, &room);
-            occupants.push(SleepingOccupant { device: sleeper.jid.clone(), address, wants_all });
+            lines.extend(wants_all.then_some(WANTS_ALL));
+            lines.extend([address.as_str(), "\n"]);
         }
-    }
-    Some(Box::new(SleepingAccount { devices: count(session), until, occupants: occupants.into() }))
+        (sleeper.jid.clone(), lines.into_boxed_str())
+    };
+    let sleepers = sleepers(session).iter().map(describe).collect();
+    Some(Box::new(Rooms { devices: count(session), until, sleepers }))
 }
 
-impl Summary for SleepingAccount {
+impl Rooms {
+    fn occupants(&self) -> impl Iterator<Item = SleepingOccupant<'_>> {
+        self.sleepers.iter().flat_map(|(device, lines)| {
+            lines.lines().filter_map(move |line| {
+                let address = line.trim_start_matches(WANTS_ALL);
+                let (room, nick) = address.split_once('/')?;
+                Some(SleepingOccupant { device, address, room, nick, wants_all: line.starts_with(WANTS_ALL) })
+            })
+        })
+    }
+}
+
+impl Summary for Rooms {
     fn devices(&self) -> usize {
         self.devices
     }
 
     fn ignores(&self, stanza: &Stanza) -> bool {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
-        let mut addressed = self.occupants.iter().filter(|it| it.device == *to);
-        addressed
-            .find(|it| it.address.as_bare_str() == from.as_bare_str())
-            .is_some_and(|it| it.ignores(stanza, from))
+        let addressed = self.occupants().find(|it| it.room == from.as_bare_str() && *it.device == *to);
+        addressed.is_some_and(|it| it.ignores(stanza, from))
     }
 
     fn pings(&self, date: Timestamp) -> Option<Vec<Stanza>> {
-        let pings = self.occupants.iter().map(|it| self_ping(&it.device, it.address.clone()));
-        (date < self.until).then(|| pings.collect())
+        let pings = self.occupants().map(|it| Some(self_ping(it.device, it.address.parse().ok()?)));
+        if date < self.until { pings.collect() } else { None }
     }
 }
 
-impl SleepingOccupant {
+impl SleepingOccupant<'_> {
     fn ignores(&self, stanza: &Stanza, from: &Jid) -> bool {
         match stanza.kind {
             // The type of the room may have changed.
             Kind::Message(_) if from.is_bare() && stanza.facts.contains(Facts::MUC_USER) => false,
-            Kind::Message(MessageType::Groupchat) => !self.may_notify(stanza),
+            Kind::Message(MessageType::Groupchat) => !self.may_notify(stanza, from),
             Kind::Presence(PresenceType::Available) => true,
-            Kind::Presence(PresenceType::Unavailable) => self.address != *from,
+            Kind::Presence(PresenceType::Unavailable) => self.address != from.as_str(),
             Kind::Presence(PresenceType::Probe) => is_check(stanza),
             Kind::Iq(_) => {
                 stanza.is_answer() && stanza.id.as_deref() == Some(PING_ID) && !is_not_joined_error(stanza)
@@ -78,7 +98,7 @@ impl SleepingOccupant {
         }
     }
 
-    fn may_notify(&self, message: &Stanza) -> bool {
+    fn may_notify(&self, message: &Stanza, from: &Jid) -> bool {
         if matches!(
             classify(message).content,
             Content::Typing
@@ -90,9 +110,8 @@ impl SleepingOccupant {
         ) {
             return false;
         }
-        let nick = self.address.resource().as_str();
         self.wants_all
-            || (may_be_mentioned(message, nick)
-                && is_mentioned(message, &self.device.to_bare(), &self.address.to_bare(), nick))
+            || (may_be_mentioned(message, self.nick)
+                && is_mentioned(message, &self.device.to_bare(), &from.to_bare(), self.nick))
     }
 }

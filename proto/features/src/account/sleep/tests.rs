@@ -526,3 +526,20 @@ fn a_sleeping_account_is_idle_and_its_summary_ignores_only_stanzas_without_an_ef
         assert_eq!([11, 12].map(|days| pings(days).map(|all| all.len())), [Some(1), None]);
     }
 }
+
+#[test]
+fn an_account_does_its_own_check_after_a_lost_room_so_that_the_next_loss_wakes_the_phone() {
+    let mut scene = Scene::asleep(PRIVATE);
+    let phone = scene.phone(PHONE);
+    scene.join(phone, HALL, "Jul");
+    scene.join(phone, INN, "Jul");
+    scene.inn_tells("", "");
+    scene.world.closes(phone);
+    let needs_account = |scene: &Scene| {
+        summary::of(scene.world.session(JULIET).unwrap()).unwrap().pings(Timestamp(1)).is_none()
+    };
+    scene.inn_tells("type='unavailable'", "<status code='332'/>");
+    assert!(needs_account(&scene));
+    scene.check();
+    assert!(!needs_account(&scene));
+}
