@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 4a77bc036ec9291c6fafe7e7e14150e3
+# k8s/generate has written this file and muster.toml. Checksum: dfa2a9f16565cd1a152036742c1fefcc
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -159,7 +159,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
-      terminationGracePeriodSeconds: 105
+      terminationGracePeriodSeconds: 345
       securityContext:
         fsGroup: 10001
         runAsGroup: 10001

@@ -92,8 +92,8 @@ pod:
     seccompProfile: {type: RuntimeDefault}
   # Seconds for which a terminating pod keeps serving, until load balancers have noticed the termination.
   preStopSeconds: 15
-  # The timeout of the handover that follows, in seconds.
-  drainSecondsMax: 60
+  # Seconds that Kubernetes allows for the drain that follows. The node itself ends a drain that makes no progress.
+  drainSecondsMax: 300
 
 zones:
   # The label that names the zone of a machine. Muster reads it from the pod: see "Zones" in the guide.

@@ -100,6 +100,9 @@ def check(title, *options):
 run('helm', 'lint', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org')
 sample = {key: base64.b64decode(text) for key, text in render()['Secret', 'muster-test-tls']['data'].items()} | {'password': b'x' * 48}
 check('defaults')
+objects, config = check('a long drain', '--set', 'pod.drainSecondsMax=600')
+expect('the grace period', objects['StatefulSet', 'muster']['spec']['template']['spec']['terminationGracePeriodSeconds'], 15 + 600 + 30)
+expect('the limit of a stalled drain stays the default', config['node'].get('drain_seconds_max'), None)
 results = {file.stem: check(file.stem, '--values', file) for file in sorted((HERE / 'values').iterdir())}
 objects, config = results['everything']
 expect('settings override the chart', config['federation'], {'dns': False})

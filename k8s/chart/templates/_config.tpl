@@ -107,7 +107,6 @@ archive: {days_max: 30, messages_max: 1000, bytes_max: 1000000}
 {{- $state := . }}{{ $values := .root.Values }}{{ $url := printf "https://%s" (include "muster.webHost" .root) -}}
 node:
   data: /var/lib/muster
-  drain_seconds_max: {{ $values.pod.drainSecondsMax }}
 domain:
 {{- range prepend $values.extraDomains (merge (dict "name" $values.domain) $values.domainSettings) }}
   - {{ merge (deepCopy .) (has "chat" $values.web.serves | ternary (dict "web_url" $url) dict) | toJson }}

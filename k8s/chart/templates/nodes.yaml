@@ -41,7 +41,7 @@ spec:
       enableServiceLinks: false
       # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
       {{- $node := $config.sections.node }}
-      terminationGracePeriodSeconds: {{ add $pod.preStopSeconds ($node.drain_delay_seconds | default 0) $node.drain_seconds_max 30 }}
+      terminationGracePeriodSeconds: {{ add $pod.preStopSeconds ($node.drain_delay_seconds | default 0) $pod.drainSecondsMax 30 }}
       securityContext:
         {{- toYaml $pod.securityContext | nindent 8 }}
       {{- with $.Values.image.pullSecrets }}
