@@ -64,6 +64,15 @@ long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 	$(call need,command -v python3,python3)
 	for nodes in 1 3; do tests/system/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
 
+.PHONY: long-crowds
+long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains
+	OCCUPANTS=$(OCCUPANTS) CONNECTIONS=$(or $(CONNECTIONS),200000) $(TEST) $(OPTIMISED) --lib -- conversations::crowds --include-ignored --nocapture --test-threads 1
+
+.PHONY: long-large-room
+long-large-room: $(if $(MUSTER),,quick) ## On four real nodes: the cost of a delivery to 500 and to OCCUPANTS=50000, and the death of the room's node
+	$(call need,command -v python3,python3)
+	python3 -B tests/system/large_room.py $(or $(MUSTER),$(QUICK)) var/large-room 4 $(or $(OCCUPANTS),50000)
+
 .PHONY: long-import-mariadb
 long-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
 	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)

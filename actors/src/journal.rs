@@ -2,7 +2,7 @@
 
 mod receivers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use jid::{BareJid, Jid};
 use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
@@ -12,6 +12,8 @@ use muster_proto::store::Write;
 use muster_proto::wire;
 use serde::{Deserialize, Serialize};
 
+use self::receivers::ReceiverLog;
+pub use self::receivers::{Difference, is_long};
 use crate::completion::IdempotencyKey;
 use crate::sabotage;
 
@@ -22,7 +24,7 @@ pub const SILENT_SECONDS: u64 = 660;
 const PRUNE_THRESHOLD: usize = 8;
 /// The limit of sources. Beyond it the one that has been silent for longest is removed.
 const SOURCES_MAX: usize = 4_096;
-/// The limit of sources for an entity that fans out. Each occupant of a very large room is a source.
+/// The further sources that an entity keeps if it fans out. Each occupant of a very large room is a source.
 const FANOUT_SOURCES_MAX: usize = 65_536;
 /// How far numbers may fall behind the clock, in milliseconds: one day. They wrap around after 49 days.
 const BEHIND_MAX: u32 = 86_400_000;
@@ -36,8 +38,8 @@ const IDLE_CAPACITY_MAX: usize = 16;
 pub struct DeliveryJournal {
     /// Sorted by name. An account may have received messages from hundreds of rooms, and each input needs a look-up.
     sources: Vec<Source>,
-    #[serde(with = "receivers")]
     all_pending: VecDeque<PendingEffects>,
+    large: Option<Box<LargeJournal>>,
     last: u32,
     /// The number of owners that have died with this entity.
     failovers: u32,
@@ -45,6 +47,38 @@ pub struct DeliveryJournal {
     #[cfg(feature = "next-version")]
     #[serde(default, with = "wire::Since::<{ wire::NEXT }>")]
     steps: u64,
+}
+
+/// The parts of a journal that only a large room needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct LargeJournal {
+    receivers: [ReceiverLog; 3],
+    /// The sources beyond [`SOURCES_MAX`], by name.
+    sources: BTreeMap<u64, Source>,
+    /// Old sources are removed at this number of sources.
+    prune_at: usize,
+}
+
+impl LargeJournal {
+    fn add_source(&mut self, new: Source, keeps_sources: bool) {
+        if self.sources.len() >= self.prune_at {
+            let is_recent = |it: &Source| u64::from(new.at.saturating_sub(it.at)) <= SILENT_SECONDS;
+            self.sources.retain(|_, it| keeps_sources || is_recent(it));
+            let mut ages: Vec<_> = self.sources.values().map(|it| (it.at, it.name)).collect();
+            ages.sort_unstable();
+            for (_, name) in ages.iter().rev().skip(FANOUT_SOURCES_MAX) {
+                self.sources.remove(name);
+            }
+            self.prune_at = self.sources.len() + SOURCES_MAX;
+        }
+        self.sources.insert(new.name, new);
+    }
+}
+
+/// The number that reports the long fan-outs of a step as safe, while its writes can still wait for the store.
+/// No pending step has this number. The function is its own inverse.
+pub fn fanouts_of(number: u32) -> u32 {
+    number ^ (1 << 31)
 }
 
 /// The time at which a journal records an input.
@@ -103,6 +137,8 @@ pub enum Item {
     Fanout(Stanza, Vec<Jid>),
     Order(BareJid, Order),
     Store(Vec<Write>),
+    /// A fan-out of a large room. Only a [`JournalDelta`] has the difference here; a journal keeps it apart.
+    LongFanout(Stanza, Difference),
 }
 
 /// The change of a journal, which is sent to the backup with the changes of the machine.
@@ -131,6 +167,9 @@ impl Item {
     fn of<M: Machine>(effect: &Effect<M>) -> Option<Self> {
         Some(match effect {
             Effect::Route(stanza) => Self::Route(stanza.clone()),
+            Effect::Fanout { stanza, to } if is_long(stanza, to) => {
+                Self::LongFanout(stanza.clone(), Difference::default())
+            }
             Effect::Fanout { stanza, to } => Self::Fanout(stanza.clone(), to.clone()),
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
             Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
@@ -158,18 +197,28 @@ impl Item {
         match self {
             Self::Route(stanza) => sequence_of(stanza),
             Self::Order(account, _) => Some(account.as_str()),
-            Self::Fanout(..) => Some(""),
+            Self::Fanout(..) | Self::LongFanout(..) => Some(""),
             Self::Store(_) => None,
         }
     }
 
     fn is_worth_keeping(&self) -> bool {
         match self {
-            Self::Route(stanza) | Self::Fanout(stanza, _) => {
+            Self::Route(stanza) | Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => {
                 stanza.facts == Facts::empty() || !stanza.facts.only_chat_state()
             }
             Self::Order(..) | Self::Store(_) => true,
         }
+    }
+}
+
+impl PendingEffects {
+    /// The long fan-outs, each with the index of its log.
+    fn long_fanouts(&mut self) -> impl Iterator<Item = (usize, &mut Difference)> {
+        self.items.iter_mut().filter_map(|item| match item {
+            Item::LongFanout(stanza, difference) => Some((receivers::log_of(stanza), difference)),
+            _ => None,
+        })
     }
 }
 
@@ -190,13 +239,24 @@ impl DeliveryJournal {
         let next = self.last.wrapping_add(1);
         let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
         self.last = if begins { clock } else { next };
-        let pending = PendingEffects { number: self.last, items, deaths: 0 };
+        let mut pending = PendingEffects { number: self.last, items, deaths: 0 };
         self.all_pending.push_back(pending.clone());
+        let lists = effects.iter().filter_map(|effect| match effect {
+            Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
+            _ => None,
+        });
+        for ((log, difference), to) in pending.long_fanouts().zip(lists) {
+            *difference = self.large.get_or_insert_default().receivers[log].append(self.last, to);
+        }
         Some(pending)
     }
 
     /// The effects of that number are safe.
     pub fn done(&mut self, number: u32) {
+        for log in self.large.iter_mut().flat_map(|large| &mut large.receivers) {
+            log.done(number);
+            log.done(fanouts_of(number));
+        }
         if let Some(at) = self.all_pending.iter().position(|pending| pending.number == number) {
             self.all_pending.remove(at);
         }
@@ -221,6 +281,26 @@ impl DeliveryJournal {
         self.all_pending.iter()
     }
 
+    /// The pending effects for a new owner, without any [`Item::LongFanout`]. A fan-out that is safe has no receivers.
+    pub fn to_repeat(&self) -> Vec<PendingEffects> {
+        let mut all: Vec<_> = self.all_pending.iter().cloned().collect();
+        let Some(large) = &self.large else { return all };
+        let mut lists = large.receivers.each_ref().map(|log| log.pending().peekable());
+        for PendingEffects { number, items, .. } in &mut all {
+            for item in items {
+                let Item::LongFanout(stanza, _) = item else { continue };
+                let list = lists[receivers::log_of(stanza)].next_if(|list| list.0 == *number);
+                *item = Item::Fanout(stanza.clone(), list.map(|list| list.1.to_vec()).unwrap_or_default());
+            }
+        }
+        all
+    }
+
+    /// The approximate number of receivers that have not confirmed messages of a large room.
+    pub fn pending_receivers(&self) -> usize {
+        self.large.as_ref().map_or(0, |large| large.receivers[receivers::MESSAGES].pending_count())
+    }
+
     /// Whether the journal is empty.
     pub fn is_empty(&self) -> bool {
         self.sources.is_empty() && self.all_pending.is_empty()
@@ -233,37 +313,49 @@ impl DeliveryJournal {
 
     /// Whether the input was handled before.
     pub fn contains(&self, key: IdempotencyKey) -> bool {
-        let known = self.index_of(key.source).is_some_and(|place| {
-            let mut source = self.sources[place];
-            source.record(key.number)
-        });
+        let known = self.source(key.source).is_some_and(|mut source| source.record(key.number));
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Whether the input is so old that the journal has no record of it. Such an input counts as handled.
     pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
-        self.index_of(key.source)
-            .is_some_and(|at| is_ahead(self.sources[at].highest, key.number.wrapping_add(WINDOW)))
+        self.source(key.source)
+            .is_some_and(|source| is_ahead(source.highest, key.number.wrapping_add(WINDOW)))
     }
 
     /// Whether the input was handled before. If not, it is recorded.
     pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
         let JournalTime { now, keeps_sources, fans_out } = time.into();
         let at = u32::try_from(now.0 / 1_000).unwrap_or(u32::MAX);
-        let Some(place) = self.index_of(key.source) else {
-            self.make_room(at, keeps_sources, if fans_out { FANOUT_SOURCES_MAX } else { SOURCES_MAX });
+        let source = match self.index_of(key.source) {
+            Some(place) => self.sources.get_mut(place),
+            None => self.large.as_mut().and_then(|large| large.sources.get_mut(&key.source)),
+        };
+        let Some(source) = source else {
+            let new = Source { name: key.source, highest: key.number, at, below: 0 };
+            if fans_out && self.sources.len() >= SOURCES_MAX {
+                self.large.get_or_insert_default().add_source(new, keeps_sources);
+                return false;
+            }
+            self.make_room(at, keeps_sources);
             let place = self.sources.partition_point(|source| source.name < key.source);
-            self.sources.insert(place, Source { name: key.source, highest: key.number, at, below: 0 });
+            self.sources.insert(place, new);
             return false;
         };
-        let source = &mut self.sources[place];
         source.at = at;
         source.record(key.number) && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Forgets an input that is the only one of its source, so that its repetition is handled again.
     pub fn forget(&mut self, key: IdempotencyKey) {
-        self.sources.retain(|it| (it.name, it.highest, it.below) != (key.source, key.number, 0));
+        let stays = |it: &Source| (it.name, it.highest, it.below) != (key.source, key.number, 0);
+        self.sources.retain(stays);
+        self.large.iter_mut().for_each(|large| large.sources.retain(|_, it| stays(it)));
+    }
+
+    fn source(&self, name: u64) -> Option<Source> {
+        let further = || self.large.as_ref()?.sources.get(&name).copied();
+        self.index_of(name).map(|place| self.sources[place]).or_else(further)
     }
 
     /// The index of a source.
@@ -271,7 +363,7 @@ impl DeliveryJournal {
         self.sources.binary_search_by_key(&name, |source| source.name).ok()
     }
 
-    fn make_room(&mut self, now: u32, keeps_sources: bool, sources_max: usize) {
+    fn make_room(&mut self, now: u32, keeps_sources: bool) {
         if !keeps_sources
             && self.sources.len() >= PRUNE_THRESHOLD
             && self.sources.len() == self.sources.capacity()
@@ -279,7 +371,7 @@ impl DeliveryJournal {
             let silent = u32::try_from(SILENT_SECONDS).unwrap_or(u32::MAX);
             self.sources.retain(|source| now.saturating_sub(source.at) <= silent);
         }
-        if self.sources.len() >= sources_max {
+        if self.sources.len() >= SOURCES_MAX {
             let oldest = self.sources.iter().enumerate().min_by_key(|(_, source)| source.at);
             if let Some((oldest, _)) = oldest {
                 self.sources.remove(oldest);
@@ -300,8 +392,11 @@ impl DeliveryJournal {
         for number in delta.done {
             self.done(number);
         }
-        if let Some(pending) = delta.pending {
+        if let Some(mut pending) = delta.pending {
             self.last = pending.number;
+            for (log, difference) in pending.long_fanouts() {
+                self.large.get_or_insert_default().receivers[log].push(self.last, std::mem::take(difference));
+            }
             self.all_pending.push_back(pending);
         }
     }
@@ -373,6 +468,8 @@ mod tests {
         let (mut journal, time) = (DeliveryJournal::default(), JournalTime::from(NOW).with_fanout(true));
         assert!((0..50_000).all(|source| !journal.record(key(source, 1), time)));
         assert!((0..50_000).all(|source| journal.contains(key(source, 1))));
+        assert!((50_000..80_000).all(|source| !journal.record(key(source, 1), time)));
+        assert!(journal.large.unwrap().sources.len() <= FANOUT_SOURCES_MAX + SOURCES_MAX);
     }
 
     #[test]

@@ -363,6 +363,11 @@ impl<M: Message> Cluster<M> {
         self.shared.remotes.load().get(&to).is_some_and(|remote| remote.outbox.is_nearly_full())
     }
 
+    /// See [`Limits::message_bytes_max`](crate::Limits::message_bytes_max).
+    pub fn message_bytes_max(&self) -> usize {
+        self.shared.message_bytes_max
+    }
+
     /// The round-trip time of the last ping to that incarnation. Pings do not wait behind messages.
     pub fn rtt(&self, to: Incarnation) -> Option<Duration> {
         self.shared.remotes.load().get(&to)?.rtt()

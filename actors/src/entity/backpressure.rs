@@ -11,6 +11,7 @@ use muster_proto::machine::{Effect, Machine};
 use muster_proto::stanza::{Condition, Stanza};
 use tokio::time::Instant;
 
+use super::size::SnapshotSize;
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
 use crate::mailbox::Envelope;
@@ -36,6 +37,7 @@ pub(super) struct PostponedInputs {
     /// The room waits for the pacer or for a link.
     is_waiting: bool,
     links: UsedLinks,
+    pub(super) size: SnapshotSize,
 }
 
 /// The nodes to which a room has sent since the step with its last fan-out, in ascending order.
@@ -169,7 +171,8 @@ impl<M: EntityKind> EntityActor<M> {
         if matches!(self.state, State::Gone) {
             return false;
         }
-        if !self.postponed().is_waiting && self.is_congested() {
+        if !self.postponed().is_waiting && (self.is_congested() || M::FANS_OUT && self.waits_at_size_limit())
+        {
             crate::metrics::muster_rooms_delayed_total().increment(1);
             self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
         }

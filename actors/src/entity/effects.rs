@@ -17,7 +17,7 @@ use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffe
 use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
 use crate::input::is_response;
-use crate::journal::{Item, PendingEffects};
+use crate::journal::{Item, PendingEffects, fanouts_of, is_long};
 use crate::key_derivation;
 use crate::overload::backpressure;
 use crate::storage::Retry;
@@ -66,6 +66,14 @@ fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool 
             stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare(), &context.options))
         }
         kind => matches!(kind, Kind::Message(MessageType::Chat | MessageType::Normal)),
+    }
+}
+
+/// The approximate memory of an effect in the journal. The fan-outs of a large room share their receivers.
+fn journal_bytes<M: EntityKind>(effect: &Effect<M>) -> usize {
+    match effect {
+        Effect::Fanout { stanza, to } if is_long(stanza, to) => stanza.bytes(),
+        effect => backpressure::bytes(effect),
     }
 }
 
@@ -153,7 +161,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.pending_delivery(number, input.unwrap_or_default())
         });
         // The journal keeps all effects of the step until its writes are done.
-        let mut held_bytes = pending.map_or(0, |_| effects.iter().map(backpressure::bytes).sum());
+        let mut held_bytes = pending.map_or(0, |_| effects.iter().map(journal_bytes).sum());
+        let mut fanouts = None;
         let mut names = EffectNumbering::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
@@ -162,7 +171,12 @@ impl<M: EntityKind> EntityActor<M> {
                 self.send_keyed(socket, message, &delivery, &mut names);
                 continue;
             }
-            let effect_delivery = own.as_ref().unwrap_or(&delivery);
+            let effect_delivery = match (&effect, pending.zip(own.as_ref())) {
+                (Effect::Fanout { stanza, to }, Some((number, own))) if is_long(stanza, to) => {
+                    &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, own))
+                }
+                _ => own.as_ref().unwrap_or(&delivery),
+            };
             let name = names.next(effect_delivery, Item::receiver_of(&effect));
             match effect {
                 // This is the only effect, so it takes over the responsibility.
@@ -178,7 +192,7 @@ impl<M: EntityKind> EntityActor<M> {
                 ),
             }
         }
-        own.into_iter().for_each(|own| own.completion.settle());
+        fanouts.into_iter().chain(own).for_each(|own| own.completion.settle());
         delivery.completion.settle();
     }
 
@@ -230,6 +244,11 @@ impl<M: EntityKind> EntityActor<M> {
             input.settle();
         });
         DeliveryContext::new(completion, Some(IdempotencyKey::new(self.name_hash, PENDING_EFFECTS, number)))
+    }
+
+    /// The context of the long fan-outs among pending effects. A new owner does not repeat them only because a write is pending.
+    fn fanout_delivery(&self, number: u32, all: &DeliveryContext) -> DeliveryContext {
+        DeliveryContext { key: all.key, ..self.pending_delivery(fanouts_of(number), all.completion.clone()) }
     }
 
     /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
@@ -326,16 +345,23 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
-        let all_pending: Vec<PendingEffects> = self.journal.all_pending().cloned().collect();
-        for PendingEffects { number, items, .. } in all_pending {
+        for PendingEffects { number, items, .. } in self.journal.to_repeat() {
             let delivery = self.pending_delivery(number, Completion::default());
             let mut names = EffectNumbering::default();
+            let mut fanouts = None;
             for item in items {
+                let parent = match &item {
+                    Item::Fanout(stanza, to) if is_long(stanza, to) => {
+                        &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, &delivery))
+                    }
+                    _ => &delivery,
+                };
                 let effect_delivery =
-                    delivery.for_effect(self.name_hash, names.next(&delivery, item.receiver()));
+                    parent.for_effect(self.name_hash, names.next(&delivery, item.receiver()));
                 match item {
                     Item::Route(stanza) => self.context.route(stanza, effect_delivery),
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
+                    Item::LongFanout(..) => effect_delivery.completion.settle(),
                     Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
                     Item::Store(writes) => {
                         self.replayed_writes += 1;
@@ -343,7 +369,7 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                 }
             }
-            delivery.completion.settle();
+            fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
         }
         let writes = self.replayed_writes as usize;
         self.step(ctx, DeliveryContext::default(), |machine, step| machine.on_takeover(writes, step));

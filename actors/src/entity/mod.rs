@@ -17,6 +17,7 @@ mod poison;
 mod queries;
 mod replica;
 mod session_count;
+mod size;
 mod timer;
 mod trace;
 pub mod unacked_inputs;

@@ -32,6 +32,9 @@ impl<M: EntityKind> EntityActor<M> {
         delta: JournalDelta,
         ctx: &mut Context<Self>,
     ) -> Lsn {
+        if M::FANS_OUT {
+            self.count_growth(&changes, &delta);
+        }
         let State::Ready(machine) = &self.state else { return self.replica.appended() };
         let had_batch = self.replica.has_batch();
         let state = (&self.address, machine.as_ref(), &self.journal);

@@ -91,7 +91,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The worst state of the queues that an input would add to: that of this node, the share of the domain in it, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
-        if self.lacks_memory_for(input) {
+        if self.lacks_memory_for(input) || self.is_too_large_for(input) {
             return QueueState::Overfull;
         }
         let own = self.context.storage.queue_state();

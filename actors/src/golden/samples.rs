@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 
 use super::Record;
 use crate::completion::IdempotencyKey;
-use crate::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
+use crate::journal::{DeliveryJournal, Difference, Item, JournalDelta, PendingEffects};
 use crate::kinds::EntityKind;
 use crate::message::batch::{Acks, Batch};
 use crate::message::body::DecodedBody;
@@ -144,6 +144,10 @@ pub(super) fn items() -> Vec<Item> {
         Item::Route(message()),
         Item::Fanout(presence(), vec![Jid::new(ROMEO).unwrap()]),
         Item::Store(writes()),
+        Item::LongFanout(
+            message(),
+            Difference::between(&[bare(JULIET).into()], &[bare(JULIET).into(), Jid::new(ROMEO).unwrap()]),
+        ),
     ]);
     items
 }

@@ -1,129 +1,174 @@
-//! The pending effects in a snapshot. Each long list of receivers is written as its difference from the previous one.
+//! The long lists of receivers in the journal of a room. Each list is kept and replicated as its difference from the previous one.
 //!
-//! Messages of a room stay pending while a node of their receivers is dead. The new backup node needs a snapshot at that time.
-//! With whole lists, a few dozen messages of a very large room would exceed the size of a message on a link.
+//! So the backup node gets the address of an occupant once, and a pending message has the same size in a room of any size.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use jid::Jid;
 use muster_cluster::map::HashMap;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use serde::{Deserialize, Serialize};
 
-use super::{Item, PendingEffects};
-
-/// A shorter list is written whole.
+/// A shorter list is kept whole.
 const LONG_MIN: usize = 256;
+/// The index of the [`ReceiverLog`] for messages to all occupants.
+pub(super) const MESSAGES: usize = 0;
 
-/// Consecutive receivers that the previous long list has too.
-#[derive(Serialize, Deserialize)]
-struct Run {
-    /// The index in this list.
-    at: usize,
-    /// The index in the previous list.
-    from: usize,
-    len: usize,
+/// The index of the [`ReceiverLog`] for a stanza of a room. Messages, presence and affiliations have different receivers.
+pub(super) fn log_of(stanza: &Stanza) -> usize {
+    match stanza.kind {
+        Kind::Message(MessageType::Groupchat) => MESSAGES,
+        Kind::Presence(_) => 1,
+        _ => 2,
+    }
 }
 
-/// The receivers that `previous` lacks, and the runs of all others.
-fn difference(previous: &[Jid], list: &[Jid]) -> (Vec<Jid>, Vec<Run>) {
-    let index: HashMap<&str, usize> =
-        previous.iter().enumerate().map(|(at, jid)| (jid.as_str(), at)).collect();
-    let (mut added, mut runs, mut at) = (Vec::new(), Vec::new(), 0_usize);
-    while let Some(jid) = list.get(at) {
-        if let Some(&from) = index.get(jid.as_str()) {
-            let pairs = previous[from..].iter().zip(&list[at..]);
-            let len = pairs.take_while(|(old, new)| old.as_str() == new.as_str()).count();
-            runs.push(Run { at, from, len });
-            at += len;
-        } else {
-            added.push(jid.clone());
-            at += 1;
+/// Whether a journal keeps the receivers of this fan-out as a difference.
+pub fn is_long(stanza: &Stanza, to: &[Jid]) -> bool {
+    to.len() >= LONG_MIN && (log_of(stanza) == MESSAGES || stanza.facts.contains(Facts::MUC_USER))
+}
+
+/// A list of receivers, in terms of the previous list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference(Vec<Part>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Part {
+    /// A range of the previous list: its start and its length.
+    Kept(usize, usize),
+    Added(Jid),
+}
+
+impl Difference {
+    /// Expresses `list` in terms of `previous`.
+    pub fn between(previous: &[Jid], list: &[Jid]) -> Self {
+        if previous == list {
+            return Self(vec![Part::Kept(0, list.len())]);
         }
+        let index: HashMap<&str, usize> =
+            previous.iter().enumerate().map(|(at, jid)| (jid.as_str(), at)).collect();
+        let (mut parts, mut rest) = (Vec::new(), list);
+        while let Some(jid) = rest.first() {
+            let from = index.get(jid.as_str()).copied().unwrap_or(previous.len());
+            let len = previous[from..].iter().zip(rest).take_while(|(old, new)| old == new).count();
+            parts.push(if len > 0 { Part::Kept(from, len) } else { Part::Added(jid.clone()) });
+            rest = &rest[len.max(1)..];
+        }
+        Self(parts)
     }
-    (added, runs)
-}
 
-/// The inverse of [`difference`]. `None`: a run is out of range.
-fn restore(previous: &[Jid], added: Vec<Jid>, runs: Vec<Run>) -> Option<Vec<Jid>> {
-    let (mut list, mut added) = (Vec::<Jid>::new(), added.into_iter());
-    for Run { at, from, len } in runs {
-        let gap = at.checked_sub(list.len())?;
-        list.extend(added.by_ref().take(gap));
-        list.extend_from_slice(previous.get(from..)?.get(..len)?);
-    }
-    list.extend(added);
-    Some(list)
-}
-
-/// Writes the effects of each step, followed by the runs of each of its fan-outs.
-pub(super) fn serialize<S: Serializer>(
-    all: &VecDeque<PendingEffects>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    let mut previous: &[Jid] = &[];
-    serializer.collect_seq(all.iter().map(|pending| {
-        let (mut written, mut all_runs) = (Cow::Borrowed(pending), Vec::<Vec<Run>>::new());
-        for (at, item) in pending.items.iter().enumerate() {
-            match item {
-                Item::Fanout(stanza, to) if to.len() >= LONG_MIN => {
-                    let (added, runs) = difference(previous, to);
-                    written.to_mut().items[at] = Item::Fanout(stanza.clone(), added);
-                    all_runs.push(runs);
-                    previous = to.as_slice();
-                }
-                Item::Fanout(..) => all_runs.push(Vec::new()),
-                _ => {}
+    fn apply(&self, previous: Arc<[Jid]>) -> Arc<[Jid]> {
+        if self.0 == [Part::Kept(0, previous.len())] {
+            return previous;
+        }
+        let mut list = Vec::with_capacity(previous.len());
+        for part in &self.0 {
+            match part {
+                Part::Kept(from, len) => list.extend(previous.iter().skip(*from).take(*len).cloned()),
+                Part::Added(jid) => list.push(jid.clone()),
             }
         }
-        (written, all_runs)
-    }))
+        list.into()
+    }
 }
 
-/// Reads the output of [`serialize`].
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<VecDeque<PendingEffects>, D::Error> {
-    let (mut all, mut previous) = (VecDeque::new(), Vec::<Jid>::new());
-    for (mut pending, all_runs) in Vec::<(PendingEffects, Vec<Vec<Run>>)>::deserialize(deserializer)? {
-        let mut all_runs = all_runs.into_iter();
-        for item in &mut pending.items {
-            let Item::Fanout(_, to) = item else { continue };
-            *to = restore(&previous, std::mem::take(to), all_runs.next().unwrap_or_default())
-                .ok_or_else(|| D::Error::custom("a run of receivers is out of range"))?;
-            if to.len() >= LONG_MIN {
-                previous.clone_from(to);
-            }
-        }
-        all.push_back(pending);
+/// Consecutive lists of receivers, from the oldest one whose fan-out is pending.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ReceiverLog {
+    /// The list before the first entry.
+    base: Arc<[Jid]>,
+    /// Each list with the number of its step. A fan-out that is safe has no number.
+    entries: VecDeque<(Option<u32>, Difference)>,
+    /// The last list. Only an owner computes it.
+    #[serde(skip)]
+    newest: Option<Arc<[Jid]>>,
+}
+
+impl ReceiverLog {
+    /// Adds a list on the owner. Returns the argument for [`Self::push`] on the backup node.
+    pub(super) fn append(&mut self, number: u32, list: &[Jid]) -> Difference {
+        let compute = |log: &Self| log.entries.iter().fold(log.base.clone(), |list, it| it.1.apply(list));
+        let previous = self.newest.take().unwrap_or_else(|| compute(self));
+        let difference = Difference::between(&previous, list);
+        self.push(number, difference.clone());
+        self.newest = Some(difference.apply(previous));
+        difference
     }
-    Ok(all)
+
+    pub(super) fn push(&mut self, number: u32, difference: Difference) {
+        self.entries.push_back((Some(number), difference));
+        self.newest = None;
+    }
+
+    /// The fan-outs of this step are safe.
+    pub(super) fn done(&mut self, number: u32) {
+        self.entries.iter_mut().filter(|entry| entry.0 == Some(number)).for_each(|entry| entry.0 = None);
+        while let Some((None, difference)) = self.entries.front() {
+            let newest = self.newest.clone().filter(|_| self.entries.len() == 1);
+            self.base = newest.unwrap_or_else(|| difference.apply(self.base.clone()));
+            self.entries.pop_front();
+        }
+    }
+
+    /// The pending lists with the numbers of their steps, oldest first.
+    pub(super) fn pending(&self) -> impl Iterator<Item = (u32, Arc<[Jid]>)> {
+        let mut list = self.base.clone();
+        self.entries.iter().filter_map(move |(number, difference)| {
+            list = difference.apply(list.clone());
+            Some(((*number)?, list.clone()))
+        })
+    }
+
+    /// The approximate number of receivers in all pending lists.
+    pub(super) fn pending_count(&self) -> usize {
+        let lists = self.entries.iter().filter(|entry| entry.0.is_some()).count();
+        lists * self.newest.as_ref().unwrap_or(&self.base).len()
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use muster_cluster::encoded_len;
-    use muster_proto::stanza::{MessageType, Stanza};
+    use muster_cluster::{bench, encoded_len};
+    use muster_proto::machine::{ClusterTime, Effect};
+    use muster_proto::room::Room;
 
-    use super::super::DeliveryJournal;
+    use super::super::{DeliveryJournal, Item, JournalDelta, fanouts_of};
     use super::*;
 
     #[test]
-    fn a_snapshot_has_each_receiver_of_many_pending_messages_once() {
+    fn a_replica_gets_each_receiver_once_and_repeats_the_exact_lists() {
         let jid = |number: usize| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap();
-        let fanout = |to: &[Jid]| Item::Fanout(Stanza::message(MessageType::Groupchat), to.to_vec());
+        let (stanza, now) = (Stanza::message(MessageType::Groupchat), ClusterTime(1));
         let mut to: Vec<Jid> = (0..1_000).map(jid).collect();
-        let mut journal = DeliveryJournal::default();
+        let (mut owner, mut replica) = (DeliveryJournal::default(), DeliveryJournal::default());
+        let mut expected = Vec::new();
         for step in 0..30_usize {
-            to.remove(step * 7);
-            to.insert(999 - step * 31, jid(1_000 + step));
-            let items = vec![fanout(&to[..2]), Item::Store(vec![]), fanout(&to)];
-            journal.all_pending.push_back(PendingEffects { number: 1, items, deaths: 0 });
+            if step % 4 > 0 {
+                to.remove(step * 7);
+                to.insert(999 - step * 31, jid(1_000 + step));
+            }
+            let effect = Effect::<Room>::Fanout { stanza: stanza.clone(), to: to.clone() };
+            let pending = owner.add_pending(&[effect], now);
+            assert!(step == 0 || encoded_len(&pending) < 100);
+            let number = pending.as_ref().unwrap().number;
+            replica.apply(JournalDelta { pending, ..JournalDelta::default() }, now);
+            let (done, repeated) = match step % 3 {
+                0 => (number, None),
+                1 => (fanouts_of(number), Some(vec![])),
+                _ => (0, Some(to.clone())),
+            };
+            owner.done(done);
+            replica.done(done);
+            expected.extend(repeated.map(|to| Item::Fanout(stanza.clone(), to)));
+            if step == 15 {
+                owner = bench::decode(&bench::payload(&replica).unwrap()).unwrap();
+            }
         }
-        assert!(encoded_len(&journal) < 2 * encoded_len(&to));
-        let json = serde_json::to_vec(&journal).unwrap();
-        assert!(serde_json::from_slice::<DeliveryJournal>(&json).unwrap() == journal);
-        assert!(restore(&to, vec![], vec![Run { at: 0, from: 1, len: usize::MAX }]).is_none());
+        for journal in [owner, replica] {
+            assert!(encoded_len(&journal) < 2 * encoded_len(&to));
+            assert_eq!(journal.pending_receivers(), 10_000);
+            assert!(journal.to_repeat().into_iter().flat_map(|it| it.items).eq(expected.clone()));
+        }
     }
 }

@@ -44,8 +44,9 @@ fn configuration() -> Bounded<CLAIM_MAX> {
 
 /// The size of a value on a link, in bytes. If the value cannot be encoded, only the part before the error counts.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
-    let mut bytes = Vec::new();
-    bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).unwrap_or(bytes.len())
+    let mut size = bincode::enc::write::SizeWriter::default();
+    drop(bincode::serde::encode_into_writer(value, &mut size, configuration()));
+    size.bytes_written
 }
 
 /// Appends room for a header and the value; on an error `out` is as it was. Returns where the frame begins.

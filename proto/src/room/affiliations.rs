@@ -179,6 +179,7 @@ impl Room {
         if let Some(nick) = entry.as_ref().and_then(|entry| entry.nick.as_ref()) {
             self.reserved.add(nick, &user);
         }
+        self.affiliations_hash.take();
         let old = match entry {
             Some(entry) => self.affiliations.insert(user.clone(), entry),
             None => self.affiliations.remove(&user),

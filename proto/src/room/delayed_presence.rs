@@ -12,6 +12,7 @@ use crate::hooks::State;
 use crate::machine::{ClusterTime, Step};
 use crate::ns;
 use crate::stanza::{Facts, Stanza};
+use crate::xml::el;
 
 /// The time between two attempts, in milliseconds. The budget of a user allows one more presence by then.
 const RETRY_MS: u64 = 10_000;
@@ -60,11 +61,17 @@ impl Room {
         let is_first = self.features.get::<DelayedPresence>().is_none();
         let enters = stanza.child("x", ns::MUC).or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
         let mut stanza = stanza.clone();
-        if stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
+        let is_hidden = self.occupants.by_session(from).is_some_and(|it| it.is_hidden);
+        if is_hidden || stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.set_children([]);
+            (stanza.extra, stanza.lang) = (None, None);
         }
         stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
         enters.iter().for_each(|x| stanza.push(x));
+        if stanza.content_bytes() > 2 * LARGE_ROOM_PRESENCE_BYTES_MAX {
+            stanza.id = None;
+            stanza.set_children(enters.map(|_| el("x", ns::MUC)).iter());
+        }
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
         self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), step);
         if is_first {

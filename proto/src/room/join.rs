@@ -24,6 +24,10 @@ use crate::xml::{Build, el};
 const LARGE_ROOM_SESSIONS: usize = 100;
 /// A larger presence is shown without its content in such a room. Presences of ordinary clients have some hundred bytes.
 pub(super) const LARGE_ROOM_PRESENCE_BYTES_MAX: usize = 4 * 1024;
+/// When all presences of a room have so many bytes, it keeps only small ones. A join sends all of them in one step.
+const ALL_PRESENCES_BYTES_MAX: usize = 4 << 20;
+/// The size of a small presence, in bytes.
+const SMALL_PRESENCE_BYTES_MAX: usize = 1024;
 
 impl Room {
     pub(super) fn presence(&mut self, kind: PresenceType, stanza: Stanza, step: &mut Step<'_, Self>) {
@@ -272,8 +276,12 @@ impl Room {
         }
         let mut presence = reflected(stanza, env);
         let is_crowded = self.occupants.session_count() >= LARGE_ROOM_SESSIONS;
-        if is_crowded && presence.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
+        let is_full = self.occupants.presence_bytes() >= ALL_PRESENCES_BYTES_MAX;
+        let bytes = presence.content_bytes();
+        if is_crowded && bytes > LARGE_ROOM_PRESENCE_BYTES_MAX || is_full && bytes > SMALL_PRESENCE_BYTES_MAX
+        {
             presence.set_children([]);
+            (presence.extra, presence.lang) = (None, None);
         }
         self.add_author(&from.to_bare(), &mut presence, env);
         presence

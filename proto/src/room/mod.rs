@@ -45,6 +45,8 @@ mod unlock;
 mod versions;
 mod voice;
 
+use std::sync::OnceLock;
+
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
@@ -97,6 +99,9 @@ pub struct Room {
     /// The nicknames in `affiliations`.
     #[serde(skip)]
     reserved: NickIndex,
+    /// A hash of `affiliations`, so that a join does not visit them.
+    #[serde(skip)]
+    affiliations_hash: OnceLock<[u8; 32]>,
     #[serde(skip)]
     writing: persist::PendingStoreRequests,
     /// The state of features that is not replicated.
@@ -223,6 +228,7 @@ impl Machine for Room {
             #[cfg(feature = "next-version")]
             steps: 0,
             reserved: NickIndex::default(),
+            affiliations_hash: OnceLock::new(),
             writing: persist::PendingStoreRequests::default(),
             transient: Transient::default(),
             budget: budget::Budget::default(),
@@ -493,6 +499,7 @@ impl Room {
         self.config = Config::default();
         self.subject = Subject::default();
         self.affiliations.clear();
+        self.affiliations_hash.take();
         self.reserved = NickIndex::default();
         self.occupants = Occupants::default();
         self.history = History::default();

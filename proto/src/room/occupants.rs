@@ -28,6 +28,7 @@ pub struct Occupants {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Totals {
     address_bytes: usize,
+    presence_bytes: usize,
     hidden_sessions: usize,
     /// The connections of hidden occupants, by their domain.
     hidden_by_domain: BTreeMap<BareJid, usize>,
@@ -46,6 +47,8 @@ impl Totals {
         let shared = occupant.jid.as_str().len() + occupant.user.as_str().len() + 2 * occupant.nick().len();
         let bytes = occupant.sessions.iter().map(|session| shared + 2 * session.jid.as_str().len()).sum();
         self.address_bytes = operation(self.address_bytes, bytes);
+        let bytes = occupant.sessions.iter().map(|session| session.presence.content_bytes()).sum();
+        self.presence_bytes = operation(self.presence_bytes, bytes);
         if occupant.is_hidden {
             let (domain, sessions) = (occupant.user.to_domain(), occupant.sessions.len());
             self.hidden_sessions = operation(self.hidden_sessions, sessions);
@@ -123,6 +126,11 @@ impl Occupants {
     /// An upper bound for the bytes of all addresses and nicknames in a snapshot.
     pub(super) fn address_bytes(&self) -> usize {
         self.totals.address_bytes
+    }
+
+    /// The bytes of the content of all presences.
+    pub(super) fn presence_bytes(&self) -> usize {
+        self.totals.presence_bytes
     }
 
     /// The number of connections of some domains. `matches` gets a user or a domain.
@@ -224,8 +232,10 @@ impl Occupants {
     pub(super) fn set_presence(&mut self, jid: &FullJid, presence: &Stanza) {
         let Some(nick) = self.nicks.get(jid) else { return };
         let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) else { return };
+        self.totals.remove(occupant);
         occupant.sessions.retain(|session| session.jid != *jid);
         occupant.sessions.push(OccupantSession { jid: jid.clone(), presence: presence.clone() });
+        self.totals.add(occupant);
     }
 
     pub(super) fn rename(&mut self, nick: &str, jid: &FullJid) {

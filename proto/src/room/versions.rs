@@ -7,6 +7,7 @@
 use jid::BareJid;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::Room;
 use super::affiliations::Affiliation;
@@ -64,11 +65,15 @@ impl Room {
     }
 
     pub(super) fn version(&self) -> String {
-        let mut lists = Vec::with_capacity(self.affiliations.len() * 32);
-        for (user, entry) in &self.affiliations {
-            lists.extend_from_slice(user.as_str().as_bytes());
-            lists.extend_from_slice(&[0, entry.affiliation as u8]);
-        }
+        let own = self.affiliations_hash.get_or_init(|| {
+            let mut hash = Sha256::new();
+            for (user, entry) in &self.affiliations {
+                hash.update(user.as_str());
+                hash.update([0, entry.affiliation as u8]);
+            }
+            hash.finalize().into()
+        });
+        let mut lists = own.to_vec();
         lists.extend(self.granted.lists.iter().flat_map(|list| list.digest().to_be_bytes()));
         self.digest(&lists)
     }

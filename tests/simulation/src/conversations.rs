@@ -1,6 +1,7 @@
 //! Scripted clients on a simulated cluster. These tests need slow links, or a fault at an exact moment.
 
 mod added_kind;
+mod crowds;
 mod groups;
 mod guests;
 mod impaired;

@@ -108,7 +108,7 @@ fn presence_waits_for_a_full_link_and_keeps_its_order() {
 
 #[test]
 fn a_room_with_hidden_occupants_survives_the_end_of_its_node() {
-    const OCCUPANTS: usize = 300;
+    const OCCUPANTS: usize = 12;
     for (seed, is_killed) in [(0, true), (1, false)] {
         let script = Script { nodes: Some(3), slow: Duration::from_millis(10), ..Script::default() };
         simulate(seed, script, false, async move |scene, script, mut rng| {

@@ -253,3 +253,16 @@ fn long_addresses_fill_a_room_before_its_snapshot_is_too_large() {
     fill(&mut room, 2_200, &"x".repeat(1_000));
     assert!((2_000..2_200).contains(&(room.occupant_count() - CROWD)));
 }
+
+#[test]
+fn large_presences_cannot_fill_a_room() {
+    let mut room = crowd();
+    let before = serde_json::to_vec(&room).unwrap().len();
+    // The last ones exceed the rate limit, and wait.
+    for _ in 0..40 {
+        let (head, text) = (format!("from='u7@shakespeare.lit/r' to='{ROOM}/n7'"), "x".repeat(7_000));
+        let x = format!("<x xmlns='{}'>{}</x>", ns::MUC, text.repeat(10));
+        step(&mut room, &format!("<presence {head} a='{text}'>{x}</presence>"));
+    }
+    assert!(serde_json::to_vec(&room).unwrap().len() < before + 5_000);
+}
