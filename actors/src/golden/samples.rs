@@ -129,7 +129,6 @@ pub(super) fn orders() -> Vec<Order> {
         Order::LogOut("phone".into()),
         Order::Relocate,
         Order::CheckArchive,
-        Order::Partition(Box::new(PartitionMessage::Usage(Default::default()))),
         Order::Partition(Box::new(PartitionMessage::Opened(1, SOCKET, "name".into()))),
         Order::Partition(Box::new(PartitionMessage::Closed(SOCKET))),
         Order::Partition(Box::new(PartitionMessage::Query(1))),
@@ -487,6 +486,13 @@ fn without_body() -> Vec<NodeMessage> {
         batch(|number| NodeMessage::Socket {
             socket: SocketId { number, ..SOCKET },
             message: ToSocket::Stanza(message()),
+        }),
+        batch(|number| NodeMessage::Input {
+            epoch,
+            origin: Some((SOCKET, number)),
+            kind,
+            address: address(),
+            input: Input::SmEvent { sid: 3, socket: SOCKET, event: SmEvent::Acked(300) },
         }),
         batch(|number| NodeMessage::Delivery {
             epoch,
