@@ -45,6 +45,8 @@ mod unlock;
 mod versions;
 mod voice;
 
+use std::sync::OnceLock;
+
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
@@ -97,6 +99,9 @@ pub struct Room {
     /// The nicknames in `affiliations`.
     #[serde(skip)]
     reserved: NickIndex,
+    /// A hash of `affiliations`, so that a join does not visit them.
+    #[serde(skip)]
+    affiliations_hash: OnceLock<[u8; 32]>,
     #[serde(skip)]
     writing: persist::PendingStoreRequests,
     /// The state of features that is not replicated.
@@ -223,6 +228,7 @@ impl Machine for Room {
             #[cfg(feature = "next-version")]
             steps: 0,
             reserved: NickIndex::default(),
+            affiliations_hash: OnceLock::new(),
             writing: persist::PendingStoreRequests::default(),
             transient: Transient::default(),
             budget: budget::Budget::default(),
@@ -433,6 +439,15 @@ impl Room {
         self.occupants.session_count() + self.affiliations.len() + self.history.iter().count()
     }
 
+    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot.
+    /// `None`: the budget of a user has not recovered yet.
+    pub fn take_transient(&mut self, now: ClusterTime) -> Option<impl FnOnce(&mut Self) + use<>> {
+        use std::mem::take;
+        let budget = self.budget.take_if_recovered(now)?;
+        let parts = (budget, take(&mut self.writing), take(&mut self.transient), take(&mut self.granted));
+        Some(move |room: &mut Self| (room.budget, room.writing, room.transient, room.granted) = parts)
+    }
+
     /// The number of occupants.
     pub fn occupant_count(&self) -> usize {
         self.occupants.len()
@@ -493,6 +508,7 @@ impl Room {
         self.config = Config::default();
         self.subject = Subject::default();
         self.affiliations.clear();
+        self.affiliations_hash.take();
         self.reserved = NickIndex::default();
         self.occupants = Occupants::default();
         self.history = History::default();
