@@ -19,7 +19,7 @@ pub(crate) const PART_BYTES_MAX: usize = 1023;
 /// An address: `localpart@domainpart/resourcepart`, of which only the domainpart is always there.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Jid {
-    text: String,
+    text: Box<str>,
     /// The byte offset of the `@`.
     at: Option<NonZeroU16>,
     /// The byte offset of the `/`.
@@ -65,7 +65,7 @@ impl Jid {
     /// A part is empty or too long. Inside [`crate::untrusted()`], the text is not a prepared address.
     pub fn stored(text: &str) -> Result<Self, Error> {
         if crate::is_untrusted() {
-            return Some(Self::new(text)?).filter(|jid| jid.text == text).ok_or(Error::Unprepared);
+            return Some(Self::new(text)?).filter(|jid| jid.as_str() == text).ok_or(Error::Unprepared);
         }
         let (local, domain, resource) = split(text);
         Self::join(local, domain, resource)
@@ -95,7 +95,7 @@ impl Jid {
             text.push('/');
             text.push_str(resource);
         }
-        Ok(Self { text, at, slash })
+        Ok(Self { text: text.into(), at, slash })
     }
 
     /// The address as text.
@@ -136,20 +136,17 @@ impl Jid {
 
     /// The address without its resource.
     pub fn to_bare(&self) -> BareJid {
-        BareJid(Self { text: self.as_bare_str().to_owned(), at: self.at, slash: None })
+        BareJid(Self { text: self.as_bare_str().into(), at: self.at, slash: None })
     }
 
     /// The address without its resource.
-    pub fn into_bare(mut self) -> BareJid {
-        if let Some(slash) = self.slash.take() {
-            self.text.truncate(index(slash));
-        }
-        BareJid(self)
+    pub fn into_bare(self) -> BareJid {
+        if self.is_bare() { BareJid(self) } else { self.to_bare() }
     }
 
     /// The address of the domain alone.
     pub fn to_domain(&self) -> BareJid {
-        BareJid(Self { text: self.domain().as_str().to_owned(), at: None, slash: None })
+        BareJid(Self { text: self.domain().as_str().into(), at: None, slash: None })
     }
 
     /// Converts the address to a [`FullJid`].
@@ -276,9 +273,10 @@ impl BareJid {
 
     /// The range of the full addresses of this one, in an ordered collection.
     pub fn resources(&self) -> Range<Jid> {
-        let bound = |after: char| Jid { text: format!("{}{after}", self.text), at: self.at, slash: None };
+        let bound =
+            |after: &str| Jid { text: [self.as_str(), after].concat().into(), at: self.at, slash: None };
         // '0' is the character after '/'.
-        bound('/')..bound('0')
+        bound("/")..bound("0")
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::config::{Config, SendLast};
 use super::removal::{named_users, reason};
 use crate::hooks::{FEATURES, State};
+use crate::sorted_map::SortedMap;
 use crate::store::Write;
 use crate::{codecs, ns};
 
@@ -75,9 +76,9 @@ pub enum Subscription {
 #[serde(default)]
 pub struct Nodes {
     #[serde(deserialize_with = "super::private::nodes")]
-    nodes: BTreeMap<String, Node>,
+    nodes: SortedMap<String, Node>,
     /// By creator; an account's own nodes have none.
-    used: BTreeMap<String, StorageUsage>,
+    used: SortedMap<String, StorageUsage>,
 }
 
 /// The storage that nodes of a user take.
@@ -215,14 +216,13 @@ impl State for Nodes {
             nodes.entry(name.to_owned()).or_default().read(entry, json).ok()?;
         }
         let mut all = Self::default();
-        for (name, mut node) in nodes {
+        for (name, node) in &mut nodes {
             node.items.sort_by_key(|item| item.at);
             node.items.shrink_to_fit();
-            node.config = node.config.for_node(&name);
-            all.count(&name, &node, None, true);
-            all.nodes.insert(name, node);
+            node.config = std::mem::take(&mut node.config).for_node(name);
+            all.count(name, node, None, true);
         }
-        Some(all)
+        Some(Self { nodes: nodes.into(), ..all })
     }
 }
 
@@ -244,13 +244,13 @@ impl Nodes {
 
     /// Bytes of memory of all nodes.
     pub fn memory(&self) -> usize {
-        self.used.values().map(|used| used.memory).sum()
+        self.used.iter().map(|(_, used)| used.memory).sum()
     }
 
     /// Adds a node to the sum of its creator, or subtracts it. With `named`, only these of its subscriptions are counted.
     fn count(&mut self, name: &str, node: &Node, named: Option<&BTreeSet<Jid>>, is_new: bool) {
-        let creator = node.config.creator.as_ref().map_or("", |creator| creator.as_str());
-        let used = self.used.entry(creator.to_owned()).or_default();
+        let creator = node.config.creator.as_ref().map_or("", |creator| creator.as_str()).to_owned();
+        let mut used = self.used.remove(&creator).unwrap_or_default();
         let subscriptions: usize = match named {
             Some(named) => {
                 named.iter().filter(|it| node.subscribers.contains_key(*it)).map(subscription_bytes).sum()
@@ -268,8 +268,8 @@ impl Nodes {
             count(&mut used.others_memory, memory);
             count(&mut used.others_stored, stored);
         }
-        if used.nodes == 0 && named.is_none() {
-            self.used.remove(creator);
+        if used.nodes > 0 || named.is_some() {
+            self.used.insert(creator, used);
         }
     }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer};
 use super::config::{Access, Config, Publishers, SendLast, WhenFull};
 use super::nodes::{ITEMS_MAX, Node};
 use crate::ns;
+use crate::sorted_map::SortedMap;
 
 /// The names of these nodes. The last one is from an earlier version of XEP-0402.
 const NAMES: [&str; 3] = [ns::BOOKMARKS, ns::STORAGE_BOOKMARKS, "urn:xmpp:bookmarks:0"];
@@ -46,10 +47,11 @@ impl Config {
 }
 
 /// Reads the nodes of a snapshot.
-pub(super) fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, Node>, D::Error> {
+pub(super) fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SortedMap<String, Node>, D::Error> {
     let mut nodes = BTreeMap::<String, Node>::deserialize(deserializer)?;
     for (name, node) in &mut nodes {
         node.config = std::mem::take(&mut node.config).for_node(name);
+        node.items.shrink_to_fit();
     }
-    Ok(nodes)
+    Ok(nodes.into())
 }

@@ -28,7 +28,7 @@ impl NickIndex {
     /// A user has a nickname from now on.
     pub(super) fn add(&mut self, nick: &str, user: &BareJid) {
         if let Some(index) = self.0.get_mut() {
-            index.entry(Nickname::new(nick)).or_default().push(user.clone());
+            index.entry(Nickname::new(nick)).or_insert_with(|| Vec::with_capacity(1)).push(user.clone());
         }
     }
 

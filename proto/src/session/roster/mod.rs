@@ -5,8 +5,7 @@ mod query;
 mod shared;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -17,6 +16,7 @@ pub use shared::{ListUpdate, with_shared_contacts};
 use shared::{SharedContacts, Unreplicated, merge};
 
 use crate::groups::MemberList;
+use crate::sorted_map::SortedMap;
 
 crate::store::table! {
     /// The contacts of an account.
@@ -30,7 +30,7 @@ crate::store::table! {
 /// The contacts of an account: its personal items, merged with the contacts that groups share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    items: BTreeMap<BareJid, Item>,
+    items: SortedMap<BareJid, Item>,
     /// The XOR of the digests of all items. Equal rosters have equal versions, whatever their history.
     digest: u64,
     shared: Option<Box<SharedContacts>>,
@@ -68,7 +68,7 @@ impl Roster {
 
     /// Whether the roster has an item for this address.
     pub fn contains(&self, contact: &BareJid) -> bool {
-        self.items.contains_key(contact) || self.is_shared(contact)
+        self.personal(contact).is_some() || self.is_shared(contact)
     }
 
     /// All items as clients see them, in order of their addresses.
@@ -78,9 +78,7 @@ impl Roster {
 
     /// The addresses that follow `after`, in order: all shared contacts, and the personal ones that are selected.
     pub fn addresses(&self, after: Option<&BareJid>, is_selected: impl Fn(&Item) -> bool) -> Vec<&BareJid> {
-        let personal = self
-            .items
-            .range::<BareJid, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let personal = self.items.after(after).iter();
         let mut all: Vec<_> =
             personal.filter(|(_, item)| is_selected(item)).map(|(contact, _)| contact).collect();
         if let Some(shared) = self.shared() {
@@ -142,13 +140,14 @@ impl Roster {
 
     /// Sets or removes a personal item.
     pub(super) fn set(&mut self, contact: &BareJid, item: Option<Item>) {
-        if let Some(old) = self.items.remove(contact) {
-            self.digest ^= old.digest(contact);
-        }
-        if let Some(item) = item {
-            self.digest ^= item.digest(contact);
-            self.items.insert(contact.clone(), item);
-        }
+        let old = match item {
+            Some(item) => {
+                self.digest ^= item.digest(contact);
+                self.items.insert(contact.clone(), item)
+            }
+            None => self.items.remove(contact),
+        };
+        self.digest ^= old.map_or(0, |old| old.digest(contact));
     }
 }
 

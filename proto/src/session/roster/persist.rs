@@ -2,6 +2,7 @@
 //! it cannot be stored.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use jid::BareJid;
 
@@ -101,8 +102,7 @@ type StoredContact = (Option<Item>, Option<Stanza>);
 
 impl FromIterator<(BareJid, Item)> for Roster {
     fn from_iter<I: IntoIterator<Item = (BareJid, Item)>>(items: I) -> Self {
-        // Single insertions in order would leave the nodes of the tree half empty.
-        let mut roster = Self { items: items.into_iter().collect(), ..Self::default() };
+        let mut roster = Self { items: BTreeMap::from_iter(items).into(), ..Self::default() };
         roster.digest = roster.items.iter().fold(0, |digest, (contact, item)| digest ^ item.digest(contact));
         roster
     }
