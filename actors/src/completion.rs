@@ -18,6 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::poison::Fingerprint;
 
+/// Sources that have the same quotient by this number are adjacent. A journal can keep them in one entry.
+pub const ADJACENT_SOURCES: u64 = 64;
+
 /// Identifies a message. A repeated message has the same key, and its receiver drops it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IdempotencyKey {
@@ -54,8 +57,12 @@ impl IdempotencyKey {
     }
 
     /// The key of an effect that this actor performs for the message.
+    ///
+    /// Adjacent names give adjacent sources. The stanzas of one step for one receiver have such names.
     pub fn for_effect(self, actor: u64, name: u64) -> Self {
-        Self { source: mix(self.source ^ actor, name), number: self.number }
+        // Actors can differ only in their lowest bits too. The rotation keeps both differences apart.
+        let hash = mix(self.source.rotate_left(32) ^ actor, name / ADJACENT_SOURCES);
+        Self { source: hash ^ (name % ADJACENT_SOURCES), number: self.number }
     }
 }
 
@@ -273,6 +280,7 @@ mod tests {
         assert_eq!(key.for_effect(3, 0), key.for_effect(3, 0));
         assert_ne!(key.for_effect(3, 0), key.for_effect(3, 1));
         assert_ne!(key.for_effect(3, 0), key.for_effect(4, 0));
+        assert_ne!(key.for_effect(3, 0).for_effect(1, 0), key.for_effect(3, 1).for_effect(0, 0));
         assert_eq!(key.for_effect(3, 0).number, 9);
         let delivery = DeliveryContext::new(Completion::default(), Some(key));
         assert_ne!(delivery.for_effect(3, 0).key, delivery.for_reply().for_effect(3, 0).key);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use self::receivers::ReceiverLog;
 pub use self::receivers::{Difference, is_long};
-use crate::completion::IdempotencyKey;
+use crate::completion::{ADJACENT_SOURCES, IdempotencyKey};
 use crate::sabotage;
 
 /// After so many seconds of silence a source has no pending input. A client that lost its connection resumes within
@@ -22,7 +22,9 @@ use crate::sabotage;
 pub const SILENT_SECONDS: u64 = 660;
 /// With more sources than this, silent ones are removed.
 const PRUNE_THRESHOLD: usize = 8;
-/// The limit of sources. Beyond it the one that has been silent for longest is removed.
+/// The list of sources grows by at most so many entries at once.
+const GROWTH_MAX: usize = 64;
+/// The limit of entries for sources. Beyond it the one that has been silent for longest is removed.
 const SOURCES_MAX: usize = 4_096;
 /// The further sources that an entity keeps if it fans out. Each occupant of a very large room is a source.
 const FANOUT_SOURCES_MAX: usize = 65_536;
@@ -36,7 +38,7 @@ const IDLE_CAPACITY_MAX: usize = 16;
 /// Handled inputs and pending effects of an entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryJournal {
-    /// Sorted by name. An account may have received messages from hundreds of rooms, and each input needs a look-up.
+    /// Sorted by [`range_of`]. An account may have received messages from hundreds of rooms, and each input needs a look-up.
     sources: Vec<Source>,
     all_pending: VecDeque<PendingEffects>,
     large: Option<Box<LargeJournal>>,
@@ -105,10 +107,13 @@ impl From<ClusterTime> for JournalTime {
     }
 }
 
-/// A source of inputs.
+/// A source of inputs, or adjacent sources from which the same numbers have arrived. A login causes hundreds of those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Source {
+    /// The source that has created the entry.
     name: u64,
+    /// The sources of the entry: see [`bit_of`].
+    members: u64,
     /// The highest number that has arrived.
     highest: u32,
     /// The time of the last input, in seconds.
@@ -336,31 +341,52 @@ impl DeliveryJournal {
 
     /// Whether the input was handled before. If not, it is recorded.
     pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
-        let JournalTime { now, keeps_sources, fans_out } = time.into();
-        let at = u32::try_from(now.0 / 1_000).unwrap_or(u32::MAX);
-        let source = match self.index_of(key.source) {
+        let time: JournalTime = time.into();
+        let at = u32::try_from(time.now.0 / 1_000).unwrap_or(u32::MAX);
+        let (name, members) = (key.source, bit_of(key.source));
+        let source = match self.index_of(name) {
             Some(place) => self.sources.get_mut(place),
-            None => self.large.as_mut().and_then(|large| large.sources.get_mut(&key.source)),
+            None => self.large.as_mut().and_then(|large| large.sources.get_mut(&name)),
         };
         let Some(source) = source else {
-            let new = Source { name: key.source, highest: key.number, at, below: 0 };
-            if fans_out && self.sources.len() >= SOURCES_MAX {
-                self.large.get_or_insert_default().add_source(new, keeps_sources);
-                return false;
-            }
-            self.make_room(at, keeps_sources);
-            let place = self.sources.partition_point(|source| source.name < key.source);
-            self.sources.insert(place, new);
+            self.add_source(Source { name, members, highest: key.number, at, below: 0 }, time);
             return false;
         };
-        source.at = at;
-        source.record(key.number) && !sabotage::is_on(sabotage::DEDUP_OFF)
+        let mut changed = Source { name, members, at, ..*source };
+        let is_known = changed.record(key.number);
+        if source.members == members {
+            *source = changed;
+        } else {
+            source.members &= !members;
+            self.add_source(changed, time);
+        }
+        is_known && !sabotage::is_on(sabotage::DEDUP_OFF)
+    }
+
+    /// Adds one source that no entry has.
+    fn add_source(&mut self, new: Source, time: JournalTime) {
+        let equal = self.find_adjacent(new.name, |it| (it.highest, it.below) == (new.highest, new.below));
+        if let Some(entry) = equal.and_then(|place| self.sources.get_mut(place)) {
+            entry.members |= new.members;
+            entry.at = entry.at.max(new.at);
+        } else if time.fans_out && self.sources.len() >= SOURCES_MAX {
+            self.large.get_or_insert_default().add_source(new, time.keeps_sources);
+        } else {
+            self.make_room(new.at, time.keeps_sources);
+            let place = self.sources.partition_point(|it| range_of(it.name) < range_of(new.name));
+            self.sources.insert(place, new);
+        }
     }
 
     /// Forgets an input that is the only one of its source, so that its repetition is handled again.
     pub fn forget(&mut self, key: IdempotencyKey) {
-        let stays = |it: &Source| (it.name, it.highest, it.below) != (key.source, key.number, 0);
-        self.sources.retain(stays);
+        let stays = |it: &mut Source| {
+            if (range_of(it.name), it.highest, it.below) == (range_of(key.source), key.number, 0) {
+                it.members &= !bit_of(key.source);
+            }
+            it.members != 0
+        };
+        self.sources.retain_mut(stays);
         self.large.iter_mut().for_each(|large| large.sources.retain(|_, it| stays(it)));
     }
 
@@ -371,7 +397,14 @@ impl DeliveryJournal {
 
     /// The index of a source.
     fn index_of(&self, name: u64) -> Option<usize> {
-        self.sources.binary_search_by_key(&name, |source| source.name).ok()
+        self.find_adjacent(name, |it| it.members & bit_of(name) != 0)
+    }
+
+    /// The index of a wanted entry among those that are adjacent to a source.
+    fn find_adjacent(&self, name: u64, is_wanted: impl Fn(&Source) -> bool) -> Option<usize> {
+        let first = self.sources.partition_point(|it| range_of(it.name) < range_of(name));
+        let mut adjacent = self.sources[first..].iter().take_while(|it| range_of(it.name) == range_of(name));
+        Some(first + adjacent.position(is_wanted)?)
     }
 
     fn make_room(&mut self, now: u32, keeps_sources: bool) {
@@ -381,12 +414,17 @@ impl DeliveryJournal {
         {
             let silent = u32::try_from(SILENT_SECONDS).unwrap_or(u32::MAX);
             self.sources.retain(|source| now.saturating_sub(source.at) <= silent);
+            self.sources.shrink_to(self.sources.len() + 2 * GROWTH_MAX);
         }
         if self.sources.len() >= SOURCES_MAX {
             let oldest = self.sources.iter().enumerate().min_by_key(|(_, source)| source.at);
             if let Some((oldest, _)) = oldest {
                 self.sources.remove(oldest);
             }
+        }
+        let count = self.sources.len();
+        if count >= GROWTH_MAX / 2 && count == self.sources.capacity() {
+            self.sources.reserve_exact(GROWTH_MAX - count % GROWTH_MAX);
         }
     }
 
@@ -411,6 +449,16 @@ impl DeliveryJournal {
             self.all_pending.push_back(pending);
         }
     }
+}
+
+/// The number that adjacent sources have in common.
+fn range_of(name: u64) -> u64 {
+    name / ADJACENT_SOURCES
+}
+
+/// The bit that distinguishes a source from the adjacent ones.
+fn bit_of(name: u64) -> u64 {
+    1 << (name % ADJACENT_SOURCES)
 }
 
 impl Source {
@@ -448,7 +496,40 @@ mod tests {
     const NOW: ClusterTime = ClusterTime(1_700_000_000_000);
 
     fn key(source: u64, number: u32) -> IdempotencyKey {
-        IdempotencyKey { source, number }
+        IdempotencyKey { source: source * ADJACENT_SOURCES, number }
+    }
+
+    #[test]
+    fn the_stanzas_of_one_step_share_an_entry() {
+        let mut journal = DeliveryJournal::default();
+        let keys = || (0..130).flat_map(|actor| (0..20).map(move |name| key(1, 7).for_effect(actor, name)));
+        assert!(keys().all(|key| !journal.record(key, NOW)) && keys().all(|key| journal.record(key, NOW)));
+        assert_eq!((journal.sources.len(), journal.sources.capacity()), (130, 3 * GROWTH_MAX));
+    }
+
+    #[test]
+    fn sources_that_share_an_entry_stay_independent() {
+        for round in 0..100_u8 {
+            let (mut shared, mut separate) = (DeliveryJournal::default(), DeliveryJournal::default());
+            for step in 0..100 {
+                let [source, number, action, ..] = muster_cluster::hash64(&[round, step]).to_be_bytes();
+                let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
+                let apply = |journal: &mut DeliveryJournal, key| {
+                    if action < 64 {
+                        journal.forget(key);
+                    }
+                    (
+                        journal.contains(key),
+                        journal.is_below_window(key),
+                        action > 32 && journal.record(key, NOW),
+                    )
+                };
+                assert_eq!(
+                    apply(&mut shared, IdempotencyKey { source, number }),
+                    apply(&mut separate, key(source, number))
+                );
+            }
+        }
     }
 
     #[test]
