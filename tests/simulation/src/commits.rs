@@ -64,6 +64,11 @@ impl Commits {
         self.0.lock().last.clear();
     }
 
+    /// Forgets everything.
+    pub(crate) fn reset(&self) {
+        *self.0.lock() = CommitsState::default();
+    }
+
     /// The violations.
     pub fn faults(&self) -> Vec<String> {
         self.0.lock().faults.clone()

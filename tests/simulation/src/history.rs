@@ -49,6 +49,11 @@ impl History {
         }
     }
 
+    /// Frees the text of the events so far.
+    pub(crate) fn clear(&self) {
+        self.lines.borrow_mut().text = String::new();
+    }
+
     /// All events as text.
     pub fn text(&self) -> String {
         self.lines.borrow().text.clone()

@@ -232,7 +232,8 @@ impl Network {
         }
     }
 
-    fn wires(&self) -> Vec<Arc<PipeState>> {
+    /// The connections that exist. The others are freed.
+    pub(crate) fn wires(&self) -> Vec<Arc<PipeState>> {
         let mut state = self.0.state.lock();
         state.wires.retain(|wire| wire.strong_count() > 0);
         state.wires.iter().filter_map(Weak::upgrade).collect()

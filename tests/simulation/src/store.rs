@@ -129,6 +129,17 @@ impl Store {
         Snapshot { memory, views: self.0.views.lock().clone() }
     }
 
+    /// The allocated bytes of the process without those of the records. The store forgets its writers.
+    pub(crate) fn other_bytes(&self, live_bytes: fn() -> usize) -> usize {
+        self.0.writers.reset();
+        let copy = self.snapshot();
+        // Only a copy has exactly the size of another copy.
+        self.0.memory.copy_from(&copy.memory);
+        let with_copy = live_bytes();
+        drop(copy);
+        2 * live_bytes() - with_copy
+    }
+
     /// Replaces all records and the view.
     pub fn restore(&self, snapshot: &Snapshot) {
         self.0.memory.copy_from(&snapshot.memory);

@@ -2,6 +2,7 @@
 //!
 //! Each operation runs alone in a window of virtual time. Its count is the median of several windows, less the median of idle windows.
 
+pub mod memory;
 mod meter;
 pub mod phones;
 mod users;
@@ -66,7 +67,7 @@ fn on_cluster<F: Future + 'static>(
     seed: u64,
     count: usize,
     instruments: Instruments,
-    work: fn(FaultTargets, Meter) -> F,
+    work: impl FnOnce(FaultTargets, Meter) -> F + 'static,
 ) -> F::Output {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let (_installed, metrics) = (metrics::set_default_local_recorder(&recorder), recorder.handle());

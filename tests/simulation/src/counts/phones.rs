@@ -23,7 +23,7 @@ use crate::runner;
 use crate::sites::User;
 
 const NODES: usize = 10;
-const USERS: usize = 200;
+pub(super) const USERS: usize = 200;
 /// The devices that log in at the same time.
 const CONCURRENCY: usize = 4;
 const CHATS: usize = 300;
@@ -53,7 +53,7 @@ pub fn measure(seed: u64) -> Vec<Traffic> {
 }
 
 async fn measure_phases(scene: FaultTargets, meter: Meter) -> Vec<Traffic> {
-    let devices = Rc::new(Devices::prepare(scene).await);
+    let devices = Rc::new(Devices::prepare(scene, 0).await);
     sleep(SETTLE).await;
     let idle = meter.median("idle", 1, async |_| ()).await;
     vec![
@@ -100,7 +100,7 @@ fn respond(device: ClientId, element: &Element) -> Option<String> {
 }
 
 /// Runs a script, and checks its answers.
-async fn play(client: &User, script: Script) {
+pub(super) async fn play(client: &User, script: Script) {
     for step in script {
         let mut answers = vec![];
         for (number, action) in step.into_iter().enumerate() {
@@ -127,18 +127,18 @@ async fn play(client: &User, script: Script) {
 }
 
 /// The clients of all users.
-struct Devices {
+pub(super) struct Devices {
     scene: FaultTargets,
-    population: Population,
+    pub(super) population: Population,
     clients: Vec<OnceCell<User>>,
     /// The logins that have begun.
     logins: Cell<usize>,
 }
 
 impl Devices {
-    /// Creates the accounts with their contacts, keys and rooms. No client stays connected.
-    async fn prepare(scene: FaultTargets) -> Self {
-        let accounts = Accounts { domain: DOMAIN.into(), ..Accounts::default() };
+    /// Creates the accounts from the number `first` on, with their contacts, keys and rooms. No client stays connected.
+    pub(super) async fn prepare(scene: FaultTargets, first: usize) -> Self {
+        let accounts = Accounts { domain: DOMAIN.into(), first, ..Accounts::default() };
         let population = Population::new(accounts, format!("conference.{DOMAIN}"), USERS)
             .expect("the users fill their rooms");
         let name = |user: usize| population.accounts.account(user).name;
@@ -156,9 +156,10 @@ impl Devices {
         devices
     }
 
-    async fn connect(&self, device: ClientId) -> User {
+    pub(super) async fn connect(&self, device: ClientId) -> User {
         // Each node gets both kinds of devices.
-        let (account, node) = (self.population.account(device), device.div_ceil(2) % NODES);
+        let (account, node) =
+            (self.population.account(device), device.div_ceil(2) % self.scene.nodes.count());
         let client = User::connect_with(&self.scene, node, &account.name, &account.resource, ENABLE).await;
         let client = client.expect("the client logs in");
         client.set_responder(move |element| respond(device, element));
@@ -170,7 +171,7 @@ impl Devices {
     }
 
     /// All phones log in, and then all desktops. Each device must get the presence and the nickname of each contact.
-    async fn log_in(self: &Rc<Self>) {
+    pub(super) async fn log_in(self: &Rc<Self>) {
         for task in [(); CONCURRENCY].map(|()| tokio::task::spawn_local(self.clone().log_in_remaining())) {
             task.await.expect("the logins succeed");
         }
