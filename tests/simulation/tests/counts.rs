@@ -2,14 +2,15 @@
 //!
 //! `COUNTS=write` stores the measured counts in that file. `CALLGRIND_OUT` names the output file of callgrind.
 //! `SEED` chooses another history, whose counts must match too.
-//! `PHONES=1` measures ten nodes with phone-like users instead, and prints each kind of frame.
+//! `PHONES=1` measures phone-like users instead: each kind of frame on ten nodes, and the heap of three nodes.
+//! `PHONES=traffic` and `PHONES=memory` measure only one of these.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 use std::alloc::System;
 use std::collections::BTreeMap;
 
-use muster_simulation::counts::{Counts, Instruments, Measurement, measure, phones};
+use muster_simulation::counts::{Counts, Instruments, Measurement, measure, memory, phones};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 /// It counts for all threads, so this program must have only one test.
@@ -27,16 +28,19 @@ fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     }
 }
 
-/// The aims on ten nodes. A missed aim is only printed. A room message reaches 40 devices.
-const AIMS: [(&str, &str, u64); 5] = [
+/// The aims for phone-like users. A missed aim is only printed. A room message reaches 40 devices.
+const AIMS: [(&str, &str, u64); 7] = [
     ("10 nodes, login", "frames", 600),
     ("10 nodes, login", "link bytes", 250_000),
     ("10 nodes, presence", "frames", 100),
     ("10 nodes, chat message", "frames", 35),
     ("10 nodes, room message", "frames", 2 * 40),
+    // Of 120 KiB, TLS and the allocator take the rest.
+    ("3 nodes, online user", "heap bytes", 70 * 1024),
+    ("3 nodes, sleeping phone", "heap bytes", 5 * 1024),
 ];
 
-fn measure_phones(seed: u64) -> BTreeMap<String, Measurement> {
+fn measure_traffic(seed: u64) -> BTreeMap<String, Measurement> {
     println!("{:24}{:14}{:>12}{:>12}", "case", "kind", "frames", "bytes");
     let mut measured = BTreeMap::new();
     for phones::Traffic { operation, counts, kinds } in phones::measure(seed) {
@@ -49,6 +53,19 @@ fn measure_phones(seed: u64) -> BTreeMap<String, Measurement> {
     measured
 }
 
+fn measure_memory(seed: u64) -> BTreeMap<String, Measurement> {
+    let case = |(user, bytes): (&str, u64)| {
+        let counts = [("heap bytes".to_owned(), bytes)].into();
+        (format!("3 nodes, {user}"), Measurement { counts, idle: Counts::new() })
+    };
+    memory::measure(seed, live_bytes).map(case).into()
+}
+
+fn live_bytes() -> usize {
+    let stats = ALLOCATOR.stats();
+    stats.bytes_allocated - stats.bytes_deallocated
+}
+
 fn allocations() -> usize {
     let stats = ALLOCATOR.stats();
     stats.allocations + stats.reallocations
@@ -59,10 +76,11 @@ fn the_work_for_each_operation_matches_the_baseline() {
     let callgrind = std::env::var_os("CALLGRIND_OUT").map(Into::into);
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     let has_phones = std::env::var_os("PHONES").is_some();
-    let measured = if has_phones {
-        measure_phones(seed)
-    } else {
-        measure(seed, &Instruments { allocations, callgrind })
+    let measured = match std::env::var("PHONES").as_deref() {
+        Ok("traffic") => measure_traffic(seed),
+        Ok("memory") => measure_memory(seed),
+        Ok(_) => measure_traffic(seed).into_iter().chain(measure_memory(seed)).collect(),
+        Err(_) => measure(seed, &Instruments { allocations, callgrind }),
     };
     let mut baseline: BTreeMap<String, Counts> =
         serde_json::from_str(&std::fs::read_to_string(BASELINE).unwrap()).unwrap();
@@ -80,7 +98,7 @@ fn the_work_for_each_operation_matches_the_baseline() {
         }
     }
     for (case, name, aim) in AIMS {
-        if has_phones && baseline[case][name] > aim {
+        if has_phones && baseline.get(case).is_some_and(|counts| counts[name] > aim) {
             println!("{case}: {} {name} miss the aim of {aim}", baseline[case][name]);
         }
     }
