@@ -1,0 +1,123 @@
+#!/usr/bin/env python3
+"""A room grows from 500 occupants to a very large size, and then its node is killed. Prints the cost of a delivery at both sizes.
+
+Usage: large_room.py MUSTER DIRECTORY NODES OCCUPANTS
+
+The clients connect to the nodes that do not own the room, with one process for each node. All nodes own sessions.
+The test fails if a client misses a message, gets one twice, gets an error or loses its connection.
+"""
+import asyncio
+import multiprocessing
+import os
+import re
+import resource
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import urllib.request
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from limits import DIRECTORY, MUSTER, NODES, PORT, create, each, failures, join, keys, log_in, muster, start, watch
+
+ROOM, SMALL, LARGE = 'hall@conference.localhost', 500, int(sys.argv[4])
+MESSAGES = 5
+# The time for the delayed work of a message, such as acknowledgements.
+PAUSE_SECONDS = 3
+CONFIG = ['--config', DIRECTORY / 'node-0/muster.toml']
+# The state of one process with clients.
+clients, runner = [], asyncio.new_event_loop()
+
+
+def run(work, *arguments):
+    async def large_room():
+        await work(*arguments)
+    runner.run_until_complete(watch(large_room))
+
+
+async def enter(node, numbers):
+    async def one(number):
+        client = await log_in(f'c{number:06}', node=node, is_managed=True)
+        await (client.ask(join(ROOM, number), {'<subject': 1}) if number else create(client, ROOM))
+        return client
+    clients.extend(await each(numbers, one))
+
+
+async def talk(is_speaker, texts, victim=None):
+    """Each client gets each text once. The speaker kills the process `victim` when the first message has returned."""
+    for client in clients:
+        client.expect({f'>{text}</': 1 for text in texts})
+    if is_speaker:
+        clients[0].send(''.join(f"<message to='{ROOM}' type='groupchat'><body>{text}</body></message>" for text in texts))
+    if is_speaker and victim:
+        while not any(clients[0].counts.values()):
+            await asyncio.sleep(0.001)
+        os.kill(victim, signal.SIGKILL)
+    for client in clients:
+        await client.reached.wait()
+    await asyncio.sleep(PAUSE_SECONDS)
+    failures.extend(f'{it.name} got {dict(it.counts)}' for it in clients if dict(it.counts) != it.goals)
+
+
+def pid(node):
+    return int((DIRECTORY / f'node-{node}/pid').read_text().split()[0])
+
+
+def totals():
+    """Frames and bytes between all nodes, their CPU microseconds, and the time."""
+    text = ''.join(urllib.request.urlopen(f'http://127.0.0.1:{PORT + 58 + 10 * node}/metrics').read().decode() for node in range(NODES))
+    sent = [sum(map(float, re.findall(rf'muster_link_{name}_total{{direction="out"}} (\S+)', text))) for name in ('messages', 'bytes')]
+    threads = (file for node in range(NODES) for file in Path(f'/proc/{pid(node)}/task').glob('*/schedstat'))
+    return *sent, sum(int(file.read_text().split()[0]) for file in threads) / 1000, time.monotonic()
+
+
+def measure(work):
+    before = totals()
+    work()
+    return [new - old for new, old in zip(totals(), before)]
+
+
+def test():
+    owner = int(re.search(r'owner +node-(\d+)', subprocess.check_output([MUSTER, 'cluster', 'ring', ROOM, *CONFIG], text=True))[1])
+    nodes = [node for node in range(NODES) if node != owner]
+    pools = [ProcessPoolExecutor(1, multiprocessing.get_context('spawn')) for _ in nodes]
+
+    def on_all(work, arguments):
+        for job in [pool.submit(run, work, *arguments(k)) for k, pool in enumerate(pools)]:
+            job.result()
+
+    def say(*texts, victim=None):
+        on_all(talk, lambda k: (k == 0, texts, victim))
+
+    pools[0].submit(run, enter, nodes[0], [0]).result()
+    for first, size in (1, SMALL), (SMALL, LARGE):
+        on_all(enter, lambda k: (nodes[k], range(first + k, size, len(nodes))))
+        say('welcome')
+        *idle, idle_seconds = measure(lambda: on_all(asyncio.sleep, lambda _: (MESSAGES * PAUSE_SECONDS,)))
+        *busy, seconds = measure(lambda: [say(f'm{k}') for k in range(MESSAGES)])
+        cost = [(total - base * seconds / idle_seconds) / size / MESSAGES for total, base in zip(busy, idle)]
+        print('{} occupants, one delivery: {:.3f} frames, {:.0f} bytes, {:.0f} µs of CPU'.format(size, *cost), flush=True)
+    began = time.monotonic()
+    say('one', 'two', 'three', victim=pid(owner))
+    print(f'node {owner} was killed; all occupants had three messages after {time.monotonic() - began - PAUSE_SECONDS:.0f} s', flush=True)
+    say('afterwards')
+
+
+def main():
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    shutil.rmtree(DIRECTORY, ignore_errors=True)
+    limits = {'OCCUPANTS': LARGE, 'PRESENCE_OCCUPANTS': 100, 'HISTORY': 1, 'SENT_BYTES_PER_MINUTE': 1 << 33}
+    try:
+        start(**{f'MUSTER_LIMITS__ROOM_{name}_MAX': str(value) for name, value in limits.items()})
+        secret = ' '.join(map(keys, (1, 256, 512)))
+        (DIRECTORY / 'users').write_text(''.join(f'c{number:06}@localhost {secret}\n' for number in range(LARGE)))
+        muster('user', 'import', DIRECTORY / 'users', *CONFIG)
+        test()
+    finally:
+        muster('down', '--dir', DIRECTORY)
+
+
+if __name__ == '__main__':
+    main()
