@@ -99,6 +99,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         None
     }
 
+    /// The domain, if the entity is one of its partitions. Traces use this address.
+    fn external_domain(&self) -> Option<&BareJid> {
+        None
+    }
+
     /// The connections of the entity, for traces.
     fn peers(&self) -> Vec<Peer<'_>> {
         Vec::new()
