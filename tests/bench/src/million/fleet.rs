@@ -43,7 +43,7 @@ impl Fleet {
         let program = std::env::current_exe()?;
         let mut fleet = Self { generators: Vec::new() };
         let mut via = via.iter().cycle();
-        for part in parts {
+        for _ in parts {
             let mut words = via.next().into_iter().flat_map(|command| command.split_whitespace());
             let mut child = Command::new(words.next().map_or(program.as_path(), Path::new))
                 .args(words)
