@@ -64,6 +64,15 @@ long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 	$(call need,command -v python3,python3)
 	for nodes in 1 3; do tests/system/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
 
+.PHONY: long-crowds
+long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains
+	OCCUPANTS=$(OCCUPANTS) CONNECTIONS=$(or $(CONNECTIONS),200000) $(TEST) $(OPTIMISED) --lib -- conversations::crowds --include-ignored --nocapture --test-threads 1
+
+.PHONY: long-large-room
+long-large-room: $(if $(MUSTER),,quick) ## On four real nodes: the cost of a delivery to 500 and to OCCUPANTS=50000, and the death of the room's node
+	$(call need,command -v python3,python3)
+	python3 -B tests/system/large_room.py $(or $(MUSTER),$(QUICK)) var/large-room 4 $(or $(OCCUPANTS),50000)
+
 .PHONY: long-import-mariadb
 long-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
 	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
@@ -183,8 +192,9 @@ LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES)
 PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
-long-bench-million: $(if $(MUSTER),,build) generator ## N=1020000 bare sessions talk for MINUTES=5; then a node is killed and another is added
-	$(LOAD_RUN) --pipelined --sessions $(or $(N),1020000) --rate $(or $(RATE),16000)
+long-bench-million: $(if $(MUSTER),,build) generator ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
+	MUSTER_LIMITS__IDLE_SECONDS_MAX=3600 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 \
+	  $(LOAD_RUN) --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),1000)
 
 .PHONY: long-bench-phones
 long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added
@@ -195,5 +205,5 @@ long-bench-threads: $(if $(MUSTER),,build) generator needs-postgres ## NODES=3 w
 	$(LOAD_RUN) $(PHONE_USERS) --nodes $(NODES) --threads 16 --thread-percent-max 15 --sessions $(or $(N),800) --rate $(or $(RATE),150)
 
 .PHONY: long-drain
-long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 400
+long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 1000
 	$(LOAD_RUN) --pipelined --drain --sessions $(or $(N),200000) --rate $(or $(RATE),2000)

@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 
 use super::Record;
 use crate::completion::IdempotencyKey;
-use crate::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
+use crate::journal::{DeliveryJournal, Difference, Item, JournalDelta, PendingEffects};
 use crate::kinds::EntityKind;
 use crate::message::batch::{Acks, Batch};
 use crate::message::body::DecodedBody;
@@ -129,7 +129,6 @@ pub(super) fn orders() -> Vec<Order> {
         Order::LogOut("phone".into()),
         Order::Relocate,
         Order::CheckArchive,
-        Order::Partition(Box::new(PartitionMessage::Usage(Default::default()))),
         Order::Partition(Box::new(PartitionMessage::Opened(1, SOCKET, "name".into()))),
         Order::Partition(Box::new(PartitionMessage::Closed(SOCKET))),
         Order::Partition(Box::new(PartitionMessage::Query(1))),
@@ -144,6 +143,10 @@ pub(super) fn items() -> Vec<Item> {
         Item::Route(message()),
         Item::Fanout(presence(), vec![Jid::new(ROMEO).unwrap()]),
         Item::Store(writes()),
+        Item::LongFanout(
+            message(),
+            Difference::between(&[bare(JULIET).into()], &[bare(JULIET).into(), Jid::new(ROMEO).unwrap()]),
+        ),
     ]);
     items
 }
@@ -483,6 +486,13 @@ fn without_body() -> Vec<NodeMessage> {
         batch(|number| NodeMessage::Socket {
             socket: SocketId { number, ..SOCKET },
             message: ToSocket::Stanza(message()),
+        }),
+        batch(|number| NodeMessage::Input {
+            epoch,
+            origin: Some((SOCKET, number)),
+            kind,
+            address: address(),
+            input: Input::SmEvent { sid: 3, socket: SOCKET, event: SmEvent::Acked(300) },
         }),
         batch(|number| NodeMessage::Delivery {
             epoch,

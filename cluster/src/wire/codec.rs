@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::Control;
 use super::frame::{self, HEADER, Kind, PAYLOAD_MAX};
+use crate::Message;
 
 /// Memory that a decoder may claim, in bytes. A collection of small elements can need more than the size of its
 /// payload.
@@ -44,8 +45,20 @@ fn configuration() -> Bounded<CLAIM_MAX> {
 
 /// The size of a value on a link, in bytes. If the value cannot be encoded, only the part before the error counts.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let mut size = bincode::enc::write::SizeWriter::default();
+    drop(bincode::serde::encode_into_writer(value, &mut size, configuration()));
+    size.bytes_written
+}
+
+/// A value in the encoding of links. `None`: it cannot be encoded.
+pub fn to_bytes<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).unwrap_or(bytes.len())
+    bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).ok().map(|_| bytes)
+}
+
+/// Reads the result of [`to_bytes`]. `None`: it is no value of that type.
+pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    decode(bytes).ok()
 }
 
 /// Appends room for a header and the value; on an error `out` is as it was. Returns where the frame begins.
@@ -74,7 +87,29 @@ pub(crate) fn encode_message<T: Serialize>(
     message: &T,
     bytes_max: usize,
 ) -> Result<u64, CodecError> {
-    let mut start = write(out, message, bytes_max.min(MESSAGE_MAX))?;
+    let start = write(out, message, bytes_max.min(MESSAGE_MAX))?;
+    Ok(finish_frames(out, start, version))
+}
+
+/// As [`encode_message`], for a message with its body, and with [`Message::pack`].
+///
+/// # Errors
+/// As [`encode_message`]. The limit applies before the packing.
+pub(crate) fn encode_packed<M: Message>(
+    out: &mut Vec<u8>,
+    version: u8,
+    (message, body): (&M, &impl Serialize),
+    bytes_max: usize,
+) -> Result<u64, CodecError> {
+    M::with_version(version, || {
+        let start = write(out, &(message, body), bytes_max.min(MESSAGE_MAX))?;
+        message.pack(out, start + HEADER);
+        Ok(finish_frames(out, start, version))
+    })
+}
+
+/// Divides the message at `start` into frames, and returns their number.
+fn finish_frames(out: &mut Vec<u8>, mut start: usize, version: u8) -> u64 {
     let length = out.len() - start - HEADER;
     let count = length.div_ceil(PAYLOAD_MAX).max(1);
     // Each part gets a header. The last part moves first, so no second buffer is needed: a snapshot can be large.
@@ -90,7 +125,7 @@ pub(crate) fn encode_message<T: Serialize>(
         start = end;
     }
     frame::finish(out, start, Kind::Message(version));
-    Ok(count as u64)
+    count as u64
 }
 
 /// A control frame as bytes.

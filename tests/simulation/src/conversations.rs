@@ -1,12 +1,15 @@
 //! Scripted clients on a simulated cluster. These tests need slow links, or a fault at an exact moment.
 
 mod added_kind;
+mod crowds;
 mod groups;
 mod guests;
 mod impaired;
 mod limits;
+mod links;
 mod outages;
 mod partitions;
+mod passes;
 mod pubsub;
 mod replication;
 mod sleep;
