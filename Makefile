@@ -397,12 +397,13 @@ COUNTS_DIR := $(abspath $(TARGET))/counts
 CALLGRIND  := valgrind -q --tool=callgrind --collect-atstart=no --toggle-collect=*::meter::poll_nodes --dump-before=*::meter::dump_profile
 
 .PHONY: bench-counts
-bench-counts: needs web ## Compare instructions, allocations, frames and store requests of single operations with their baseline; COUNTS=write replaces it
+bench-counts: needs needs-postgres web ## Compare instructions, allocations, frames and store requests of single operations with their baseline; COUNTS=write replaces it
 	$(call need,command -v valgrind,valgrind)
 	rm -rf $(COUNTS_DIR) && mkdir -p $(COUNTS_DIR)
 	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out RUSTC_WORKSPACE_WRAPPER= $(TEST) --config .cargo/optimised.toml --test counts \
 	  --config "target.'cfg(all())'.runner = '$(CALLGRIND) --callgrind-out-file=$(COUNTS_DIR)/out'" -- --nocapture
 	COUNTS=$(COUNTS) PHONES=1 RUSTC_WORKSPACE_WRAPPER= $(TEST) --config .cargo/optimised.toml --test counts -- --nocapture
+	cargo test --locked -p muster-storage --lib -- --nocapture postgres::tests::sizes
 
 CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/bin/cargo-deny)
 $(TOOLS)/bin/cargo-deny:

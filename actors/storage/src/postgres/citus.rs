@@ -1,19 +1,22 @@
 //! Citus distributes the tables by slot. It also places, moves and splits their shards.
 //!
-//! A group of requests takes one call for each Citus worker, which the coordinator delegates. There the function uses the
-//! tables of the shards directly, because Citus would plan most statements again for each execution.
+//! A group of requests takes one call for each Citus worker. Writes go directly to the workers, if the node can connect to them.
+//! The coordinator delegates all other calls, so a query never reaches a replaced worker or the old copy of a shard.
+//! The function names the tables of the shards, because Citus would plan most statements again for each execution.
 //! The function first checks that its worker still has these shards. After a refusal, a new session reads the placement again.
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join_all;
 use tokio_postgres::{Client, Error};
 
 use super::super::slots::SLOTS;
-use super::schema;
+use super::server::Server;
 use super::session::{STARTED, run};
+use super::{errors, schema};
 
 /// The fields of each [`Shard`]. For an unreachable worker, the cast fails and quotes the reason.
-const SHARDS: &str = "SELECT shard.shardid, groupid, result::BIGINT, tables, names
+const SHARDS: &str = "SELECT shard.shardid, groupid, result::BIGINT, tables, names, nodename, nodeport
     FROM pg_dist_shard AS shard JOIN pg_dist_placement USING (shardid) JOIN pg_dist_node USING (groupid)
     JOIN run_command_on_all_nodes($$SELECT $started$$) USING (nodeid)
     JOIN (SELECT shardminvalue, array_agg(relname::TEXT) AS tables, array_agg(shard_name(logicalrelid, shardid)) AS names
@@ -24,7 +27,11 @@ const SHARDS: &str = "SELECT shard.shardid, groupid, result::BIGINT, tables, nam
     WHERE shard.logicalrelid = 'slots'::regclass";
 
 /// Takes the lock that Citus takes for a write. A move of a shard waits for it. 5 is `ShareLock`.
-pub(super) const LOCK: &str = "PERFORM lock_shard_metadata(5, _shards);";
+/// At a higher isolation level, [`CHECK`] would not see a move that ends during the wait.
+pub(super) const LOCK: &str = "PERFORM lock_shard_metadata(5, _shards);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'set default_transaction_isolation to read committed';
+    END IF;";
 
 /// Refuses a call for a shard that has left this worker. Its old tables remain there for a while.
 pub(super) const CHECK: &str = "IF cardinality(_shards) <> (SELECT count(*) FROM pg_dist_placement
@@ -40,8 +47,21 @@ pub(super) struct Shard {
     pub(super) worker: i32,
     /// The start time of its worker. See [`STARTED`].
     pub(super) started: i64,
+    /// The host name and the port of its worker.
+    address: (String, u16),
     /// The name of its part of each table.
     names: BTreeMap<String, String>,
+}
+
+impl Shard {
+    async fn connect(&self, server: &Server, database: &str) -> Result<(i32, Client), String> {
+        let (host, port) = &self.address;
+        let failed = |error: Error| format!("{host}:{port}: {}", errors::text(&error));
+        let client = server.connect_to_worker(host, *port, database).await.map_err(failed)?;
+        let text = format!("SELECT {STARTED} = {} AND to_regclass('slots') IS NOT NULL", self.started);
+        let is_same: bool = run(&client, &text, &[]).await.map_err(failed)?[0].get(0);
+        if is_same { Ok((self.worker, client)) } else { Err(format!("{host}:{port} is another server")) }
+    }
 }
 
 /// The shards and their workers at one time.
@@ -64,7 +84,8 @@ impl Placement {
         let rows = run(client, &SHARDS.replace("$started", STARTED), &[]).await?;
         let shards = rows.iter().map(|row| {
             let names = row.get::<_, Vec<String>>(3).into_iter().zip(row.get::<_, Vec<String>>(4));
-            Shard { id: row.get(0), worker: row.get(1), started: row.get(2), names: names.collect() }
+            let address = (row.get(5), u16::try_from(row.get::<_, i32>(6)).unwrap_or_default());
+            Shard { id: row.get(0), worker: row.get(1), started: row.get(2), address, names: names.collect() }
         });
         let mut shards: Vec<_> = shards.collect();
         shards.sort_by_key(|shard| shard.id);
@@ -91,6 +112,27 @@ impl Placement {
             slots.entry(self.shards[*at].worker).or_insert(slot);
         }
         slots.into_values().collect()
+    }
+
+    /// Connects to each worker. The keys are group ids.
+    ///
+    /// # Errors
+    /// A worker refuses the node or does not answer in time, or its address leads to another server from here.
+    pub(super) async fn connect(
+        &self,
+        server: &Server,
+        coordinator: &Client,
+    ) -> Result<BTreeMap<i32, Client>, String> {
+        // A pooler can give the database another name.
+        let rows = run(coordinator, "SELECT current_database()::TEXT", &[])
+            .await
+            .map_err(|error| errors::text(&error))?;
+        let (database, mut attempts) = (rows[0].get::<_, String>(0), Vec::new());
+        for slot in self.sample_slots() {
+            attempts.push(self.shard(slot).connect(server, &database));
+        }
+        let clients = tokio::time::timeout(server.timeout() / 4, try_join_all(attempts)).await;
+        Ok(clients.map_err(|_| "a worker has not answered in time")??.into_iter().collect())
     }
 
     /// A number that changes when another server has any of the shards.
@@ -161,6 +203,7 @@ mod tests {
             id,
             worker,
             started: 1,
+            address: (String::new(), 0),
             names: [("slots".to_owned(), format!("slots_{id}"))].into(),
         };
         let mut placement = Placement { shards: vec![shard(7, 1), shard(9, 2)], of_slot: vec![1, 1, 0] };

@@ -3,10 +3,12 @@
 //! A list of any length takes one statement and one round trip. PostgreSQL caches the plans within a function, so a
 //! connection has no prepared statements or settings, and works behind any pooler.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt;
+use futures_util::future::join_all;
 use muster_cluster::hash64;
 use muster_store::Key;
 use tokio_postgres::types::Type;
@@ -149,6 +151,8 @@ pub(super) struct Function {
     started: i64,
     placement: Option<Arc<Placement>>,
     parameters: Vec<&'static Parameter>,
+    /// Connections to workers of Citus, by group id. The coordinator delegates the calls for all others.
+    pub(super) workers: BTreeMap<i32, Client>,
 }
 
 impl Function {
@@ -181,7 +185,14 @@ impl Function {
             client.batch_execute(&create).await?;
         }
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
-        Ok(Self { name, placeholders: placeholders.join(", "), started, placement, parameters })
+        Ok(Self {
+            name,
+            placeholders: placeholders.join(", "),
+            started,
+            placement,
+            parameters,
+            workers: BTreeMap::new(),
+        })
     }
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.
@@ -192,25 +203,31 @@ impl Function {
             return Ok(Vec::new());
         }
         let Some(placement) = &self.placement else {
-            return self.select(client, &self.started.to_string(), calls).await;
+            return self.select(client, self.started.to_string(), calls).await;
         };
         let worker = |call: &Call<'_>| placement.shard(call.slot).worker;
         let mut calls =
             Vec::from_iter(calls.iter().map(|call| Call { shard: placement.shard(call.slot).id, ..*call }));
         calls.sort_by_key(|call| (worker(call), call.shard));
         let of_workers: Vec<_> = calls.chunk_by(|a, b| worker(a) == worker(b)).collect();
-        let mut rows = Vec::new();
+        let (mut rows, mut direct) = (Vec::new(), Vec::new());
         for calls in of_workers {
             let (slot, mut shards) = (calls[0].slot, Vec::from_iter(calls.iter().map(|call| call.shard)));
             shards.dedup();
             let first = format!("{}, {slot}, ARRAY{shards:?}::BIGINT[]", placement.shard(slot).started);
-            rows.extend(self.select(client, &first, calls).await?);
+            match self.workers.get(&placement.shard(slot).worker) {
+                Some(client) => direct.push(self.select(client, first, calls)),
+                None => rows.extend(self.select(client, first, calls).await?),
+            }
+        }
+        for result in join_all(direct).await {
+            rows.extend(result?);
         }
         Ok(rows)
     }
 
     /// Calls the function once. `first` has the arguments before those of the calls.
-    async fn select(&self, client: &Client, first: &str, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
+    async fn select(&self, client: &Client, first: String, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
         let select = format!("SELECT * FROM {}({first}, {})", self.name, self.placeholders);
         let arrays = self
             .parameters

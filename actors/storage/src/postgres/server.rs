@@ -66,7 +66,40 @@ impl Server {
 
     /// Connects to the primary. The connection ends when the client is dropped.
     pub(super) async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
-        let mut settings = self.settings.clone();
+        self.connect_with(self.settings.clone()).await
+    }
+
+    /// Connects to a worker of Citus, with the user, the password and the TLS settings of the coordinator.
+    pub(super) async fn connect_to_worker(
+        &self,
+        host: &str,
+        port: u16,
+        database: &str,
+    ) -> Result<Client, tokio_postgres::Error> {
+        let mut settings = tokio_postgres::Config::new();
+        settings
+            .host(host)
+            .port(port)
+            .dbname(database)
+            .application_name("muster")
+            .tcp_user_timeout(self.timeout);
+        settings.ssl_mode(self.settings.get_ssl_mode()).channel_binding(self.settings.get_channel_binding());
+        if let Some(user) = self.settings.get_user() {
+            settings.user(user);
+        }
+        if let Some(password) = self.settings.get_password() {
+            settings.password(password);
+        }
+        if let Some(options) = self.settings.get_options() {
+            settings.options(options);
+        }
+        self.connect_with(settings).await
+    }
+
+    async fn connect_with(
+        &self,
+        mut settings: tokio_postgres::Config,
+    ) -> Result<Client, tokio_postgres::Error> {
         if let Ok(Some(password)) = read_password("password_file", self.password_file.as_deref()) {
             settings.password(password);
         }

@@ -148,6 +148,13 @@ impl StoreWorker {
         }
         let client = within(deadline, self.server.connect()).await?;
         let mut session = within(deadline, PostgresSession::new(client)).await?;
+        if let Some(placement) = &session.placement {
+            let workers = time::timeout_at(deadline, placement.connect(&self.server, &session.client));
+            match workers.await.map_err(|_| LATE)? {
+                Ok(workers) => session.write.workers = workers,
+                Err(reason) => tracing::info!(%reason, "writes pass the coordinator of Citus"),
+            }
+        }
         *self.server.identity.write() = session.identity;
         self.recent.replay(&mut session, std::time::Instant::now()).await?;
         Ok(session)
