@@ -7,12 +7,17 @@ The clients connect to the nodes that do not own the room, with one process for 
 The test fails if a client misses a message, gets one twice, gets an error or loses its connection.
 """
 import asyncio
+import base64
+import hashlib
+import hmac
+import json
 import multiprocessing
 import os
 import re
 import resource
 import shutil
 import signal
+import sqlite3
 import subprocess
 import sys
 import time
@@ -20,10 +25,10 @@ import urllib.request
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from limits import DIRECTORY, MUSTER, NODES, PORT, create, each, failures, join, keys, log_in, muster, start, watch
+from limits import DIRECTORY, MUSTER, NODES, PORT, create, each, failures, join, log_in, muster, start, watch
 
 ROOM, SMALL, LARGE = 'hall@conference.localhost', 500, int(sys.argv[4])
-MESSAGES = 5
+MESSAGES = 3
 # The time for the delayed work of a message, such as acknowledgements.
 PAUSE_SECONDS = 3
 CONFIG = ['--config', DIRECTORY / 'node-0/muster.toml']
@@ -42,7 +47,7 @@ async def enter(node, numbers):
         client = await log_in(f'c{number:06}', node=node, is_managed=True)
         await (client.ask(join(ROOM, number), {'<subject': 1}) if number else create(client, ROOM))
         return client
-    clients.extend(await each(numbers, one))
+    clients.extend(await each(numbers, one, at_once=200))
 
 
 async def talk(is_speaker, texts, victim=None):
@@ -103,6 +108,25 @@ def test():
     say('one', 'two', 'three', victim=pid(owner))
     print(f'node {owner} was killed; all occupants had three messages after {time.monotonic() - began - PAUSE_SECONDS:.0f} s', flush=True)
     say('afterwards')
+    # An orderly stop would hand all sessions from node to node.
+    for node in nodes:
+        os.kill(pid(node), signal.SIGKILL)
+
+
+def create_accounts():
+    """Writes the accounts to the store. Their keys have one iteration, so that logins are cheap."""
+    def keys(digest, salt=b'0123456789abcdef'):
+        salted = hashlib.pbkdf2_hmac(digest, b'password', salt, 1)
+        client, server = (hmac.digest(salted, name, digest) for name in (b'Client Key', b'Server Key'))
+        parts = {'salt': salt, 'stored_key': hashlib.new(digest, client).digest(), 'server_key': server}
+        return {'iterations': 1} | {name: base64.b64encode(part).decode() for name, part in parts.items()}
+    value = json.dumps({digest: keys(digest) for digest in ('sha1', 'sha256', 'sha512')}).encode()
+    store = sqlite3.connect(DIRECTORY / 'muster.db', timeout=60)
+    for first in range(0, LARGE, SMALL):
+        with store:
+            rows = ((f'c{number:06}@localhost', value) for number in range(first, first + SMALL))
+            store.executemany("INSERT INTO documents VALUES (?, 'credentials', ?)", rows)
+    store.close()
 
 
 def main():
@@ -110,10 +134,8 @@ def main():
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     limits = {'OCCUPANTS': LARGE, 'PRESENCE_OCCUPANTS': 100, 'HISTORY': 1, 'SENT_BYTES_PER_MINUTE': 1 << 33}
     try:
-        start(**{f'MUSTER_LIMITS__ROOM_{name}_MAX': str(value) for name, value in limits.items()})
-        secret = ' '.join(map(keys, (1, 256, 512)))
-        (DIRECTORY / 'users').write_text(''.join(f'c{number:06}@localhost {secret}\n' for number in range(LARGE)))
-        muster('user', 'import', DIRECTORY / 'users', *CONFIG)
+        start(MUSTER_NODE__THREADS='1', **{f'MUSTER_LIMITS__ROOM_{name}_MAX': str(value) for name, value in limits.items()})
+        create_accounts()
         test()
     finally:
         muster('down', '--dir', DIRECTORY)

@@ -198,7 +198,7 @@ impl Progress {
             } else if self.last.elapsed() >= self.stall_time_max {
                 return false;
             }
-            if logged_at.elapsed() >= LOG_EVERY {
+            if count > 0 && logged_at.elapsed() >= LOG_EVERY {
                 logged_at = Instant::now();
                 tracing::warn!(count, "the drain waits for {what}");
             }
