@@ -114,9 +114,9 @@ impl Layout {
             // The same authority signs the certificates of both clusters, if there are two.
             let authority = self.directory.join("ca.pem").display().to_string();
             set(&mut file, "federation", "ca", Value::String(authority));
-            // The first cluster has partitions for its peer, and the second one has the default.
+            // The second cluster has partitions for its peer, and the first one has the default.
             if let Some(Value::Table(peer)) = file.get_mut("peer").and_then(|peers| peers.get_mut(0))
-                && testbed.domain == super::DOMAIN
+                && testbed.domain == super::REMOTE_DOMAIN
             {
                 peer.insert("partitions".into(), Value::Integer(4));
             }
