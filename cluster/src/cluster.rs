@@ -36,10 +36,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     }
 
     /// Can shorten the encoded message, which begins at `start`. A message of several frames must stay unchanged.
-    fn pack(&self, _frame: &mut Vec<u8>, _start: usize) {}
+    fn shorten(&self, _frame: &mut Vec<u8>, _start: usize) {}
 
-    /// Calls `read` with the bytes that a payload had before [`Message::pack`].
-    fn with_unpacked<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
+    /// Calls `read` with the bytes that a payload had before [`Message::shorten`].
+    fn with_expanded<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
         read(payload)
     }
 
@@ -135,9 +135,9 @@ impl<M: Message> DecodingSink<M> {
 }
 
 impl<M: Message> Sink for DecodingSink<M> {
-    fn deliver(&self, from: &Peer, version: u8, packed: &[u8]) -> Result<(), (&'static str, String)> {
-        let message = M::with_unpacked(packed, |payload| {
-            crate::simulation::receives(payload, packed.len(), crate::wire::variants::<M>);
+    fn deliver(&self, from: &Peer, version: u8, shortened: &[u8]) -> Result<(), (&'static str, String)> {
+        let message = M::with_expanded(shortened, |payload| {
+            crate::simulation::receives(payload, shortened.len(), crate::wire::variants::<M>);
             self.message(version, payload).map_err(|error| {
                 let unreadable = Unreadable::new::<M>(payload, error);
                 self.0.unreadable(from, &unreadable);
@@ -163,7 +163,7 @@ impl<M: Message> Cluster<M> {
 
     /// Binds the listeners, starts the cluster's thread, and begins to enter the view as [`State::Joining`]. The call
     /// does not wait for the register; an unreachable store is tried again. Each peer's messages are read and written
-    /// on one of `threads`, or on the cluster's own thread if the list is empty.
+    /// on `threads`, or on the cluster's own thread if the list is empty.
     ///
     /// # Errors
     /// A certificate, key or address cannot be used.
@@ -296,7 +296,7 @@ impl<M: Message> Cluster<M> {
         let version = self.shared.remotes.load().get(&to).and_then(|remote| remote.version);
         let Some(version) = version else { return Err(SendError::Unreachable(message)) };
         let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
-        match codec::encode_packed(&mut frames, version, (&message, body), bytes_max) {
+        match codec::encode_shortened(&mut frames, version, (&message, body), bytes_max) {
             Ok(count) => Ok(Encoded { version, frames, count }),
             Err(CodecError::Oversized(_)) => Err(SendError::TooLarge(message)),
             Err(_) => Err(SendError::Unknown(message)),
@@ -349,7 +349,7 @@ impl<M: Message> Cluster<M> {
             frame.clear();
             frame.shrink_to(FRAME_BUFFER_BYTES_MAX);
             let bytes_max = self.shared.message_bytes_max;
-            let count = match codec::encode_packed(frame, version, (&message, body), bytes_max) {
+            let count = match codec::encode_shortened(frame, version, (&message, body), bytes_max) {
                 Ok(count) => count,
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),
                 Err(_) => return Err(SendError::Unknown(message)),

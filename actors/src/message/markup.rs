@@ -3,9 +3,9 @@
 //! The unit is a *token*: an address, or a part of a tag with a whole attribute value. Text between tags is never replaced.
 //! As in HPACK (RFC 7541 §7.1), the size of a frame does not show whether somebody has guessed a part of a value.
 //!
-//! A packed payload is [`MARK`] and a list of segments. A segment has a length and so many literal bytes. Then it has the
+//! A shortened payload is [`MARK`] and a list of segments. A segment has a length and so many literal bytes. Then it has the
 //! length and the position of a copy, unless it is the last one. Positions count from the start of [`COMMON`], which the
-//! unpacked payload follows. Numbers are LEB128.
+//! expanded payload follows. Numbers are LEB128.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use memchr::{memchr2, memchr3_iter};
 
 /// No other payload begins with this byte, because it is not the number of a variant.
 const MARK: u8 = 0xff;
-/// The sizes of the payloads that are packed, in bytes.
+/// The sizes of the payloads that are shortened, in bytes.
 const PAYLOAD_BYTES: Range<usize> = 256..1 << 20;
 /// A shorter token does not begin a copy.
 const TOKEN_BYTES_MIN: usize = 6;
@@ -67,8 +67,8 @@ fn with_buffer<R>(work: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     result
 }
 
-/// Packs the payload that begins at `start`, if that makes it shorter.
-pub(super) fn pack(frame: &mut Vec<u8>, start: usize) {
+/// Shortens the payload that begins at `start`, if possible.
+pub(super) fn shorten(frame: &mut Vec<u8>, start: usize) {
     if !PAYLOAD_BYTES.contains(&(frame.len() - start)) {
         return;
     }
@@ -85,7 +85,7 @@ pub(super) fn pack(frame: &mut Vec<u8>, start: usize) {
 }
 
 /// Calls `read` with the original payload. A damaged payload is passed unchanged, and cannot be decoded.
-pub(super) fn with_unpacked<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
+pub(super) fn with_expanded<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
     let Some((&MARK, segments)) = payload.split_first() else { return read(payload) };
     with_buffer(|all| match read_segments(segments, all) {
         Some(()) => read(&all[COMMON.len()..]),
@@ -205,11 +205,11 @@ fn read_number(bytes: &mut &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// Packs a payload, and checks that a receiver restores it.
-    fn packed(payload: &str) -> Vec<u8> {
+    /// Shortens a payload, and checks that a receiver restores it.
+    fn shortened(payload: &str) -> Vec<u8> {
         let mut frame = format!("header{payload}").into_bytes();
-        pack(&mut frame, 6);
-        with_unpacked(&frame[6..], |read| assert_eq!(read, payload.as_bytes()));
+        shorten(&mut frame, 6);
+        with_expanded(&frame[6..], |read| assert_eq!(read, payload.as_bytes()));
         frame.split_off(6)
     }
 
@@ -217,12 +217,12 @@ mod tests {
     fn repeated_tags_and_addresses_cross_once() {
         let stanza =
             "\x01\x12juliet@capulet.lit\0<mood xmlns='urn:example' since='yesterday'><happy/></mood>";
-        assert!(packed(&stanza.repeat(50)).len() < stanza.len() + 50 * 10);
+        assert!(shortened(&stanza.repeat(50)).len() < stanza.len() + 50 * 10);
     }
 
     #[test]
     fn the_format_is_stable() {
-        let read = with_unpacked(b"\xff\x01a\x02\x00\x01b\x03\xde\x0d\x00", <[u8]>::to_vec);
+        let read = with_expanded(b"\xff\x01a\x02\x00\x01b\x03\xde\x0d\x00", <[u8]>::to_vec);
         assert_eq!(read, b"a<cba<c");
     }
 
@@ -230,7 +230,7 @@ mod tests {
     fn the_size_confirms_no_guess_of_a_text_or_of_a_part_of_a_value() {
         let size = |value: &str, text: &str| {
             let secret = "<slot token='0123456789'/><body>it='s romeo@montague.lit</body>".repeat(5);
-            packed(&format!("\0{secret}\0<slot token='{value}'/><body>{text}</body>\0")).len()
+            shortened(&format!("\0{secret}\0<slot token='{value}'/><body>{text}</body>\0")).len()
         };
         assert_eq!(size("012345678x", "it='s romeo@montague.lit"), size("xxxxxxxxxx", &"x".repeat(24)));
     }
@@ -244,17 +244,17 @@ mod tests {
             (state >> 33) as usize % limit
         };
         for _ in 0..1_000 {
-            let mut bytes = packed(&(0..200).map(|_| parts[below(parts.len())]).collect::<String>());
+            let mut bytes = shortened(&(0..200).map(|_| parts[below(parts.len())]).collect::<String>());
             let at = below(bytes.len());
             bytes[at] = below(256) as u8;
-            with_unpacked(&bytes, |_| ());
+            with_expanded(&bytes, |_| ());
         }
     }
 
     #[test]
     fn a_payload_cannot_expand_beyond_the_limit() {
-        packed(&"<photo>".repeat(PAYLOAD_BYTES.end / 7));
+        shortened(&"<photo>".repeat(PAYLOAD_BYTES.end / 7));
         let bomb = [&[MARK, 0][..], &[127, 0, 0].repeat(10_000)].concat();
-        with_unpacked(&bomb, |read| assert_eq!(read, bomb));
+        with_expanded(&bomb, |read| assert_eq!(read, bomb));
     }
 }

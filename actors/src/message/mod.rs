@@ -194,15 +194,15 @@ impl Message for NodeMessage {
     }
 
     /// Snapshots and requests are rare, and can contain credentials.
-    fn pack(&self, frame: &mut Vec<u8>, start: usize) {
+    fn shorten(&self, frame: &mut Vec<u8>, start: usize) {
         if matches!(self, Self::Delivery { .. } | Self::Batch(_) | Self::Socket { .. } | Self::Changes { .. })
         {
-            markup::pack(frame, start);
+            markup::shorten(frame, start);
         }
     }
 
-    fn with_unpacked<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
-        markup::with_unpacked(payload, read)
+    fn with_expanded<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
+        markup::with_expanded(payload, read)
     }
 
     /// A backup and a receiver can be different nodes, so no order holds between changes and effects.

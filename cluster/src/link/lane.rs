@@ -1,4 +1,4 @@
-//! The lane of a link: the connection that carries application messages. It runs on one of the application's threads,
+//! The lane of a link: the connection that carries application messages. It runs on the application's threads,
 //! so a message passes no additional thread, and control frames do not wait behind messages.
 
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::io::ReadHalf;
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -25,6 +25,8 @@ const CONFIRM_BYTES: usize = 128 << 10;
 const CONFIRM_MESSAGES: u64 = 512;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
+/// From this number of threads on, a lane decodes on one thread and encodes on another.
+const SPLIT_THREADS_MIN: usize = 8;
 
 /// The threads on which lanes run.
 #[derive(Debug)]
@@ -49,24 +51,54 @@ impl Lanes {
     ) -> JoinSet<Result<(), LinkError>> {
         let mut alone = JoinSet::new();
         let (context, remote) = (context.clone(), remote.clone());
-        let body = async move {
-            let _turn = turn;
-            run(&context, &remote, lane).await
-        };
-        match self.runtimes.len() {
-            0 => alone.spawn_local(body),
-            count => alone.spawn_on(body, &self.runtimes[self.next.fetch_add(1, Ordering::Relaxed) % count]),
+        let reading = self.next_thread();
+        let writing = (self.runtimes.len() >= SPLIT_THREADS_MIN).then(|| self.next_thread()).flatten();
+        let body = async move { run(&context, &remote, lane, Arc::new(turn), writing).await };
+        match reading {
+            None => alone.spawn_local(body),
+            Some(thread) => alone.spawn_on(body, &thread),
         };
         alone
     }
+
+    fn next_thread(&self) -> Option<Handle> {
+        let index = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(self.runtimes.len())?;
+        Some(self.runtimes[index].clone())
+    }
 }
 
-async fn run(context: &LinkContext, remote: &Remote, mut lane: BufferedStream) -> Result<(), LinkError> {
+/// Reads on this thread. Writes on the thread `writing`, if there is one.
+async fn run(
+    context: &LinkContext,
+    remote: &Arc<Remote>,
+    mut lane: BufferedStream,
+    turn: Arc<OwnedMutexGuard<()>>,
+    writing: Option<Handle>,
+) -> Result<(), LinkError> {
     lane.stream.move_to_this_thread()?;
     let (reader, writer) = tokio::io::split(lane.stream);
+    let written = async {
+        let body = write(remote.clone(), writer, turn.clone());
+        let Some(thread) = writing else { return body.await };
+        let mut alone = JoinSet::new();
+        alone.spawn_on(body, &thread);
+        alone.join_next().await.and_then(Result::ok).unwrap_or(Err(LinkError::Reset))
+    };
     tokio::select! {
         biased;
         end = read(context, remote, reader, lane.buffer) => end,
+        end = written => end,
+    }
+}
+
+/// The writer holds the turn too, so it cannot take frames that belong to the next connection.
+async fn write(
+    remote: Arc<Remote>,
+    writer: WriteHalf<Stream>,
+    _turn: Arc<OwnedMutexGuard<()>>,
+) -> Result<(), LinkError> {
+    tokio::select! {
+        biased;
         end = remote.flush_delayed() => end,
         end = connection::write(&remote.outbox, writer, || remote.flush_draft(false)) => end,
     }

@@ -91,11 +91,11 @@ pub(crate) fn encode_message<T: Serialize>(
     Ok(finish_frames(out, start, version))
 }
 
-/// As [`encode_message`], for a message with its body, and with [`Message::pack`].
+/// As [`encode_message`], for a message with its body, and with [`Message::shorten`].
 ///
 /// # Errors
-/// As [`encode_message`]. The limit applies before the packing.
-pub(crate) fn encode_packed<M: Message>(
+/// As [`encode_message`]. The limit applies before the shortening.
+pub(crate) fn encode_shortened<M: Message>(
     out: &mut Vec<u8>,
     version: u8,
     (message, body): (&M, &impl Serialize),
@@ -103,7 +103,7 @@ pub(crate) fn encode_packed<M: Message>(
 ) -> Result<u64, CodecError> {
     M::with_version(version, || {
         let start = write(out, &(message, body), bytes_max.min(MESSAGE_MAX))?;
-        message.pack(out, start + HEADER);
+        message.shorten(out, start + HEADER);
         Ok(finish_frames(out, start, version))
     })
 }

@@ -117,7 +117,9 @@ impl Fixture {
         let inbox = Arc::<TestInbox>::default();
         let register =
             Arc::new(RemoteRegister { register: self.register.clone(), latency_ms: self.latency_ms.clone() });
-        let cluster = Cluster::start(config, register, inbox.clone(), vec![Handle::current()]).await.unwrap();
+        // With eight threads, the writer of a lane is a task of its own.
+        let cluster =
+            Cluster::start(config, register, inbox.clone(), vec![Handle::current(); 8]).await.unwrap();
         self.add_seed(cluster.addresses());
         Node { cluster, inbox }
     }
