@@ -131,7 +131,8 @@ impl System {
         let table = self.cluster.table();
         match self.context.membership.epoch() < table.epoch() {
             _ if self.is_last() => 0,
-            true => usize::from(Slot::COUNT),
+            // The slots of both roles. No later count is higher, so each moved slot is progress.
+            true => 2 * usize::from(Slot::COUNT),
             false => self.context.handovers.leaving_count(),
         }
     }
