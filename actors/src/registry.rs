@@ -17,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
+use crate::compressed::Compressed;
 use crate::executor::Executor;
 use crate::input;
 use crate::journal::JournalTime;
@@ -24,7 +25,6 @@ use crate::kinds::{EntityKind, KindId};
 use crate::mailbox::{Mailbox, Recipient};
 use crate::message::NodeMessage;
 use crate::message::body::{self, ChangesBody, DecodedBody, EntitySnapshot};
-use crate::packed::Packed;
 use crate::poison::panic_guard::PanicGuard;
 use crate::replicas::Replicas;
 use crate::store_outage::StoreOutage;
@@ -45,21 +45,24 @@ type Start = Box<dyn Fn(&Executor, BareJid, u16, Option<EntitySnapshot>) -> Reci
 /// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
 type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
 
-/// A sleeping account whose packed state is larger is loaded from the store.
+/// A sleeping account whose compressed state is larger is loaded from the store.
 const SLEEPING_BYTES_MAX: usize = 16 * 1024;
 
 /// An account with sleeping devices that has no entity. It is not replicated, because the store has the same data.
 pub struct SleepingAccount {
     summary: Box<dyn Summary>,
     /// Starts the entity without the store, so an outage stops no notification.
-    machine: Option<Packed<Session>>,
+    machine: Option<Compressed<Session>>,
 }
 
 impl SleepingAccount {
     /// Describes an idle account. `None`: no device sleeps.
     pub fn of(session: &Session, features: &Features) -> Option<Self> {
         let summary = (features.sleep_hooks()?.summary)(session)?;
-        Some(Self { summary, machine: Packed::new(session).filter(|it| it.bytes() <= SLEEPING_BYTES_MAX) })
+        Some(Self {
+            summary,
+            machine: Compressed::new(session).filter(|it| it.bytes() <= SLEEPING_BYTES_MAX),
+        })
     }
 }
 
@@ -255,7 +258,7 @@ impl EntityRegistry {
     }
 
     /// Removes a sleeping account, and returns its state.
-    pub(crate) fn take_sleeping(&self, slot: u16, address: &BareJid) -> Option<Packed<Session>> {
+    pub(crate) fn take_sleeping(&self, slot: u16, address: &BareJid) -> Option<Compressed<Session>> {
         let account = self.shard(slot).sleeping.lock().get_mut(&slot)?.remove(address)?;
         self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
         account.machine

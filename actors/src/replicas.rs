@@ -12,11 +12,11 @@ use muster_cluster::{Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use crate::compressed::QUIET_TIME;
 use crate::executor::Executor;
 use crate::journal::{JournalDelta, JournalTime};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::body::EntitySnapshot;
-use crate::packed::QUIET_TIME;
 use crate::poison::panic_guard::PanicGuard;
 
 /// With so many queued changes in a shard, the thread of the link applies them itself. The link then reads more slowly.
@@ -38,8 +38,8 @@ struct Shard {
     applying: Mutex<()>,
     /// Whether some replicas may be stale. If not, no search is needed.
     some_stale: AtomicBool,
-    /// The time of the last change of each replica that will be packed.
-    to_pack: Mutex<HashMap<BareJid, Instant>>,
+    /// The time of the last change of each replica that will be compressed.
+    to_compress: Mutex<HashMap<BareJid, Instant>>,
 }
 
 pub(crate) struct Replica {
@@ -56,21 +56,21 @@ pub(crate) struct Replica {
 }
 
 impl Shard {
-    fn pack_later(&self, address: &BareJid) {
-        let mut to_pack = self.to_pack.lock();
-        match to_pack.get_mut(address) {
+    fn compress_later(&self, address: &BareJid) {
+        let mut to_compress = self.to_compress.lock();
+        match to_compress.get_mut(address) {
             Some(changed) => *changed = Instant::now(),
-            None => drop(to_pack.insert(address.clone(), Instant::now())),
+            None => drop(to_compress.insert(address.clone(), Instant::now())),
         }
     }
 
-    /// Packs these replicas. The entities of the thread run between two of them.
-    async fn pack(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>) {
+    /// Compresses these replicas. The entities of the thread run between two of them.
+    async fn compress(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>) {
         for (address, _) in quiet {
             if let Some(Replica { snapshot, .. }) = self.machines().get_mut(&address)
-                && let Some(packed) = snapshot.machine.packed()
+                && let Some(compressed) = snapshot.machine.compressed()
             {
-                snapshot.machine = packed;
+                snapshot.machine = compressed;
                 snapshot.journal.shrink();
             }
             tokio::task::yield_now().await;
@@ -126,7 +126,7 @@ impl Replicas {
             return None;
         }
         if snapshot.machine.is_candidate() {
-            self.shard(slot_of(&address)).pack_later(&address);
+            self.shard(slot_of(&address)).compress_later(&address);
         }
         Some(old_holders(machines.insert(address, Replica { owner, epoch, lsn, snapshot, stale: None })))
     }
@@ -152,7 +152,7 @@ impl Replicas {
         let follows =
             |replica: &&mut Replica| replica.owner == of && replica.lsn + changes.len() as u64 == lsn;
         let Some(replica) = machines.get_mut(address).filter(follows) else { return false };
-        if let Some(machine) = replica.snapshot.machine.unpacked() {
+        if let Some(machine) = replica.snapshot.machine.decompressed() {
             replica.snapshot.machine = machine;
         }
         let Some(machine) = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
@@ -163,7 +163,7 @@ impl Replicas {
         match applied {
             Ok(()) => {
                 if replica.snapshot.machine.is_candidate() {
-                    shard.pack_later(address);
+                    shard.compress_later(address);
                 }
                 replica.lsn = lsn;
                 replica.snapshot.journal.apply(delta, time.with_fanout(M::FANS_OUT));
@@ -180,14 +180,15 @@ impl Replicas {
         old_holders(is_its.then(|| machines.remove(address)).flatten())
     }
 
-    /// Packs the replicas that have become quiet, each on the thread of its slot. Called periodically.
-    pub fn pack_quiet(&self, executors: &[Executor]) {
+    /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
+    pub fn compress_quiet(&self, executors: &[Executor]) {
         let now = Instant::now();
         for (shard, executor) in self.shards.iter().zip(executors) {
-            let quiet: Vec<_> = shard.to_pack.lock().extract_if(|_, at| *at + QUIET_TIME <= now).collect();
+            let quiet: Vec<_> =
+                shard.to_compress.lock().extract_if(|_, at| *at + QUIET_TIME <= now).collect();
             if !quiet.is_empty() {
                 let shard = shard.clone();
-                executor.run(move || drop(actix_rt::spawn(shard.pack(quiet))));
+                executor.run(move || drop(actix_rt::spawn(shard.compress(quiet))));
             }
         }
     }
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_replica_takes_the_next_change() {
+    fn a_compressed_replica_takes_the_next_change() {
         let (replicas, address) = (Replicas::new(1), BareJid::new("juliet@capulet.lit").unwrap());
         let mut session = Session::new(address.clone());
         session.apply(Change::OfflineStored(1));
@@ -376,9 +377,9 @@ mod tests {
             (machines[&address].snapshot.machine.as_ref() as &dyn Any).downcast_ref::<Session>().cloned()
         };
         for lsn in [2, 3] {
-            let quiet = replicas.shards[0].to_pack.lock().drain().collect();
-            actix::System::new().block_on(replicas.shards[0].clone().pack(quiet));
-            assert_eq!(read(), None, "the replica is packed");
+            let quiet = replicas.shards[0].to_compress.lock().drain().collect();
+            actix::System::new().block_on(replicas.shards[0].clone().compress(quiet));
+            assert_eq!(read(), None, "the replica is compressed");
             let journal = (JournalDelta::default(), muster_proto::machine::ClusterTime(1).into());
             let changes = vec![Change::OfflineStored(lsn)];
             assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, journal));

@@ -495,7 +495,7 @@ impl System {
             self.stop_outdated_site();
             self.context.check_slot_timeouts();
             self.context.drop_unclaimed_replicas();
-            self.context.kinds.iter().for_each(|it| it.replicas.pack_quiet(&self.context.executors));
+            self.context.kinds.iter().for_each(|it| it.replicas.compress_quiet(&self.context.executors));
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
             self.context.sites.notify(NodeEvent::Tick);

@@ -34,7 +34,7 @@ const ACTORS_LAYERS: &[&str] = &[
     "input",
     "store_outage",
     "kinds",
-    "packed",
+    "compressed",
     "message",
     "call",
     "replicas",

@@ -28,7 +28,7 @@ impl<M: EntityKind> EntityActor<M> {
         if let Some(machine) = self.context.kinds.of::<M>().take_sleeping(self.slot, &self.address)
             && !self.context.options.may_be_elsewhere(&self.address)
         {
-            return self.load_moved(machine.unpack(), ctx);
+            return self.load_moved(machine.decompress(), ctx);
         }
         if !self.context.options.sites.is_enabled() || !M::HAS_HOME {
             return self.load(ctx);
@@ -85,7 +85,7 @@ impl<M: EntityKind> EntityActor<M> {
         true
     }
 
-    /// A room that has just moved continues with its occupants, and a sleeping account with its packed state.
+    /// A room that has just moved continues with its occupants, and a sleeping account with its compressed state.
     fn load_moved(&mut self, machine: Box<dyn Any>, ctx: &mut Context<Self>) {
         let Ok(machine) = machine.downcast() else { return self.load(ctx) };
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };

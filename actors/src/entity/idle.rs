@@ -21,7 +21,7 @@ impl<M: EntityKind> EntityActor<M> {
             let until = self.dedup_until.map(|until| until.saturating_duration_since(Instant::now()));
             ctx.run_later(until.unwrap_or_default().max(LINGER), |owner, ctx| {
                 owner.lingering = false;
-                owner.unpack();
+                owner.decompress();
                 if !owner.try_end(ctx) {
                     owner.after_step(ctx);
                 }

@@ -7,13 +7,13 @@ mod arrival;
 mod backpressure;
 mod client_inputs;
 mod client_requests;
+mod compression;
 mod effects;
 mod handover;
 mod home;
 mod idle;
 mod limits;
 pub mod memory;
-mod packing;
 mod poison;
 mod queries;
 mod replica;
@@ -39,6 +39,7 @@ use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
+use crate::compressed::Compressed;
 use crate::context::NodeContext;
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
@@ -50,7 +51,6 @@ use crate::kinds::{EntityInput, EntityKind, RestoreTransient};
 use crate::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::message::body::EntitySnapshot;
 use crate::overload::backpressure::ByteReservation;
-use crate::packed::Packed;
 use crate::registry::{MUST_DELIVER_MAX, SessionCount};
 use crate::replication::sender::ReplicaSender;
 use backpressure::PostponedInputs;
@@ -106,7 +106,7 @@ pub struct EntityActor<M: EntityKind> {
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
-    pack_timer: packing::PackTimer,
+    compress_timer: compression::CompressTimer,
     /// Whether the journal may have the key of an input that [outlasts sessions](input::outlasts_sessions).
     needs_keys: bool,
     /// Whether the timer that reports safe inputs runs.
@@ -139,7 +139,7 @@ enum State<M: EntityKind> {
     /// waiting calls. A receiver that got the later ones first would drop the earlier ones as repetitions.
     Inherited(Box<M>, VecDeque<Envelope<Call>>),
     Ready(Box<M>),
-    Packed(Packed<M>, RestoreTransient<M>),
+    Compressed(Compressed<M>, RestoreTransient<M>),
     Gone,
 }
 
@@ -165,7 +165,7 @@ impl<M: EntityKind> EntityActor<M> {
     ) -> Self {
         let (state, journal, old_holders) = match snapshot {
             Some(EntitySnapshot { machine, journal, old_holders }) => {
-                let machine = machine.unpacked().unwrap_or(machine);
+                let machine = machine.decompressed().unwrap_or(machine);
                 let machine =
                     (machine as Box<dyn Any>).downcast().expect("a registry has machines of one kind");
                 (State::Inherited(machine, VecDeque::new()), journal, old_holders)
@@ -198,7 +198,7 @@ impl<M: EntityKind> EntityActor<M> {
             postponed: None,
             leaving: None,
             lingering: false,
-            pack_timer: packing::PackTimer::Off,
+            compress_timer: compression::CompressTimer::Off,
             needs_keys: dedup_until.is_some(),
             is_report_timer_set: false,
             is_blocked: false,
@@ -275,7 +275,7 @@ impl<M: EntityKind> EntityActor<M> {
         match call {
             Call::Input(input, delivery) => match self.state {
                 State::Gone => self.context.clone().call(M::ID, &self.address, Call::Input(input, delivery)),
-                State::Loading(_) | State::Inherited(..) | State::Ready(_) | State::Packed(..) => {
+                State::Loading(_) | State::Inherited(..) | State::Ready(_) | State::Compressed(..) => {
                     self.handle_input(input, delivery, ctx)
                 }
             },
@@ -448,8 +448,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
-        self.unpack();
-        self.pack_later(ctx);
+        self.decompress();
+        self.compress_later(ctx);
         self.count_sessions();
         self.measure_later(ctx);
         if let State::Ready(machine) = &mut self.state {
@@ -532,9 +532,9 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }
-            // A packed machine has no connection on any node.
-            State::Packed(..) if matches!(envelope.body, Call::Input(Input::NodeLost(_), _)) => return,
-            State::Packed(..) => self.unpack(),
+            // A compressed machine has no connection on any node.
+            State::Compressed(..) if matches!(envelope.body, Call::Input(Input::NodeLost(_), _)) => return,
+            State::Compressed(..) => self.decompress(),
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }
         self.receive(envelope, ctx);
@@ -546,7 +546,7 @@ impl<M: EntityKind> Handler<DeferredCall<Self>> for EntityActor<M> {
     type Result = ();
 
     fn handle(&mut self, later: DeferredCall<Self>, ctx: &mut Context<Self>) {
-        self.unpack();
+        self.decompress();
         later.run(self, ctx);
     }
 }

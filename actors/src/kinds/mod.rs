@@ -30,7 +30,7 @@ use crate::other_sites::SiteHandle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KindId(pub u8);
 
-/// Puts the state that is not replicated back into an unpacked machine.
+/// Puts the state that is not replicated back into an decompressed machine.
 pub type RestoreTransient<M> = Box<dyn FnOnce(&mut M)>;
 
 /// A state machine that the cluster runs as an entity, with one owner and one replica.
@@ -90,11 +90,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// Whether the machine may become a compressed snapshot while it is quiet. Such a machine has no connections.
-    fn is_packable(&self) -> bool {
+    fn is_compressible(&self) -> bool {
         false
     }
 
-    /// Removes the state that a snapshot lacks, before the machine is packed. `None`: it is too early for that.
+    /// Removes the state that a snapshot lacks, before the machine is compressed. `None`: it is too early for that.
     fn take_transient(&mut self, _now: ClusterTime) -> Option<RestoreTransient<Self>> {
         None
     }

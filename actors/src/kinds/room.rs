@@ -35,7 +35,7 @@ impl EntityKind for Room {
         Self::records(self)
     }
 
-    fn is_packable(&self) -> bool {
+    fn is_compressible(&self) -> bool {
         true
     }
 

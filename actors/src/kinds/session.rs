@@ -48,7 +48,7 @@ impl EntityKind for Session {
         features.sleeping_devices(self)
     }
 
-    fn is_packable(&self) -> bool {
+    fn is_compressible(&self) -> bool {
         self.resources.is_empty()
     }
 

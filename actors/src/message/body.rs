@@ -7,10 +7,10 @@ use std::any::Any;
 use jid::BareJid;
 use muster_cluster::{Body, BodyError, Cluster, Incarnation, Slot};
 
+use crate::compressed::{self, Compressed};
 use crate::journal::{DeliveryJournal, JournalDelta};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::NodeMessage;
-use crate::packed::{self, Packed};
 
 /// The body of [`NodeMessage::Snapshot`], [`NodeMessage::Handover`] and [`NodeMessage::Orphan`].
 pub type MachineBody<M> = (BareJid, Box<M>, DeliveryJournal);
@@ -48,18 +48,18 @@ pub trait AnyMachine: Any + Send {
         journal: &DeliveryJournal,
     ) -> bool;
 
-    /// See [`packed::is_candidate`].
+    /// See [`compressed::is_candidate`].
     fn is_candidate(&self) -> bool {
         false
     }
 
-    /// The machine as a [`Packed`] one, if it is a candidate.
-    fn packed(&self) -> Option<Box<dyn AnyMachine>> {
+    /// The machine as a [`Compressed`] one, if it is a candidate.
+    fn compressed(&self) -> Option<Box<dyn AnyMachine>> {
         None
     }
 
-    /// The machine itself, if this is a [`Packed`] one.
-    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
+    /// The machine itself, if this is a [`Compressed`] one.
+    fn decompressed(&self) -> Option<Box<dyn AnyMachine>> {
         None
     }
 }
@@ -77,15 +77,15 @@ impl<M: EntityKind> AnyMachine for M {
     }
 
     fn is_candidate(&self) -> bool {
-        packed::is_candidate(self)
+        compressed::is_candidate(self)
     }
 
-    fn packed(&self) -> Option<Box<dyn AnyMachine>> {
-        Some(Box::new(packed::is_candidate(self).then(|| Packed::new(self))??))
+    fn compressed(&self) -> Option<Box<dyn AnyMachine>> {
+        Some(Box::new(compressed::is_candidate(self).then(|| Compressed::new(self))??))
     }
 }
 
-impl<M: EntityKind> AnyMachine for Packed<M> {
+impl<M: EntityKind> AnyMachine for Compressed<M> {
     fn send_orphan(
         &self,
         cluster: &Cluster<NodeMessage>,
@@ -93,11 +93,11 @@ impl<M: EntityKind> AnyMachine for Packed<M> {
         address: &BareJid,
         journal: &DeliveryJournal,
     ) -> bool {
-        M::send_orphan(&self.unpack(), cluster, to, address, journal)
+        M::send_orphan(&self.decompress(), cluster, to, address, journal)
     }
 
-    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
-        Some(self.unpack())
+    fn decompressed(&self) -> Option<Box<dyn AnyMachine>> {
+        Some(self.decompress())
     }
 }
 
