@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use muster_dev::postgres::Postgres;
@@ -28,6 +28,8 @@ const IDLE_SAMPLES: u32 = 3;
 const IDLE_WAIT_SECONDS_MAX: u32 = 60;
 /// The rooms of sleeping accounts that get a message at the end.
 const ROOMS_CHECKED_MAX: usize = 20;
+/// The time in which an added node must have received its slots.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(900);
 const POSTGRES_SETTINGS: &str = "max_connections = 300\nshared_buffers = 1GB\nmax_wal_size = 4GB\n";
 
 /// A running cluster. Dropping it kills the nodes, and then stops the database.
@@ -94,7 +96,8 @@ impl<'a> Cluster<'a> {
     /// Starts one more node, and waits until it is ready.
     pub(super) fn add_node(&mut self) -> anyhow::Result<()> {
         let address = self.nodes.add(&borrowed(&self.settings))?;
-        wait_until(|| is_ready(address).unwrap_or(false)).context("the added node is not ready")
+        wait_until(JOIN_TIME_MAX, || is_ready(address).unwrap_or(false))
+            .context("the added node is not ready")
     }
 
     /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a notification, and no phone got one before.
@@ -111,7 +114,7 @@ impl<'a> Cluster<'a> {
         }
         load.log_out()?;
         let expected = rooms * MEMBERS;
-        wait_until(|| arrived() >= expected)
+        wait_until(STALL_MAX, || arrived() >= expected)
             .with_context(|| format!("{} of {expected} notifications", arrived()))
     }
 }
@@ -175,10 +178,10 @@ fn is_ready(address: SocketAddr) -> std::io::Result<bool> {
     Ok(status.ends_with(b"200"))
 }
 
-fn wait_until(is_done: impl Fn() -> bool) -> anyhow::Result<()> {
+fn wait_until(time_max: Duration, is_done: impl Fn() -> bool) -> anyhow::Result<()> {
     let began = Instant::now();
     while !is_done() {
-        ensure!(began.elapsed() < STALL_MAX, "{} s have passed", STALL_MAX.as_secs());
+        ensure!(began.elapsed() < time_max, "{} s have passed", time_max.as_secs());
         interrupt::sleep(POLL_INTERVAL)?;
     }
     Ok(())

@@ -82,7 +82,7 @@ impl ThreadReport {
         for (key, time) in after {
             let seconds = time.saturating_sub(before.get(&key).copied().unwrap_or_default()).as_secs_f64();
             *totals.entry(key.0).or_default() += seconds;
-            threads.push(Self { process: key.0, name: key.2, seconds, percent: 0.0 });
+            threads.push(Self { process: key.0, name: key.2.replace('|', " "), seconds, percent: 0.0 });
         }
         for thread in &mut threads {
             thread.percent = 100.0 * (thread.seconds / totals[&thread.process].max(1e-9));
