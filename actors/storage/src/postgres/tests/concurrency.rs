@@ -202,6 +202,26 @@ fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() 
 }
 
 #[test]
+fn a_first_message_is_found_although_another_writer_numbers_its_archive() {
+    let server = start_server();
+    contract::run(async {
+        let store = StoreUnderTest(open(&Config { timeout_ms: 60_000, ..config(&server) }).await);
+        let client = connect(&server).await;
+        for (owner, end) in [("a@x", "COMMIT"), ("b@x", "ROLLBACK")] {
+            let key = Key::new(collection::ARCHIVE, owner);
+            let slot = slots::slot(&key);
+            let numbering =
+                format!("BEGIN; INSERT INTO archive_keys VALUES ({slot}, 7, '{owner}', 'archive')");
+            client.batch_execute(&numbering).await.unwrap();
+            let written = store.0.write(Batch::unfenced(vec![Write::Append(key.clone(), 1, vec![])]));
+            until_blocked(&client, 1).await;
+            client.batch_execute(end).await.unwrap();
+            assert_eq!((written.await, store.count(key).await), (Ok(()), 1));
+        }
+    });
+}
+
+#[test]
 fn a_removal_of_an_archive_waits_for_a_message_and_leaves_no_row() {
     let server = start_server();
     contract::run(async {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use muster_dev::postgres::Postgres;
-use muster_store::Write;
+use muster_store::{Key, Write, collection};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
@@ -66,10 +66,15 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
         for id in 0..20 {
             keeping.0.write(append(id)).await.unwrap();
         }
+        // The standby also lacks the number of this archive.
+        let archive = || Key::new(collection::ARCHIVE, "a@x");
+        keeping.write([Write::Append(archive(), 1, vec![])]).await;
         forgetting.write(put("b@x", "1")).await.unwrap();
         primary.stop(Signal::QUIT).unwrap();
         keeping.0.write(append(20)).await.unwrap();
         assert_eq!((keeping.page("a@x", all()).await.len(), keeping.0.losses()), (21, 0));
+        keeping.write([Write::Append(archive(), 2, vec![])]).await;
+        assert_eq!(keeping.count(archive()).await, 2);
         forgetting.write(put("b@x", "2")).await.unwrap();
         assert!(forgetting.losses() > 0);
     });
