@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use muster_cluster::{Encoded, Lsn};
-use muster_proto::machine::Input;
+use muster_proto::machine::{Input, SocketCopy, SocketId};
 use muster_proto::stanza::Condition;
 
 use crate::completion::DeliveryContext;
@@ -23,6 +23,8 @@ pub enum Call {
     EffectsSafe(u32),
     /// The entity was restored from a replica: repeat the pending effects of its previous owner.
     Resume,
+    /// The node of this connection has the changes that the replica lacks.
+    SocketCopy(SocketId, Box<SocketCopy>),
     /// Move to the node with this incarnation.
     Leave(u64),
     /// That node holds a replica with every change up to this one.

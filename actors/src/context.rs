@@ -8,7 +8,9 @@ use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Encoded, Fitness, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::{GroupId, Totals};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Clocks, ClusterTime, Connect, Env, SocketId, ToSocket};
+use muster_proto::machine::{
+    Clocks, ClusterTime, Connect, Env, SocketCopy, SocketId, ToSocket, UnreplicatedOutput,
+};
 use muster_proto::options::Options;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Condition;
@@ -19,6 +21,7 @@ use crate::accounts::AccountProviders;
 use crate::accounts::removal_hooks::RemovalHooks;
 use crate::call::{Call, Inspector};
 use crate::clock::now;
+use crate::completion::Completion;
 use crate::deliveries::Deliveries;
 use crate::diagnostics::Diagnostics;
 use crate::executor::Executor;
@@ -46,6 +49,18 @@ use crate::tasks::{Refresher, Tasks};
 pub trait Sockets: std::any::Any + Send + Sync {
     /// Sends a message to a connection.
     fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket);
+    /// Adds an output of the node `owner` to the copy of a connection, confirms it, and passes its stanzas on.
+    fn receive_output(
+        &self,
+        context: &Arc<NodeContext>,
+        owner: u64,
+        socket: SocketId,
+        output: UnreplicatedOutput,
+    );
+    /// The copy of a connection. Later outputs of `dead_owner` are dropped.
+    fn seal_copy(&self, socket: SocketId, dead_owner: u64) -> SocketCopy;
+    /// Keeps the copy of a closed connection while the completion is open.
+    fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion;
     /// Tells all connections that the owner of some accounts has died. `lost` has a flag for each slot.
     fn report_lost_slots(&self, lost: &Arc<Vec<bool>>);
     /// Connects to another server for the entity of its domain.

@@ -6,11 +6,13 @@ use jid::Jid;
 use muster_cluster::map::HashMap;
 use muster_proto::machine::Input;
 use muster_proto::session::Session;
+use muster_proto::stanza::Stanza;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
-use crate::completion::DeliveryContext;
+use crate::completion::{Completion, DeliveryContext};
 use crate::kinds::EntityKind;
+use crate::membership::Membership;
 use crate::message::RoutedMessage;
 use crate::poison::INPUT_DEATHS_MAX;
 
@@ -88,6 +90,23 @@ impl Deliveries {
         })
     }
 
+    /// Returns the number of a delivery without receivers. Its confirmation, or the death of the node, settles the completion.
+    /// `None`: the node is dead already.
+    pub(crate) fn expect_receipt(
+        &self,
+        membership: &Membership,
+        node: u64,
+        stanza: &Stanza,
+        completion: &Completion,
+    ) -> Option<u64> {
+        let messages = self.of(node);
+        (!membership.is_dead(node)).then(|| {
+            let routed = RoutedMessage::Fanout(stanza.clone(), Vec::new());
+            let delivery = DeliveryContext::new(completion.clone(), None);
+            messages.lock().push(InFlight { routed, delivery, since: Instant::now() })
+        })
+    }
+
     /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
     pub fn is_any_half_full(&self) -> bool {
         self.unconfirmed.read().values().any(|it| it.lock().is_half_full())
@@ -111,6 +130,11 @@ impl Deliveries {
 }
 
 impl InFlight {
+    /// Whether [`Deliveries::expect_receipt`] has made this entry.
+    pub(crate) fn is_receipt(&self) -> bool {
+        matches!(&self.routed, RoutedMessage::Fanout(_, to) if to.is_empty())
+    }
+
     /// Counts the death of the receiving node. Returns whether the message has reached its repetition limit.
     ///
     /// Only the quarantine refuses an order or the end of a connection, because neither has a sender who could repeat it.
@@ -121,6 +145,9 @@ impl InFlight {
 
     /// Splits a message to many receivers, because they may have different owners now.
     pub(crate) fn for_each_receiver(self) -> Vec<Self> {
+        if self.is_receipt() {
+            return vec![self];
+        }
         let RoutedMessage::Fanout(stanza, to) = self.routed else { return vec![self] };
         let one = |receiver: Jid| {
             let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));

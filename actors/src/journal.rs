@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jid::{BareJid, Jid};
 use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
+use muster_proto::session::unreplicated::Client;
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
 use muster_proto::store::Write;
@@ -45,6 +46,8 @@ pub struct DeliveryJournal {
     last: u32,
     /// The number of owners that have died with this entity.
     failovers: u32,
+    /// Set while the owner may defer changes.
+    pub copies: Option<Box<CopyHolders>>,
     /// For tests of upgrades. The next version has one more field.
     #[cfg(feature = "next-version")]
     #[serde(default, with = "wire::Since::<{ wire::NEXT }>")]
@@ -81,6 +84,15 @@ impl LargeJournal {
 /// No pending step has this number. The function is its own inverse.
 pub fn fanouts_of(number: u32) -> u32 {
     number ^ (1 << 31)
+}
+
+/// The connections whose nodes can have changes that the replica lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyHolders {
+    /// The node that makes these changes.
+    pub owner: u64,
+    /// The connections.
+    pub clients: Box<[Client]>,
 }
 
 /// The time at which a journal records an input.
@@ -157,6 +169,8 @@ pub struct JournalDelta {
     pub pending: Option<PendingEffects>,
     /// Numbers of effects that are safe.
     pub done: Vec<u32>,
+    /// The new value of [`DeliveryJournal::copies`].
+    pub copies: Option<Option<Box<CopyHolders>>>,
 }
 
 /// The name under which a routed stanza is numbered. A response keeps its number if a repeated query finds more results.
@@ -438,6 +452,9 @@ impl DeliveryJournal {
         {
             self.steps += 1;
         }
+        if let Some(copies) = delta.copies {
+            self.copies = copies;
+        }
         for number in delta.done {
             self.done(number);
         }
@@ -600,7 +617,7 @@ mod tests {
             owner.record(key(1, number), NOW);
             let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
             copy.apply(
-                JournalDelta { seen_earlier: vec![], seen, pending, done: std::mem::take(&mut done) },
+                JournalDelta { seen, pending, done: std::mem::take(&mut done), ..JournalDelta::default() },
                 NOW,
             );
             assert_eq!(owner, copy);

@@ -24,7 +24,7 @@ use crate::write_queue::QueueState;
 
 pub use ask::{Answer, Ask, Read, ReplyTo};
 pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
-pub use socket::{Connect, Resumption, SocketId, StanzaKey, ToSocket};
+pub use socket::{Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput};
 pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 
 /// The environment of a step: time, random numbers and settings.
@@ -139,8 +139,14 @@ pub struct Out<M: Machine> {
     pub changed: bool,
     /// Stanzas of clients were counted before the input was handled. The effects do not depend on these changes.
     pub counted: bool,
-    /// The number of changes that a failover may lose without harm.
-    pub deferrable: usize,
+    /// The number of changes of clients' features that the next owner can derive again.
+    pub derivable: usize,
+    /// The bytes of the stanzas that a client has acknowledged.
+    pub acked_bytes: usize,
+    /// No other client would get these stanzas if a failover lost the acknowledgement.
+    pub may_lose_ack: bool,
+    /// The sessions to which a former owner has delivered this input.
+    pub delivered: Vec<u64>,
     /// The machine has no replica, so the changes are not kept.
     pub is_unrecorded: bool,
     /// A former owner has begun this request of a client, and has died before its answer.
@@ -215,20 +221,16 @@ pub enum Effect<M: Machine> {
     Connect(Connect),
 }
 
-impl<M: Machine> Out<M> {
-    /// Whether the step has only changes that a failover may lose, and no effects. A later step can replicate these changes.
-    pub fn is_deferrable(&self) -> bool {
-        self.deferrable > 0 && self.deferrable == self.changes.len() && self.effects.is_empty()
-    }
-}
-
 impl<M: Machine> Default for Out<M> {
     fn default() -> Self {
         Self {
             changes: Vec::new(),
             changed: false,
             counted: false,
-            deferrable: 0,
+            derivable: 0,
+            acked_bytes: 0,
+            may_lose_ack: false,
+            delivered: Vec::new(),
             is_unrecorded: false,
             is_repeated: false,
             effects: Vec::new(),

@@ -12,7 +12,7 @@ use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
 /// The value of [`UnackedStanza::copy_group`] after another client has acknowledged the message.
-const DELIVERED_ELSEWHERE: u64 = u64::MAX;
+pub(crate) const DELIVERED_ELSEWHERE: u64 = u64::MAX;
 
 /// The capacity that the queue keeps for a client with little traffic.
 const CAPACITY_MIN: usize = 8;
@@ -28,8 +28,6 @@ const ATTACHED_BYTES_FACTOR: usize = 2;
 const QUEUES_WITH_OWN_LIMIT: usize = 4;
 /// The maximum time between acknowledgements of a peer with many unacknowledged bytes, in milliseconds.
 const PROGRESS_MILLIS: u64 = 30_000;
-/// The bytes of acknowledged stanzas that the replica of a queue may keep until the next change.
-const DEFERRED_BYTES_MAX: usize = 4 * 1024;
 
 /// The state of a managed stream. "Client" stands for any peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,15 +112,19 @@ impl UnackedStanza {
     }
 
     /// Whether the end of the session only drops the stanza. Other stanzas are delivered again or answered with an error.
-    fn ends_with_session(&self) -> bool {
-        let Self { stanza, offline_id, .. } = self;
-        let is_dropped = match stanza.kind {
-            Kind::Presence(_) | Kind::Message(MessageType::Groupchat | MessageType::Headline) => true,
-            Kind::Message(_) => stanza.facts.contains(Facts::RESULT),
-            Kind::Iq(_) => !stanza.is_request(),
-        };
-        is_dropped && *offline_id == 0 && !stanza.facts.contains(Facts::CARBON)
+    pub(crate) fn ends_with_session(&self) -> bool {
+        self.offline_id == 0 && ends_with_session(&self.stanza)
     }
+}
+
+/// Whether no other client needs a stanza that its receiver never acknowledges.
+pub(crate) fn ends_with_session(stanza: &Stanza) -> bool {
+    let is_dropped = match stanza.kind {
+        Kind::Presence(_) | Kind::Message(MessageType::Groupchat | MessageType::Headline) => true,
+        Kind::Message(_) => stanza.facts.contains(Facts::RESULT) || stanza.facts.only_chat_state(),
+        Kind::Iq(_) => !stanza.is_request(),
+    };
+    is_dropped && !stanza.facts.contains(Facts::CARBON)
 }
 
 impl SmQueue {
@@ -162,9 +164,8 @@ impl SmQueue {
 
     /// Whether a failover may lose a client's acknowledgement of the oldest `count` stanzas. The connection or the resumption
     /// repeats it. If the client never returns, no other client must get these stanzas.
-    pub(crate) fn is_ack_deferrable(&self, count: usize) -> bool {
-        self.bytes <= DEFERRED_BYTES_MAX
-            && self.queue.iter().take(count).all(UnackedStanza::ends_with_session)
+    pub(crate) fn may_lose_ack(&self, count: usize) -> bool {
+        self.queue.iter().take(count).all(UnackedStanza::ends_with_session)
     }
 
     /// Records that the stanzas of the client up to `number` are handled.
@@ -180,9 +181,12 @@ impl SmQueue {
         self.queue.push_back(queued);
     }
 
-    /// Removes acknowledged stanzas.
+    /// Removes acknowledged stanzas. A replica never gets some of them, and then only advances its count.
     pub(crate) fn trim(&mut self, h: u32) -> AckResult {
-        let count = self.newly_acked(h).unwrap_or_default();
+        let count = self.newly_acked(h).unwrap_or_else(|AckTooHigh| {
+            self.sent = h;
+            self.queue.len()
+        });
         let AckResult { mut copy_groups, mut offline_id } = AckResult::default();
         for queued in self.queue.drain(..count) {
             self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
@@ -390,13 +394,13 @@ mod tests {
     }
 
     #[test]
-    fn only_acknowledgements_of_few_stanzas_that_end_with_the_session_are_deferrable() {
+    fn only_acknowledgements_of_stanzas_that_end_with_the_session_are_deferrable() {
         let is_deferrable = |kinds: &[Kind], offline_id: u64, count: usize| {
             let mut managed = SmQueue::default();
             for stanza in kinds.iter().copied().map(Stanza::new) {
                 managed.push(UnackedStanza { stanza, at: ClusterTime(1), copy_group: 0, offline_id });
             }
-            managed.is_ack_deferrable(count)
+            managed.may_lose_ack(count)
         };
         let (presence, room) =
             (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Groupchat));
@@ -407,7 +411,6 @@ mod tests {
             assert!(is_deferrable(&kinds, 0, 3) && !is_deferrable(&kinds, 0, 4));
         }
         assert!(!is_deferrable(&[room], 1, 1), "the message is in the store");
-        assert!(!is_deferrable(&[presence; 100], 0, 1), "the replica would keep too much");
     }
 
     #[test]

@@ -128,6 +128,7 @@ impl Socket {
 
     /// Reports to the session that all earlier data is written. A managed client is asked for an acknowledgement instead.
     pub(super) fn report_written(&mut self, id: u64, ctx: &mut Context<Self>) {
+        self.hasten_acks();
         match self.stream.is_managed() {
             true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),
             true => {}

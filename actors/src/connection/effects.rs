@@ -98,6 +98,7 @@ impl Socket {
                 self.trace_received(&mut stanza);
                 self.send_event(SessionEvent::Client(stanza));
             }
+            Effect::SmEvent(SmEvent::Acked(h)) if self.delay_ack(h, ctx) => {}
             Effect::SmEvent(mut event) => {
                 if let SmEvent::Stanza(_, stanza) = &mut event {
                     self.trace_received(stanza);

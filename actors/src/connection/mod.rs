@@ -6,6 +6,7 @@ mod ack_coalescing;
 mod backlog;
 mod bearer;
 pub(crate) mod certificate_selection;
+mod copies;
 pub(crate) mod dialer;
 mod effects;
 pub mod fence;
@@ -364,12 +365,14 @@ impl Socket {
 
     /// Tells the session that this connection is gone, once.
     fn detach(&mut self, resumable: bool) {
+        self.hasten_acks();
         self.sid = None;
         self.set_login_permit(None);
         self.suspend_attempt();
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
             let gone = SessionInput::Closed { socket: self.id, resumable };
-            self.call_entity(account, gone, DeliveryContext::default());
+            let completion = self.context.sockets.retain_copy(&self.context, self.id);
+            self.call_entity(account, gone, DeliveryContext::new(completion, None));
         }
     }
 
@@ -410,8 +413,8 @@ impl Actor for Socket {
 impl Drop for Socket {
     /// Removes the connection from the registry and informs its session, whatever the cause of the end.
     fn drop(&mut self) {
-        SocketRegistry::of(&self.context).closed(self.id.number);
         self.detach(true);
+        SocketRegistry::of(&self.context).closed(self.id.number);
     }
 }
 

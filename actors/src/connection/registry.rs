@@ -2,18 +2,20 @@
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use muster_cluster::map::HashMap;
-use muster_proto::machine::{Connect, SocketId, ToSocket};
+use muster_proto::machine::{Connect, SocketCopy, SocketId, ToSocket, UnreplicatedOutput};
 use muster_proto::options::Limits;
 use muster_proto::stream::{StreamCondition, StreamError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::copies::KeptCopy;
 use super::dialer::{self, Dialer};
 use super::fence::Fence;
+use crate::completion::Completion;
 use crate::connection::{Connection, Socket};
 use crate::context::{NodeContext, Sockets};
 use crate::executor::Executor;
@@ -62,6 +64,20 @@ const BUCKETS: u64 = 64;
 struct SocketShard {
     executor: Executor,
     sockets: Mutex<HashMap<u64, Mailbox<Socket>>>,
+    /// It is locked before `sockets`.
+    copies: Mutex<HashMap<u64, Box<KeptCopy>>>,
+}
+
+/// Keeps the copy of the connection with this number.
+struct CopyGuard(Weak<NodeContext>, u64);
+
+impl Drop for CopyGuard {
+    fn drop(&mut self) {
+        let Some(context) = self.0.upgrade() else { return };
+        let registry = SocketRegistry::of(&context);
+        registry.with_copy(self.1, |kept| kept.open_reports -= 1);
+        registry.drop_unused_copy(self.1);
+    }
 }
 
 impl SocketShard {
@@ -74,8 +90,11 @@ impl SocketRegistry {
     /// A registry without connections.
     pub fn new(executors: &[Executor], limits: &Limits, fenced_time_max: Duration) -> Self {
         let idle_time_max = Duration::from_secs(limits.idle_seconds_max);
-        let shard =
-            |executor: &Executor| SocketShard { executor: executor.clone(), sockets: Mutex::default() };
+        let shard = |executor: &Executor| SocketShard {
+            executor: executor.clone(),
+            sockets: Mutex::default(),
+            copies: Mutex::default(),
+        };
         Self {
             shards: executors.iter().map(shard).collect(),
             fence: Fence::new(fenced_time_max),
@@ -134,6 +153,25 @@ impl SocketRegistry {
     pub fn closed(&self, number: u64) {
         if self.shard(number).sockets().remove(&number).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.drop_unused_copy(number);
+    }
+
+    /// Edits the copy of a connection. `None`: the connection has ended, and its session needs no copy.
+    pub(super) fn with_copy<R>(&self, number: u64, edit: impl FnOnce(&mut KeptCopy) -> R) -> Option<R> {
+        let shard = self.shard(number);
+        let mut copies = shard.copies.lock();
+        let exists = copies.contains_key(&number) || shard.sockets().contains_key(&number);
+        exists.then(|| edit(copies.entry(number).or_default()))
+    }
+
+    fn drop_unused_copy(&self, number: u64) {
+        let shard = self.shard(number);
+        let mut copies = shard.copies.lock();
+        if copies.get(&number).is_some_and(|kept| kept.open_reports == 0)
+            && !shard.sockets().contains_key(&number)
+        {
+            copies.remove(&number);
         }
     }
 
@@ -199,6 +237,38 @@ impl Sockets for SocketRegistry {
         if let Err(SocketCall::Owner(message)) = sent {
             context.undo_attach(socket, &message);
         }
+    }
+
+    fn receive_output(
+        &self,
+        context: &Arc<NodeContext>,
+        owner: u64,
+        socket: SocketId,
+        output: UnreplicatedOutput,
+    ) {
+        let now = context.now();
+        if self.with_copy(socket.number, |kept| kept.add(owner, &output, now)) == Some(false) {
+            return;
+        }
+        for (number, stanza) in output.stanzas {
+            self.send(context, socket, ToSocket::SmStanza(number, stanza));
+        }
+        if let Some((number, is_urgent)) = output.receipt {
+            context.link(owner).confirm(number, is_urgent);
+        }
+    }
+
+    fn seal_copy(&self, socket: SocketId, dead_owner: u64) -> SocketCopy {
+        self.with_copy(socket.number, |kept| kept.seal(dead_owner)).unwrap_or_default()
+    }
+
+    fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion {
+        if context.membership.is_alone() || socket.node != context.membership.me() {
+            return Completion::default();
+        }
+        self.shard(socket.number).copies.lock().entry(socket.number).or_default().open_reports += 1;
+        let guard = CopyGuard(Arc::downgrade(context), socket.number);
+        Completion::new(move || drop(guard))
     }
 
     fn report_lost_slots(&self, lost: &Arc<Vec<bool>>) {

@@ -106,6 +106,8 @@ impl Socket {
                 self.unacked.handled(handled);
             }
             ToSocket::Received(number) => self.unacked.received = self.unacked.received.max(number),
+            // The registry has taken these.
+            ToSocket::Unreplicated(_) => {}
             ToSocket::Repeat(next) => self.repeat(next, ctx),
             ToSocket::HeldBy(holder) => self.repeat_session_request(holder, ctx),
             ToSocket::ReportWritten(id) => self.report_written(id, ctx),

@@ -181,7 +181,7 @@ impl Socket {
     }
 
     /// Sends an acknowledgement of the client that the session does not confirm.
-    fn send_ack(&self, h: Option<u32>) {
+    pub(super) fn send_ack(&self, h: Option<u32>) {
         if let (Some(h), Some(sid), Some(account)) = (h, self.sid, self.stream.account()) {
             let input = Input::SmEvent { sid: sid.get(), socket: self.id, event: SmEvent::Acked(h) };
             self.call_entity(account, input, DeliveryContext::default());

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
 use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
+use muster_proto::machine::ToSocket;
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
@@ -111,8 +112,17 @@ impl NodeContext {
                 self.receive(from, number, key, routed, arrival);
             }
             NodeMessage::Batch(batch) => handle_batch(self, from, batch),
-            NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => {
-                self.sockets.send(self, socket, message);
+            NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => match message {
+                ToSocket::Unreplicated(output) => self.sockets.receive_output(self, from, socket, *output),
+                message => self.sockets.send(self, socket, message),
+            },
+            NodeMessage::RequestCopy { kind, address, socket, dead_owner } => {
+                let copy = Box::new(self.sockets.seal_copy(socket, dead_owner));
+                // The new owner repeats its request after an error.
+                drop(self.send(from, NodeMessage::SocketCopy { kind, address, socket, copy }));
+            }
+            NodeMessage::SocketCopy { kind, address, socket, copy } => {
+                self.call_if_running(kind, &address, Call::SocketCopy(socket, copy));
             }
             NodeMessage::Socket { .. } => {}
             NodeMessage::Snapshot { epoch, lsn, kind, body } => {

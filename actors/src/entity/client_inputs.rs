@@ -206,6 +206,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Handles a repeated input. The original may not be safe yet, so the duplicate is confirmed when all current work is safe.
     fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        self.flush_changes();
         match self.open_requests {
             0 => drop(self.step(ctx, delivery, |_, step| step.persist_then(vec![], |_, _| {}))),
             _ => self.duplicates.push(delivery),

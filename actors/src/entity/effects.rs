@@ -12,6 +12,7 @@ use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, Sta
 use muster_proto::stanza::{Facts, Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
+use super::socket_copies::REQUEST_RETRY;
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
@@ -19,6 +20,7 @@ use crate::context::NodeContext;
 use crate::input::is_response;
 use crate::journal::{Item, PendingEffects, fanouts_of, is_long};
 use crate::key_derivation;
+use crate::mailbox::later;
 use crate::overload::backpressure;
 use crate::storage::Retry;
 
@@ -166,7 +168,11 @@ impl<M: EntityKind> EntityActor<M> {
         let mut names = EffectNumbering::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
-            // A message to a socket needs no confirmation.
+            if let Effect::Socket(socket, ToSocket::Unreplicated(output)) = effect {
+                self.send_unreplicated(socket, output, &delivery);
+                continue;
+            }
+            // Other messages to a socket need no confirmation.
             if let Effect::Socket(socket, message) = effect {
                 self.send_keyed(socket, message, &delivery, &mut names);
                 continue;
@@ -322,23 +328,36 @@ impl<M: EntityKind> EntityActor<M> {
         self.push_query(answer, on_reply, ctx);
     }
 
-    /// Starts a machine that comes from another owner. The start waits until the node has a lease.
+    /// Starts a machine that comes from another owner. The start waits for a lease, and for the copies of its connections.
     pub(super) fn take_over(&mut self, ctx: &mut Context<Self>) {
+        self.try_take_over(ctx);
         if !matches!(self.state, State::Inherited(..)) {
             return;
         }
-        if self.context.is_fenced() {
-            ctx.run_later(RELEASE_RETRY, |owner, ctx| {
-                owner.take_over(ctx);
-                owner.after_step(ctx);
-            });
+        let is_requested = !self.context.is_fenced() && self.request_copies();
+        later(ctx, if is_requested { REQUEST_RETRY } else { RELEASE_RETRY }, |owner: &mut Self, ctx| {
+            owner.take_over(ctx);
+            owner.after_step(ctx);
+        });
+    }
+
+    /// Starts an inherited machine, unless it must wait.
+    pub(super) fn try_take_over(&mut self, ctx: &mut Context<Self>) {
+        if !matches!(self.state, State::Inherited(..))
+            || self.context.is_fenced()
+            || self.missing_copies().next().is_some()
+        {
             return;
         }
+        let recovered = self.apply_copies();
         if let State::Inherited(machine, envelopes) = std::mem::replace(&mut self.state, State::Gone) {
             self.state = State::Ready(machine);
             self.refuse_poisonous_effects();
             self.replicate();
             self.replay_pending(ctx);
+            if let Some(then) = recovered {
+                self.step(ctx, DeliveryContext::default(), |machine, step| then(machine, (), step));
+            }
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
         }
     }

@@ -11,7 +11,9 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot.
     pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        let journal = self.journal_with_writes();
+        let mut journal = self.journal_with_writes();
+        // The machine contains all deferred changes.
+        journal.copies = None;
         let is_nothing = machine.is_idle() && journal.is_empty();
         if is_nothing {
             self.replica.end::<M>(&self.context, &self.address);

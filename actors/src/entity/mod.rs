@@ -19,6 +19,7 @@ mod queries;
 mod replica;
 mod session_count;
 mod size;
+mod socket_copies;
 mod timer;
 mod trace;
 pub mod unacked_inputs;
@@ -46,7 +47,7 @@ use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
 use crate::executor::Executor;
 use crate::input;
-use crate::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
+use crate::journal::{DeliveryJournal, SILENT_SECONDS};
 use crate::kinds::{EntityInput, EntityKind, RestoreTransient};
 use crate::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::message::body::EntitySnapshot;
@@ -260,7 +261,7 @@ impl<M: EntityKind> EntityActor<M> {
             match envelope.body {
                 Call::Input(input, delivery) => self.context.refuse(input, condition, delivery),
                 Call::Leave(_) => self.report_left(),
-                Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume => {}
+                Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume | Call::SocketCopy(..) => {}
                 Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
                 Call::Inspect(_)
                 | Call::Discard
@@ -282,6 +283,7 @@ impl<M: EntityKind> EntityActor<M> {
             Call::InputSafe(sid) => self.on_input_safe(sid, ctx),
             Call::EffectsSafe(number) => self.on_effects_safe(number, ctx),
             Call::Resume => self.take_over(ctx),
+            Call::SocketCopy(..) => {}
             Call::Leave(_) if matches!(self.state, State::Gone) => {
                 self.report_left();
             }
@@ -303,6 +305,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.release(ctx);
             }
             Call::Replicate => {
+                self.check_copy_holders(ctx);
                 self.replicate();
                 self.release(ctx);
             }
@@ -356,6 +359,7 @@ impl<M: EntityKind> EntityActor<M> {
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
+        let delivered = self.delivered_before(&delivery);
         let observation = self.observe(Some(&input));
         let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
             for done in done.into_iter().flatten() {
@@ -365,7 +369,7 @@ impl<M: EntityKind> EntityActor<M> {
             // nothing may be left to count.
             step.out.counted = std::mem::take(&mut step.out.changed);
             input::abort_if_marked(M::NAME, &input);
-            step.env.queue = queue;
+            (step.env.queue, step.out.delivered) = (queue, delivered);
             handle(machine, input, step);
         });
         if let (false, Some(request)) = (stepped, request) {
@@ -414,23 +418,8 @@ impl<M: EntityKind> EntityActor<M> {
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
         forget_refused(&mut self.journal, &mut delivery, &out.effects, &context);
-        if out.is_deferrable() && self.replica.is_complete() {
-            self.replica.defer(std::mem::take(&mut out.changes));
-            out.changed = false;
-        }
-        let mut delta = JournalDelta::default();
-        if out.changed && !context.membership.is_alone() {
-            let seen = client_requests::journal_key(&delivery, &out.effects);
-            if let Some(key) = seen {
-                self.journal.record(key, context.store_outage.journal_time(now).with_fanout(M::FANS_OUT));
-                self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
-            }
-            let pending = self.journal.add_pending(&out.effects, now);
-            delta = JournalDelta { seen, pending, ..JournalDelta::default() };
-        }
-        let pending = delta.pending.as_ref().map(|pending| pending.number);
+        let (lsn, pending) = self.record_step(&mut out, &delivery, now, ctx);
         let commits = out.changed || out.counted;
-        let lsn = if commits { self.append(out.changes, delta, ctx) } else { self.replica.appended() };
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
         }
@@ -529,6 +518,11 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
     fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match &mut self.state {
             State::Loading(envelopes) => return envelopes.push_back(envelope),
+            State::Inherited(_, envelopes) if matches!(envelope.body, Call::SocketCopy(..)) => {
+                envelopes.push_front(envelope);
+                self.try_take_over(ctx);
+                return self.after_step(ctx);
+            }
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }

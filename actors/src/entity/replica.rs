@@ -4,13 +4,18 @@ use std::time::Duration;
 
 use actix::Context;
 use muster_cluster::Lsn;
+use muster_proto::machine::{ClusterTime, Out};
+use tokio::time::Instant;
 
-use super::{EntityActor, EntityKind, State};
-use crate::journal::JournalDelta;
+use super::{EntityActor, EntityKind, State, client_requests};
+use crate::completion::DeliveryContext;
+use crate::journal::{JournalDelta, SILENT_SECONDS};
 use crate::mailbox::later;
 
 /// Settled effects are reported to the backup with the next change, or after this time.
 const DONE_WAIT: Duration = Duration::from_secs(1);
+/// The backup learns of many acknowledged stanzas with the next change, or after this time.
+const STALE_WAIT: Duration = Duration::from_secs(3);
 /// A batch is sent with the next confirmation of the backup, or after this time. A full link can drop a confirmation.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 
@@ -25,13 +30,39 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Replicates the changes of a step. Returns the number that its effects wait for.
-    pub(super) fn append(
+    /// Records a step in the journal, and replicates or defers its changes. Returns the number that its effects wait for,
+    /// and their number in the journal.
+    pub(super) fn record_step(
         &mut self,
-        changes: Vec<M::Change>,
-        delta: JournalDelta,
+        out: &mut Out<M>,
+        delivery: &DeliveryContext,
+        now: ClusterTime,
         ctx: &mut Context<Self>,
-    ) -> Lsn {
+    ) -> (Lsn, Option<u32>) {
+        let (mut delta, appended) = (JournalDelta::default(), self.replica.appended());
+        if out.changed && !self.context.membership.is_alone() {
+            delta.seen = client_requests::journal_key(delivery, &out.effects);
+            if let Some(key) = delta.seen {
+                self.journal
+                    .record(key, self.context.store_outage.journal_time(now).with_fanout(M::FANS_OUT));
+                self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
+            }
+            delta.pending = self.journal.add_pending(&out.effects, now);
+        }
+        let was_stale = self.replica.is_stale();
+        if !(out.changed || out.counted) || self.defer_step(out, delivery, delta.seen).is_some() {
+            if !was_stale && self.replica.is_stale() {
+                Self::flush_later(ctx, STALE_WAIT, |owner| owner.replica.is_stale());
+            }
+            return (appended, None);
+        }
+        delta.copies = self.update_copy_holders();
+        let pending = delta.pending.as_ref().map(|pending| pending.number);
+        (self.append(std::mem::take(&mut out.changes), delta, ctx), pending)
+    }
+
+    /// Replicates the changes of a step. Returns the number that its effects wait for.
+    fn append(&mut self, changes: Vec<M::Change>, delta: JournalDelta, ctx: &mut Context<Self>) -> Lsn {
         if M::FANS_OUT {
             self.count_growth(&changes, &delta);
         }
@@ -52,7 +83,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    fn flush_changes(&mut self) {
+    /// Sends all unsent changes.
+    pub(super) fn flush_changes(&mut self) {
         let State::Ready(machine) = &self.state else { return };
         let state = (&self.address, machine.as_ref(), &self.journal);
         self.replica.flush(&self.context, self.slot, state);
@@ -61,8 +93,11 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends the unsent changes after `wait`, if `is_due` holds then.
     fn flush_later(ctx: &mut Context<Self>, wait: Duration, is_due: fn(&Self) -> bool) {
         later(ctx, wait, move |owner: &mut Self, ctx: &mut Context<Self>| {
-            if matches!(owner.state, State::Ready(_)) && is_due(owner) {
-                owner.flush_changes();
+            if let State::Ready(machine) = &owner.state
+                && is_due(owner)
+            {
+                let state = (&owner.address, machine.as_ref(), &owner.journal);
+                owner.replica.flush_done(&owner.context, owner.slot, state);
                 // If the backup is unreachable, the changes can be committed without it.
                 owner.release(ctx);
                 owner.after_step(ctx);

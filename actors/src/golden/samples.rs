@@ -157,6 +157,7 @@ fn delta() -> JournalDelta {
         seen: key(),
         pending: Some(PendingEffects { number: 9, items: items(), deaths: 0 }),
         done: vec![7, 8],
+        copies: Some(Some(Box::new(crate::journal::CopyHolders { owner: 3, clients: [(1, SOCKET)].into() }))),
     }
 }
 
@@ -386,6 +387,13 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::SlowDown(8),
         ToSocket::Received(9),
         ToSocket::KeyedStanza(machine::StanzaKey { source: 10, number: 11, failovers: 1 }, iq()),
+        ToSocket::Unreplicated(Box::new(machine::UnreplicatedOutput {
+            replicated: 9,
+            receipt: Some((300, true)),
+            key: Some((10, 11)),
+            stanzas: vec![(4, iq())],
+            handled: Some(2),
+        })),
     ]
 }
 
@@ -505,6 +513,18 @@ fn without_body() -> Vec<NodeMessage> {
         NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], is_requested: true },
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
+        NodeMessage::RequestCopy { kind, address: address(), socket: SOCKET, dead_owner: 3 },
+        NodeMessage::SocketCopy {
+            kind,
+            address: address(),
+            socket: SOCKET,
+            copy: Box::new(machine::SocketCopy {
+                keys: vec![(10, 11)],
+                stanzas: [(4, AT, iq())].into(),
+                acked: Some(3),
+                handled: Some(2),
+            }),
+        },
         NodeMessage::WriteQueue(QueueState::Full),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::RequestSlots { epoch, role, slots: vec![2] },

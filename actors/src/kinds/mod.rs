@@ -17,8 +17,9 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Env, Input, Machine, Step};
+use muster_proto::machine::{ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput};
 use muster_proto::options::Options;
+use muster_proto::session::unreplicated::Client;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +70,27 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         None
     }
 
+    /// The clients whose nodes can keep a [`SocketCopy`]. Only a kind with such clients needs the next three methods.
+    fn managed_clients(&self) -> impl Iterator<Item = Client> {
+        std::iter::empty()
+    }
+
+    /// Divides the changes of a step among the nodes of these clients. `None`: the backup node needs the changes now.
+    fn unreplicated_outputs(&self, _: &Out<Self>, _: &[Client]) -> Option<Vec<(Client, UnreplicatedOutput)>> {
+        None
+    }
+
+    /// Adds a change to those that the replica lacks. Returns the bytes of the stanzas that the replica no longer needs.
+    fn defer_change(&self, deferred: &mut Vec<Self::Change>, change: Self::Change) -> usize {
+        deferred.push(change);
+        0
+    }
+
+    /// Completes a replica with the copy of each session. Returns the work for a later step.
+    fn recover(&mut self, _copies: Vec<(u64, Option<SocketCopy>)>, _: &Features) -> Then<Self, ()> {
+        Box::new(|_, (), _| {})
+    }
+
     /// Whether the machine has been created. A room needs its name for that.
     fn exists(&self) -> bool {
         true
@@ -117,6 +139,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// Whether the address is that of an account that does not exist, for traces.
     fn is_unknown_account(&self) -> bool {
         false
+    }
+
+    /// The numbers of the sessions of all clients, also of those without a connection.
+    fn session_ids(&self) -> impl Iterator<Item = u64> {
+        std::iter::empty()
     }
 
     /// Whether a connection has the session of that number here.

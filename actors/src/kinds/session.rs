@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Env, Machine, Step};
+use muster_proto::machine::{ClusterTime, Env, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput};
 use muster_proto::options::Options;
+use muster_proto::session::unreplicated::Client;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::Stanza;
 
@@ -40,6 +41,26 @@ impl EntityKind for Session {
         Some(size_of::<Change>() + content)
     }
 
+    fn managed_clients(&self) -> impl Iterator<Item = Client> {
+        Self::managed_clients(self)
+    }
+
+    fn unreplicated_outputs(
+        &self,
+        out: &Out<Self>,
+        clients: &[Client],
+    ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
+        Self::unreplicated_outputs(self, out, clients)
+    }
+
+    fn defer_change(&self, deferred: &mut Vec<Change>, change: Change) -> usize {
+        Self::defer_change(self, deferred, change)
+    }
+
+    fn recover(&mut self, copies: Vec<(u64, Option<SocketCopy>)>, features: &Features) -> Then<Self, ()> {
+        Self::recover(self, copies, features)
+    }
+
     fn sessions(&self) -> usize {
         self.resources.len()
     }
@@ -66,6 +87,10 @@ impl EntityKind for Session {
 
     fn is_unknown_account(&self) -> bool {
         !self.exists
+    }
+
+    fn session_ids(&self) -> impl Iterator<Item = u64> {
+        self.resources.iter().map(|client| client.sid)
     }
 
     fn has_connection(&self, sid: u64) -> bool {

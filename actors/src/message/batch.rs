@@ -79,6 +79,7 @@ fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
         ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) | ToSocket::KeyedStanza(_, stanza) => {
             Some(stanza)
         }
+        ToSocket::Unreplicated(output) => output.stanzas.last_mut().map(|(_, stanza)| stanza),
         _ => None,
     }
 }
@@ -96,6 +97,9 @@ impl Batch {
     pub(super) fn bytes_of(message: &mut NodeMessage) -> Option<usize> {
         match message {
             NodeMessage::Socket { message: ToSocket::Ack(_) | ToSocket::Handled(_), .. } => Some(0),
+            NodeMessage::Socket { message: ToSocket::Unreplicated(output), .. } => {
+                Some(output.stanzas.iter().map(|(_, stanza)| stanza.bytes()).sum())
+            }
             NodeMessage::Socket { message, .. } => stanza_of(message).map(|stanza| stanza.bytes()),
             NodeMessage::Delivery {
                 attempt: Attempt::First,

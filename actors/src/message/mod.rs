@@ -7,7 +7,8 @@ mod markup;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Message, Role, SendError};
-use muster_proto::machine::{Arrival, Input, SocketId, ToSocket};
+use muster_proto::machine::{Arrival, Input, SocketCopy, SocketId, ToSocket};
+use muster_proto::options::Options;
 use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
 use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
@@ -158,6 +159,28 @@ pub enum NodeMessage {
     WriteQueue(QueueState),
     /// The sender has taken over slots whose replicas may have been incomplete.
     LostState(LostState),
+    /// The sender has taken over an entity, and needs the copy that the receiver keeps for a connection.
+    RequestCopy {
+        /// The kind of the entity.
+        kind: KindId,
+        /// Its address.
+        address: BareJid,
+        /// The connection.
+        socket: SocketId,
+        /// The previous owner.
+        dead_owner: u64,
+    },
+    /// The answer to [`Self::RequestCopy`].
+    SocketCopy {
+        /// The kind of the entity.
+        kind: KindId,
+        /// Its address.
+        address: BareJid,
+        /// The connection.
+        socket: SocketId,
+        /// The copy.
+        copy: Box<SocketCopy>,
+    },
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
@@ -251,7 +274,7 @@ impl NodeMessage {
             Self::Handover { .. } | Self::Orphan { .. } | Self::DropReplica { .. } => Some(0),
             Self::Socket { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => None,
             Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
-            Self::Request(_) => None,
+            Self::Request(_) | Self::RequestCopy { .. } | Self::SocketCopy { .. } => None,
             // Each message of a batch has its own epoch.
             Self::Batch(_) => None,
             #[cfg(feature = "next-version")]
@@ -260,13 +283,16 @@ impl NodeMessage {
     }
 }
 
-/// Whether the stanza is of a kind that an entity keeps in its journal and sends to many receivers.
-fn is_broadcast(stanza: &Stanza) -> bool {
-    match stanza.kind {
+/// Whether an entity of this cluster keeps the stanza in its journal. Otherwise its confirmation opens the window of a connection.
+pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
+    let Some(from) = &stanza.from else { return false };
+    let is_for_many = match stanza.kind {
         Kind::Presence(_) => true,
-        Kind::Message(MessageType::Groupchat | MessageType::Headline) => !stanza.facts.only_chat_state(),
+        Kind::Message(MessageType::Groupchat) => !stanza.facts.only_chat_state(),
+        Kind::Message(MessageType::Headline) => !from.is_full(),
         _ => false,
-    }
+    };
+    is_for_many && options.host(from.domain().as_str()).is_some()
 }
 
 /// The message that was not sent, and the reason as a condition of XMPP.
@@ -309,11 +335,13 @@ impl RoutedMessage {
     }
 
     /// Whether a client usually waits for the confirmation. Otherwise only the journal of the sending entity does.
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self, options: &Options) -> bool {
         match self {
-            Self::Input(_, _, Input::Stanza(stanza)) => !matches!(stanza.kind, Kind::Presence(_)),
+            Self::Input(_, _, Input::Stanza(stanza)) => {
+                stanza.kind == Kind::Message(MessageType::Groupchat) || !is_broadcast(stanza, options)
+            }
             Self::Input(..) => true,
-            Self::Fanout(stanza, _) => !is_broadcast(stanza),
+            Self::Fanout(stanza, _) => !is_broadcast(stanza, options),
         }
     }
 

@@ -8,4 +8,4 @@ mod backup;
 mod encoding;
 pub mod repair;
 pub mod sender;
-mod unsent;
+pub(crate) mod unsent;

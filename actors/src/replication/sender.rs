@@ -103,14 +103,11 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.appended()
     }
 
-    /// Whether the backup has confirmed its snapshot. Only then can changes wait for a later frame.
-    pub fn is_complete(&self) -> bool {
+    /// The place for deferred changes. `None`: it is full, or the backup has not confirmed its snapshot.
+    pub(crate) fn room_to_defer(&mut self) -> Option<&mut Unsent<C>> {
         self.is_complete
-    }
-
-    /// Keeps changes for the next frame. No effect waits for them, and the death of this node loses them.
-    pub fn defer(&mut self, changes: Vec<C>) {
-        self.unsent.get_or_insert_default().defer(changes);
+            .then(|| &mut **self.unsent.get_or_insert_default())
+            .filter(|unsent| !unsent.is_full())
     }
 
     /// Notes for the next frame that the pending effects of that number are safe.
@@ -132,13 +129,13 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// Numbers the deferred changes and `count` further ones. Returns the last number.
     fn extend_log(&mut self, count: usize) -> Lsn {
-        let deferred = self.unsent.as_mut().map_or(0, |unsent| std::mem::take(&mut unsent.deferred));
+        let deferred = self.unsent.as_mut().map_or(0, |unsent| unsent.count_deferred());
         self.log.append(u64::try_from(deferred + count).unwrap_or(u64::MAX))
     }
 
     /// Moves the changes of a step to the batch, if they may wait there. Pending effects can be large, so they never wait.
     fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &JournalDelta) -> bool {
-        if !self.is_complete || delta.pending.is_some() {
+        if !self.is_complete || delta.pending.is_some() || delta.copies.is_some() {
             return false;
         }
         let bytes: Option<usize> = changes.iter().map(M::batch_bytes).sum();
@@ -206,6 +203,30 @@ impl<C: Serialize> ReplicaSender<C> {
             (lsn, vec![], JournalDelta::default()),
             self.log.committed(),
         );
+    }
+
+    /// Reports safe effects. Deferred changes stay, so the backup need not answer.
+    pub fn flush_done<M: EntityKind<Change = C>>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: u16,
+        state: MachineRef<'_, M>,
+    ) {
+        let Some(mut deferred) = self.unsent.take_if(|unsent| unsent.can_wait()) else {
+            return self.flush(context, slot, state);
+        };
+        self.unsent.get_or_insert_default().done = std::mem::take(&mut deferred.done);
+        self.flush(context, slot, state);
+        // Otherwise the next snapshot contains the changes.
+        if self.is_complete {
+            deferred.done = self.unsent.take().map(|unsent| unsent.done).unwrap_or_default();
+            self.unsent = Some(deferred);
+        }
+    }
+
+    /// Whether the replica keeps too many acknowledged stanzas.
+    pub fn is_stale(&self) -> bool {
+        self.unsent.as_ref().is_some_and(|unsent| unsent.is_stale())
     }
 
     /// Sends changes to the backup. A node of an older version that does not know them gets a snapshot instead.

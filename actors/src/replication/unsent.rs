@@ -1,6 +1,6 @@
 //! Changes that the owner has applied, and that the next frame to the backup will carry.
 //!
-//! A *deferred* change has no effect that waits for it. A *batch* has the steps that ran while an earlier frame was unconfirmed.
+//! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that ran while an earlier frame was unconfirmed.
 //! Their effects wait for the backup as usual (group commit).
 
 use crate::completion::IdempotencyKey;
@@ -8,33 +8,76 @@ use crate::journal::JournalDelta;
 
 /// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
+/// The number of deferred inputs. The owner and the nodes of the sockets keep a key for each.
+const DEFERRED_INPUTS_MAX: usize = 64;
+/// The size of all changes that were deferred since the last frame, in bytes.
+pub(crate) const DEFERRED_BYTES_MAX: usize = 256 * 1024;
+/// The bytes of acknowledged stanzas that a replica may keep for longer than a moment.
+const STALE_BYTES_MAX: usize = 4 * 1024;
 
 /// The unsent changes of one entity. `C` is the change type of its machine.
-pub(super) struct Unsent<C> {
-    /// All changes, oldest first.
+pub(crate) struct Unsent<C> {
+    /// The changes that the log has counted, oldest first.
     changes: Vec<C>,
-    /// The inputs that the steps of the batch have handled.
+    /// The inputs that these steps have handled.
     seen: Vec<IdempotencyKey>,
     batch_bytes: usize,
-    /// The number of deferred changes that the log has not counted yet.
-    pub(super) deferred: usize,
+    /// The later changes.
+    deferred: Vec<C>,
+    deferred_bytes: usize,
+    /// The bytes of acknowledged stanzas at the replica.
+    stale_bytes: usize,
     /// Numbers of pending effects that are safe.
     pub(super) done: Vec<u32>,
 }
 
 impl<C> Default for Unsent<C> {
     fn default() -> Self {
-        Self { changes: vec![], seen: vec![], batch_bytes: 0, deferred: 0, done: vec![] }
+        Self {
+            changes: vec![],
+            seen: vec![],
+            batch_bytes: 0,
+            deferred: vec![],
+            deferred_bytes: 0,
+            stale_bytes: 0,
+            done: vec![],
+        }
     }
 }
 
 impl<C> Unsent<C> {
-    /// Adds changes for which no effect waits.
-    pub(super) fn defer(&mut self, changes: Vec<C>) {
-        self.deferred += changes.len();
-        // An idle entity keeps these changes, so spare capacity would stay too.
-        self.changes.reserve_exact(changes.len());
-        self.changes.extend(changes);
+    /// Defers a step whose changes have so many bytes. `add` adds them, and returns the bytes that become stale at the replica.
+    pub(crate) fn defer(
+        &mut self,
+        seen: Option<IdempotencyKey>,
+        bytes: usize,
+        add: impl FnOnce(&mut Vec<C>) -> usize,
+    ) {
+        self.seen.extend(seen);
+        self.deferred_bytes += bytes;
+        self.stale_bytes += add(&mut self.deferred);
+    }
+
+    /// Whether the deferred changes have reached a limit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.seen.len() >= DEFERRED_INPUTS_MAX || self.deferred_bytes >= DEFERRED_BYTES_MAX
+    }
+
+    /// Whether the replica keeps too many acknowledged stanzas.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stale_bytes > STALE_BYTES_MAX
+    }
+
+    /// Whether there are deferred changes, and nothing needs them now.
+    pub(super) fn can_wait(&self) -> bool {
+        !self.deferred.is_empty() && self.changes.is_empty() && !self.has_batch() && !self.is_stale()
+    }
+
+    /// Puts the deferred changes into the next frame, and returns their number.
+    pub(super) fn count_deferred(&mut self) -> usize {
+        let count = self.deferred.len();
+        self.changes.append(&mut self.deferred);
+        count
     }
 
     /// Moves the changes of a step to the batch, if their bytes fit. Returns whether they fit.
@@ -73,7 +116,11 @@ mod tests {
     fn one_frame_has_all_changes_in_order_and_the_keys_of_all_steps() {
         let keys = [1, 2, 3].map(IdempotencyKey::single);
         let mut unsent = Unsent::<u8>::default();
-        unsent.defer(vec![1]);
+        unsent.defer(None, 1, |deferred| {
+            deferred.push(1);
+            0
+        });
+        assert_eq!(unsent.count_deferred(), 1);
         unsent.done.push(7);
         assert!(!unsent.has_batch());
         assert!(unsent.batch(&mut vec![2, 3], Some(keys[0]), 1) && unsent.has_batch());

@@ -164,7 +164,7 @@ impl NodeContext {
         arrival: Option<Box<Arrival>>,
     ) {
         let context = self.clone();
-        let is_urgent = routed.is_awaited() || arrival.is_some();
+        let is_urgent = routed.is_awaited(&self.options) || arrival.is_some();
         let completion = Completion::new(move || context.link(from).confirm(number, is_urgent));
         self.route_message(
             routed,
@@ -228,6 +228,7 @@ impl NodeContext {
             }
             self.membership.set_table(new.clone());
             for InFlight { routed, delivery, .. } in elsewhere {
+                // A receipt has no owner. It is settled after the lock is released.
                 let Some(owner) = owner_of(&routed, &self.kinds, new) else {
                     refused.push((routed, delivery));
                     continue;

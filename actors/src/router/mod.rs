@@ -321,6 +321,7 @@ impl NodeContext {
             _ => return,
         };
         let gone = Input::Closed { socket, resumable: true };
-        self.call_in(self.kind_at(&account), &account, Call::Input(gone, DeliveryContext::default()));
+        let delivery = DeliveryContext::new(self.sockets.retain_copy(self, socket), None);
+        self.call_in(self.kind_at(&account), &account, Call::Input(gone, delivery));
     }
 }

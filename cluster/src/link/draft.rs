@@ -13,7 +13,7 @@ use crate::Message;
 use crate::wire::codec;
 
 /// The longest time for which content that is not urgent waits for other traffic.
-const DELAY_MAX: Duration = Duration::from_millis(20);
+const DELAY_MAX: Duration = Duration::from_millis(200);
 /// After a large message, the buffer for encoding shrinks to this size, in bytes.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
 
@@ -61,7 +61,7 @@ impl DraftLink<'_> {
         self.outbox.announce_draft();
     }
 
-    /// Makes the lane force a [`Draft::flush`] within 20 ms.
+    /// Makes the lane force a [`Draft::flush`] within 200 ms.
     pub fn flush_later(&self) {
         self.delayed.notify_one();
     }

@@ -317,6 +317,11 @@ impl Features {
         found.map(|(_, hooks)| *hooks).unwrap_or_default()
     }
 
+    /// Whether the client has declared itself inactive.
+    pub(crate) fn is_inactive(&self, client: &Resource) -> bool {
+        self.hooks.inactive.iter().any(|is_inactive| is_inactive(client))
+    }
+
     /// Whether the account has a client that is connected, active, and not `away`.
     pub fn is_in_use(&self, session: &Session) -> bool {
         let is_here = |presence: &Stanza| {
@@ -325,7 +330,7 @@ impl Features {
         };
         session.resources.iter().any(|client| {
             client.managed.as_ref().is_none_or(|managed| managed.is_attached())
-                && !self.hooks.inactive.iter().any(|is_inactive| is_inactive(client))
+                && !self.is_inactive(client)
                 && client.presence.as_ref().is_some_and(is_here)
         })
     }

@@ -1,8 +1,11 @@
 //! Connections, and the messages that entities send to them.
 
+use std::collections::VecDeque;
+
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use super::ClusterTime;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::StreamError;
 
@@ -80,9 +83,39 @@ pub enum ToSocket {
     Received(u64),
     /// Write this stanza, unless a former owner has sent it. The actor of an entity makes this message from [`Self::Stanza`].
     KeyedStanza(StanzaKey, Stanza),
+    /// The node of the connection adds this output to its [`SocketCopy`], and passes the stanzas on as [`Self::SmStanza`].
+    Unreplicated(Box<UnreplicatedOutput>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
+}
+
+/// The changes of one step for one managed client, which the backup node lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreplicatedOutput {
+    /// The number of the last change that the backup node has. A new value shows that it has all earlier outputs.
+    pub replicated: u64,
+    /// The number of a delivery that the node must confirm, and whether a client waits for that.
+    pub receipt: Option<(u64, bool)>,
+    /// The source and the number of the idempotency key for the stanzas.
+    pub key: Option<(u64, u32)>,
+    /// The stanzas with their numbers, in order.
+    pub stanzas: Vec<(u32, Stanza)>,
+    /// The new number of handled stanzas of the client.
+    pub handled: Option<u32>,
+}
+
+/// The state of a managed stream that the node of its connection keeps for the session's next owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SocketCopy {
+    /// Each [`UnreplicatedOutput::key`], oldest first.
+    pub keys: Vec<(u64, u32)>,
+    /// The unacknowledged stanzas of these outputs, with their numbers and the times of their arrival.
+    pub stanzas: VecDeque<(u32, ClusterTime, Stanza)>,
+    /// The client has acknowledged the stanzas up to this number.
+    pub acked: Option<u32>,
+    /// The highest [`UnreplicatedOutput::handled`].
+    pub handled: Option<u32>,
 }
 
 /// Identifies a stanza that the next owner can derive again from a repeated input.

@@ -7,6 +7,7 @@ use crate::classify::classify;
 use crate::hooks::{AddressKind, Cx, Delivery, Event, Filter, Responder, Verdict};
 use crate::machine::{Machine, Step, store_error};
 use crate::ns;
+use crate::sm_queue::ends_with_session;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue::{self, QueueState};
 
@@ -280,6 +281,10 @@ impl Session {
 
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
     pub fn deliver(&mut self, sid: u64, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        if step.out.delivered.contains(&sid) && self.transient.delivery.id == 0 && ends_with_session(&stanza)
+        {
+            return;
+        }
         let Some(is_hidden) = self.resource(sid).map(|client| is_hidden_from(&mut stanza, &client.jid))
         else {
             return;

@@ -33,6 +33,7 @@ pub mod subscription_repair;
 mod transient;
 mod unacked;
 mod unloaded;
+pub mod unreplicated;
 pub mod verifiers;
 
 use std::collections::BTreeMap;
@@ -170,6 +171,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
         StateKind::of::<strangers::OfflineSenders>(),
+        StateKind::of::<unreplicated::StalePresence>(),
         StateKind::of::<verifiers::KeptVerifier>(),
         StateKind::of::<Generation>(),
         StateKind::of::<Nodes>(),
@@ -274,6 +276,7 @@ impl Machine for Session {
             Input::Order(Order::Steps(_)) => {}
         }
         self.transient.is_just_loaded = false;
+        step.out.delivered.clear();
         if !is_stanza_of_client {
             self.release_deferred(step);
         }

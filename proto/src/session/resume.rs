@@ -31,6 +31,9 @@ impl Session {
         match (&resource.managed, event) {
             (_, SmEvent::Active(is_active)) => {
                 self.notify_features(Some(sid), &Event::ClientState(is_active), step);
+                if is_active {
+                    self.refresh_presence(sid, step);
+                }
             }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
@@ -129,10 +132,11 @@ impl Session {
             Ok(0) => {}
             Ok(count) => {
                 // A deadline of a feature can depend on the acknowledgement, for example that of a push notification.
-                let is_deferrable = !step.out.is_unrecorded
-                    && managed.is_ack_deferrable(count)
-                    && self.resource(sid).is_some_and(|client| client.features.next_timer().is_none());
-                step.out.deferrable += usize::from(is_deferrable);
+                if !step.out.is_unrecorded {
+                    step.out.acked_bytes = managed.queue.iter().take(count).map(|it| it.stanza.bytes()).sum();
+                    step.out.may_lose_ack = managed.may_lose_ack(count)
+                        && self.resource(sid).is_some_and(|client| client.features.next_timer().is_none());
+                }
                 let confirmed = self.offline.confirmed;
                 self.commit(Change::Acked(sid, h), step);
                 self.continue_delivery(confirmed, step);
@@ -189,6 +193,7 @@ impl Session {
         self.replay(sid, step);
         self.continue_delivery(confirmed, step);
         self.notify_features(Some(sid), &Event::Resumed, step);
+        self.refresh_presence(sid, step);
     }
 
     /// Confirms the resumption, and then sends all unacknowledged stanzas in order.

@@ -13,6 +13,7 @@ mod passes;
 mod pubsub;
 mod replication;
 mod sleep;
+mod socket_copies;
 
 use std::time::Duration;
 

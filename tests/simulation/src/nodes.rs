@@ -142,6 +142,11 @@ impl Nodes {
     /// # Panics
     /// It runs already, or is misconfigured.
     pub fn start(&self, place: HostId) {
+        self.start_in_zone(place, "");
+    }
+
+    /// As [`Self::start`], in this zone.
+    pub(crate) fn start_in_zone(&self, place: HostId, zone: &str) {
         let mut all = self.0.borrow_mut();
         assert!(all.nodes[place].run.is_none(), "it runs already");
         if all.setting.two_versions {
@@ -168,8 +173,13 @@ impl Nodes {
         let guard = local.enter();
         let outside = enter(&environment);
         let (limits, roles) = (all.setting.limits.clone(), all.nodes[place].roles);
-        let config =
-            Config { limits, roles, messages: version, ..Config::stand_alone(environment::name(place)) };
+        let config = Config {
+            limits,
+            roles,
+            zone: zone.into(),
+            messages: version,
+            ..Config::stand_alone(environment::name(place))
+        };
         // Clones of the options share the settings of administrators; real nodes do not.
         let options = Options {
             registries: Registries::new(all.setting.options.domains.clone()),

@@ -283,7 +283,7 @@ impl Machines {
             ToSocket::ReportWritten(_) if self.lines[number].stream.needs_ack_request() => {
                 self.feed(number, Input::Timeout(Timeout::Ack));
             }
-            ToSocket::ReportWritten(_) | ToSocket::SlowDown(_) => {}
+            ToSocket::ReportWritten(_) | ToSocket::SlowDown(_) | ToSocket::Unreplicated(_) => {}
             ToSocket::Bound { jid, inline, .. } => self.feed(number, Input::Bound(jid, inline)),
             // Seen where they are asked for, and below.
             ToSocket::Refused(_) | ToSocket::Handled(_) | ToSocket::Received(_) => {}

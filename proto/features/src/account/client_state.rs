@@ -2,6 +2,7 @@
 //!
 //! While a client is inactive, stanzas that can wait are held back in order, and chat states are dropped. The next urgent
 //! stanza wakes the phone anyway, so the held stanzas precede it. They are replicated state of the client.
+//! A failover can lose the newest available presence of contacts, which the session then requests again.
 
 use minidom::Element;
 use muster_proto::classify::{Urgency, classify};
@@ -136,6 +137,7 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     match classify(stanza).urgency(cx.session) {
         Urgency::Never => Verdict::Drop,
         Urgency::Later if can_delay(cx, sid, stanza) => {
+            cx.step.out.derivable += usize::from(cx.session.can_probe_for(sid, stanza, cx.step));
             change_delayed(cx, sid, Some(stanza.clone()));
             Verdict::Drop
         }

@@ -14,7 +14,7 @@ fn owned_by(scene: &FaultTargets, owner: usize, domain: &str) -> Vec<String> {
     let is_there = |local: &String| {
         let ring =
             scene.nodes.ask(0, |system| system.ring(&format!("{local}@{domain}").parse().unwrap())).unwrap();
-        [ring.owner, ring.backup] == [owner, 1].map(|place| Some(name(place).to_string()))
+        [ring.owner, ring.preference.get(1).cloned()] == [owner, 1].map(|place| Some(name(place).to_string()))
     };
     (0..ACCOUNTS).map(|number| format!("u{number}")).filter(is_there).collect()
 }

@@ -1,0 +1,174 @@
+//! The second copy of a session's deferred changes, on the node of its connection. The owner limits their number and size.
+//!
+//! A copy outlives its socket until the session has replicated the end of the connection.
+
+use std::time::Duration;
+
+use actix::Context;
+use muster_cluster::clock;
+use muster_proto::machine::{ClusterTime, SocketCopy, UnreplicatedOutput};
+use muster_proto::options::Limits;
+use muster_proto::sm_queue::is_ahead;
+
+use super::Socket;
+use super::registry::SocketRegistry;
+use crate::mailbox::later;
+
+/// How long a socket keeps an acknowledgement that only frees memory at the session.
+const ACK_DELAY_MAX: Duration = Duration::from_secs(5);
+/// Such an acknowledgement covers at most the limits of the session's queue, divided by this number.
+const QUEUE_DIVISOR: usize = 16;
+/// It also covers at most so many bytes.
+const ACK_BYTES_MAX: usize = 32 * 1024;
+
+/// The copy of one connection.
+#[derive(Default)]
+pub(super) struct KeptCopy {
+    copy: SocketCopy,
+    /// See [`UnreplicatedOutput::replicated`].
+    replicated: u64,
+    /// The number of the newest stanza of all outputs.
+    newest: Option<u32>,
+    /// The last owner whose successor has read the copy.
+    dead_owner: Option<u64>,
+    /// The reports of the connection's end that are not safe yet.
+    pub(super) open_reports: u32,
+    /// The number and the bytes of the stanzas whose acknowledgement the session lacks.
+    delayed: (usize, usize),
+    is_timer_set: bool,
+    /// The session has asked for the next acknowledgement.
+    is_ack_awaited: bool,
+}
+
+impl KeptCopy {
+    /// Adds an output of that owner. Returns `false` if its successor may have given the numbers to other stanzas.
+    pub(super) fn add(&mut self, owner: u64, output: &UnreplicatedOutput, now: ClusterTime) -> bool {
+        if self.dead_owner == Some(owner) {
+            return false;
+        }
+        let SocketCopy { keys, stanzas, handled, .. } = &mut self.copy;
+        *handled = output.handled.filter(|new| is_newer(*new, *handled)).or(*handled);
+        // After a handover, the outputs of the new owner can overtake those of the old one.
+        if let Some(&(last, _)) = output.stanzas.last().filter(|(last, _)| is_newer(*last, self.newest)) {
+            if std::mem::replace(&mut self.replicated, output.replicated) != output.replicated {
+                (*keys, *stanzas) = Default::default();
+            }
+            self.newest = Some(last);
+            keys.extend(output.key);
+            stanzas.extend(output.stanzas.iter().map(|(number, stanza)| (*number, now, stanza.clone())));
+        }
+        true
+    }
+
+    /// Returns the copy for the successor of that owner.
+    pub(super) fn seal(&mut self, dead_owner: u64) -> SocketCopy {
+        self.dead_owner = Some(dead_owner);
+        self.copy.clone()
+    }
+
+    /// Records an acknowledgement of the client. Returns whether the session may get it later.
+    fn acknowledge(&mut self, h: u32, limits: &Limits) -> bool {
+        if !is_newer(h, self.copy.acked) {
+            return false;
+        }
+        let mut covered = self.copy.acked.replace(h);
+        while let Some((number, _, stanza)) = self.copy.stanzas.pop_front_if(|it| !is_ahead(it.0, h)) {
+            covered = covered.map(|last| last.wrapping_add(1)).filter(|next| *next == number);
+            self.delayed = (self.delayed.0 + 1, self.delayed.1 + stanza.bytes());
+        }
+        if self.copy.stanzas.is_empty() {
+            self.copy.stanzas.shrink_to_fit();
+        }
+        let may_wait = !std::mem::take(&mut self.is_ack_awaited)
+            && covered == Some(h)
+            && self.delayed.0 <= limits.resume_queue_max / QUEUE_DIVISOR
+            && self.delayed.1 <= ACK_BYTES_MAX.min(limits.resume_queue_bytes_max / QUEUE_DIVISOR);
+        if !may_wait {
+            self.delayed = (0, 0);
+        }
+        may_wait
+    }
+}
+
+fn is_newer(number: u32, known: Option<u32>) -> bool {
+    known.is_none_or(|known| is_ahead(number, known))
+}
+
+impl Socket {
+    fn with_copy<R>(&self, edit: impl FnOnce(&mut KeptCopy) -> R) -> Option<R> {
+        let has_copy =
+            self.stream.is_client() && self.stream.is_managed() && !self.context.membership.is_alone();
+        has_copy.then(|| SocketRegistry::of(&self.context).with_copy(self.id.number, edit))?
+    }
+
+    /// Records an acknowledgement of the client. Returns whether a timer will send it to the session.
+    pub(super) fn delay_ack(&mut self, h: u32, ctx: &mut Context<Self>) -> bool {
+        if is_newer(h, self.stream.last_written()) {
+            return false;
+        }
+        let limits = &self.context.options.limits;
+        let delay = |kept: &mut KeptCopy| {
+            kept.acknowledge(h, limits).then(|| std::mem::replace(&mut kept.is_timer_set, true))
+        };
+        let Some(is_timer_set) = self.with_copy(delay).flatten() else { return false };
+        self.read_rate.element(clock::now());
+        if !is_timer_set {
+            later(ctx, ACK_DELAY_MAX, |socket: &mut Self, _| {
+                socket.send_delayed_ack(|kept| kept.is_timer_set = false)
+            });
+        }
+        true
+    }
+
+    /// Sends the delayed acknowledgement, and does not delay the next one.
+    pub(super) fn hasten_acks(&self) {
+        self.send_delayed_ack(|kept| kept.is_ack_awaited = true);
+    }
+
+    fn send_delayed_ack(&self, edit: fn(&mut KeptCopy)) {
+        let h = self.with_copy(|kept| {
+            edit(kept);
+            kept.copy.acked.filter(|_| std::mem::take(&mut kept.delayed).0 > 0)
+        });
+        self.send_ack(h.flatten());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::stanza::{PresenceType, Stanza};
+
+    use super::*;
+
+    fn add(kept: &mut KeptCopy, owner: u64, replicated: u64, number: u32) -> bool {
+        let stanzas = vec![(number, Stanza::presence(PresenceType::Available))];
+        let output = UnreplicatedOutput {
+            replicated,
+            stanzas,
+            key: Some((1, number)),
+            handled: Some(number),
+            receipt: None,
+        };
+        kept.add(owner, &output, ClusterTime(1))
+    }
+
+    #[test]
+    fn late_outputs_of_former_owners_do_not_change_a_copy() {
+        let mut kept = KeptCopy::default();
+        assert!(add(&mut kept, 1, 9, 1) && add(&mut kept, 2, 1, 3) && add(&mut kept, 1, 9, 2));
+        let copy = kept.seal(2);
+        assert_eq!((&copy.keys[..], copy.stanzas.len(), copy.handled), (&[(1, 3)][..], 1, Some(3)));
+        assert!(!add(&mut kept, 2, 1, 4));
+        assert_eq!(kept.seal(2), copy);
+    }
+
+    #[test]
+    fn the_acknowledgement_of_a_replicated_stanza_is_not_delayed() {
+        let mut kept = KeptCopy::default();
+        assert!([2, 4, 5].into_iter().all(|number| add(&mut kept, 1, 1, number)));
+        assert_eq!(
+            [1, 2, 4, 5, 6].map(|h| kept.acknowledge(h, &Limits::default())),
+            [false, true, false, true, false]
+        );
+    }
+}

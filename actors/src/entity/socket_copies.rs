@@ -1,0 +1,202 @@
+//! Steps whose second copy is on the nodes of their sockets, so that the backup node gets no frame for them.
+//!
+//! The replica lists these sockets. Each gets its part of a step at once, with a key, and the input is safe when all have confirmed.
+//! The next replicated step carries the net change. After a failover the new owner reads all copies before any input.
+//! A step can have reached only some sockets. Its input is then repeated, and skips the clients whose keys are known.
+
+use std::time::Duration;
+
+use actix::Context;
+use muster_cluster::Incarnation;
+use muster_proto::machine::{Effect, Out, SocketCopy, SocketId, Then, ToSocket, UnreplicatedOutput};
+use muster_proto::session::unreplicated::Client;
+
+use super::{Call, EntityActor, EntityKind, State};
+use crate::completion::{DeliveryContext, IdempotencyKey};
+use crate::input::is_response;
+use crate::journal::CopyHolders;
+use crate::message::{NodeMessage, is_broadcast};
+use crate::metrics::count_dropped;
+use crate::replication::unsent::DEFERRED_BYTES_MAX;
+
+/// After this time a new owner requests a missing copy again, unless its node has died.
+pub(super) const REQUEST_RETRY: Duration = Duration::from_millis(500);
+
+/// The key that records the delivery of an input to one session.
+fn key_for_session(input: IdempotencyKey, sid: u64) -> IdempotencyKey {
+    input.for_effect(u64::MAX - 1, sid)
+}
+
+/// The work of the owner.
+impl<M: EntityKind> EntityActor<M> {
+    /// Whether the node of a client fails as independently of this node as the backup node does.
+    fn can_hold_copy(&self, (_, socket): &Client) -> bool {
+        let (membership, table) = (&self.context.membership, self.context.membership.table());
+        let zone = |node| table.member_of(Incarnation(node)).map(|member| &member.zone);
+        let here = zone(membership.me());
+        socket.node != membership.me()
+            && !membership.is_dead(socket.node)
+            && (zone(socket.node) != here || membership.backup(M::ROLE, self.slot).and_then(zone) == here)
+    }
+
+    /// Chooses the holders for the following steps. Returns them if they have changed.
+    pub(super) fn update_copy_holders(&mut self) -> Option<Option<Box<CopyHolders>>> {
+        let State::Ready(machine) = &self.state else { return None };
+        // The list also tells the next owner that held presence can be missing. So it stays until the last session ends.
+        let is_needed = match self.journal.copies {
+            Some(_) => machine.sessions() > 0,
+            None => !self.context.membership.is_alone() && machine.managed_clients().next().is_some(),
+        };
+        if !is_needed {
+            return self.journal.copies.take().map(|_| None);
+        }
+        let clients = || machine.managed_clients().filter(|client| self.can_hold_copy(client));
+        if self.journal.copies.as_ref().is_some_and(|known| clients().eq(known.clients.iter().copied())) {
+            return None;
+        }
+        let holders = CopyHolders { owner: self.context.membership.me(), clients: clients().collect() };
+        self.journal.copies = Some(Box::new(holders));
+        Some(self.journal.copies.clone())
+    }
+
+    /// Replicates the deferred changes if a new backup node is safer than one of the holders.
+    pub(super) fn check_copy_holders(&mut self, ctx: &mut Context<Self>) {
+        if !self.journal.copies.iter().flat_map(|it| &it.clients).all(|client| self.can_hold_copy(client)) {
+            self.step(ctx, DeliveryContext::default(), M::record_input);
+        }
+    }
+
+    /// Defers the changes of a step, and gives them to its sockets. `seen` is its key. `None`: the step must be replicated.
+    pub(super) fn defer_step(
+        &mut self,
+        out: &mut Out<M>,
+        delivery: &DeliveryContext,
+        seen: Option<IdempotencyKey>,
+    ) -> Option<()> {
+        let (State::Ready(machine), Some(holders)) = (&self.state, &self.journal.copies) else { return None };
+        if self.leaving.is_some()
+            || out.changed && !out.effects.iter().all(|it| matches!(it, Effect::Socket(..)))
+        {
+            return None;
+        }
+        let mut outputs = machine.unreplicated_outputs(out, &holders.clients)?;
+        let is_only_output = outputs.len() == 1;
+        for ((sid, _), output) in outputs.iter_mut().filter(|(_, output)| !output.stanzas.is_empty()) {
+            let key = match delivery.is_request {
+                true => {
+                    seen.filter(|_| is_only_output && output.stanzas.iter().any(|it| is_response(&it.1)))?
+                }
+                false => key_for_session(
+                    seen.filter(|_| delivery.origin.is_none() && delivery.replies == 0)?,
+                    *sid,
+                ),
+            };
+            output.key = Some((key.source, key.number));
+        }
+        let bytes: Option<usize> = out.changes.iter().map(M::batch_bytes).sum();
+        let (bytes, replicated) =
+            (bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?, self.replica.appended().0);
+        let unsent = self.replica.room_to_defer()?;
+        unsent.defer(seen, bytes, |deferred| {
+            let removed = out.changes.drain(..).map(|change| machine.defer_change(deferred, change));
+            out.acked_bytes.saturating_sub(removed.sum())
+        });
+        if unsent.is_full() {
+            self.flush_changes();
+        }
+        for ((_, socket), output) in outputs {
+            if !output.stanzas.is_empty() {
+                out.effects
+                    .retain(|it| !matches!(it, Effect::Socket(to, ToSocket::SmStanza(..)) if *to == socket));
+            }
+            let output = Box::new(UnreplicatedOutput { replicated, ..output });
+            out.effects.insert(0, Effect::Socket(socket, ToSocket::Unreplicated(output)));
+        }
+        Some(())
+    }
+
+    /// Sends an output. Its input stays unconfirmed until the node has it.
+    pub(super) fn send_unreplicated(
+        &mut self,
+        socket: SocketId,
+        mut output: Box<UnreplicatedOutput>,
+        delivery: &DeliveryContext,
+    ) {
+        let context = &self.context;
+        // The confirmation of a client's own request follows the response on the same link.
+        if let Some((_, stanza)) = output.stanzas.last().filter(|_| !delivery.is_request) {
+            let number = context.deliveries.expect_receipt(
+                &context.membership,
+                socket.node,
+                stanza,
+                &delivery.completion,
+            );
+            output.receipt = number.map(|number| {
+                (number, !is_broadcast(stanza, &context.options) || delivery.arrival.is_some())
+            });
+        }
+        if context
+            .send(socket.node, NodeMessage::Socket { socket, message: ToSocket::Unreplicated(output) })
+            .is_err()
+        {
+            count_dropped("client_output");
+            self.flush_changes();
+        }
+    }
+}
+
+/// The work of the next owner.
+impl<M: EntityKind> EntityActor<M> {
+    fn received_copy(&self, socket: SocketId) -> Option<&SocketCopy> {
+        let State::Inherited(_, envelopes) = &self.state else { return None };
+        envelopes.iter().find_map(|envelope| match &envelope.body {
+            Call::SocketCopy(of, copy) if *of == socket => Some(&**copy),
+            _ => None,
+        })
+    }
+
+    /// The sockets whose nodes must still answer.
+    pub(super) fn missing_copies(&self) -> impl Iterator<Item = SocketId> {
+        let membership = &self.context.membership;
+        let sockets = self.journal.copies.iter().flat_map(|it| &it.clients).map(|client| client.1);
+        sockets.filter(|it| {
+            it.node != membership.me() && !membership.is_dead(it.node) && self.received_copy(*it).is_none()
+        })
+    }
+
+    /// Requests the missing copies. Returns whether the links have taken all requests.
+    pub(super) fn request_copies(&mut self) -> bool {
+        let Some(dead_owner) = self.journal.copies.as_ref().map(|it| it.owner) else { return false };
+        self.replica.mark_missing(&self.context, M::ROLE, self.slot);
+        self.missing_copies().all(|socket| {
+            let request =
+                NodeMessage::RequestCopy { kind: M::ID, address: self.address.clone(), socket, dead_owner };
+            self.context.send(socket.node, request).is_ok()
+        })
+    }
+
+    /// Adds the copies to the inherited machine and its journal. Returns the work for a later step.
+    pub(super) fn apply_copies(&mut self) -> Option<Then<M, ()>> {
+        let (holders, context) = (self.journal.copies.take()?, &self.context);
+        let copy_of = |socket: SocketId| match socket.node == context.membership.me() {
+            true => Some(context.sockets.seal_copy(socket, holders.owner)),
+            false => self.received_copy(socket).cloned(),
+        };
+        let copies: Vec<_> = holders.clients.iter().map(|&(sid, socket)| (sid, copy_of(socket))).collect();
+        let time = context.store_outage.journal_time(context.now());
+        for &(source, number) in copies.iter().flat_map(|(_, copy)| copy).flat_map(|copy| &copy.keys) {
+            self.journal.record(IdempotencyKey { source, number }, time);
+        }
+        let State::Inherited(machine, _) = &mut self.state else { return None };
+        Some(machine.recover(copies, &context.features))
+    }
+
+    /// The sessions that have got this input from a dead owner.
+    pub(super) fn delivered_before(&self, delivery: &DeliveryContext) -> Vec<u64> {
+        let (State::Ready(machine), Some(key), 1..) = (&self.state, delivery.key, self.journal.failovers())
+        else {
+            return Vec::new();
+        };
+        machine.session_ids().filter(|sid| self.journal.contains(key_for_session(key, *sid))).collect()
+    }
+}

@@ -1,0 +1,182 @@
+//! The changes of a session that need no frame to the backup node, and their recovery after a failover.
+//!
+//! The node of a connection can keep the second copy of its counters, and of the stanzas that end with the session.
+//! Contacts can repeat the presence that was held back for an inactive client.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Change, ProbeScope, Session};
+use crate::hooks::{FeatureChange, Features, State};
+use crate::machine::{Env, Machine, Out, SocketCopy, SocketId, Step, Then, UnreplicatedOutput};
+use crate::pubsub::last;
+use crate::sm_queue::{DELIVERED_ELSEWHERE, UnackedStanza, is_ahead};
+use crate::stanza::{Facts, Kind, PresenceType, Stanza};
+
+/// Whether a failover may have lost presence that was held back for this client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StalePresence(bool);
+
+impl State for StalePresence {
+    type Change = bool;
+    const NAME: &'static str = "stale-presence";
+
+    fn apply(&mut self, is_stale: bool) {
+        self.0 = is_stale;
+    }
+}
+
+/// The number of a session, and its connection.
+pub type Client = (u64, SocketId);
+
+impl Session {
+    /// The managed clients that have a connection.
+    pub fn managed_clients(&self) -> impl Iterator<Item = Client> {
+        let clients = self.resources.iter().filter(|it| it.managed.is_some() && it.is_attached());
+        clients.map(|client| (client.sid, client.socket))
+    }
+
+    /// Divides the changes of a step among the nodes of `clients`. `None`: the backup node needs the changes now.
+    pub fn unreplicated_outputs(
+        &self,
+        out: &Out<Self>,
+        clients: &[Client],
+    ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
+        let has_copy = |sid: &u64| clients.iter().any(|client| client.0 == *sid);
+        let mut derivable = 0..out.derivable;
+        let may_wait = out.changes.iter().all(|change| match change {
+            Change::Sent(sid, queued) => has_copy(sid) && queued.ends_with_session(),
+            Change::InboundHandled(sid, _) => has_copy(sid),
+            Change::Acked(sid, _) => has_copy(sid) || out.may_lose_ack,
+            Change::ClientFeature(..) => derivable.next().is_some(),
+            _ => false,
+        });
+        let output_of = |&client: &Client| {
+            let (mut output, mut number) = (UnreplicatedOutput::default(), self.managed(client.0)?.1.sent);
+            for change in out.changes.iter().rev() {
+                match change {
+                    Change::Sent(sid, queued) if *sid == client.0 => {
+                        output.stanzas.push((number, queued.stanza.clone()));
+                        number = number.wrapping_sub(1);
+                    }
+                    Change::InboundHandled(sid, h) if *sid == client.0 => {
+                        _ = output.handled.get_or_insert(*h)
+                    }
+                    _ => {}
+                }
+            }
+            output.stanzas.reverse();
+            (output.handled.is_some() || !output.stanzas.is_empty()).then_some((client, output))
+        };
+        may_wait.then(|| clients.iter().filter_map(output_of).collect())
+    }
+
+    /// Adds an applied change to those that the replica lacks, and removes those that it supersedes.
+    /// Returns the bytes of the removed stanzas.
+    pub fn defer_change(&self, deferred: &mut Vec<Change>, change: Change) -> usize {
+        let Change::Acked(sid, _) = change else {
+            if let Change::InboundHandled(sid, _) = change {
+                deferred.retain(|older| !matches!(older, Change::InboundHandled(of, _) if *of == sid));
+            }
+            // The replica never gets a change that its owner can derive.
+            if !matches!(change, Change::ClientFeature(..)) {
+                deferred.push(change);
+            }
+            return 0;
+        };
+        let sent = deferred.iter().filter(|older| matches!(older, Change::Sent(of, _) if *of == sid)).count();
+        let unacked = self.managed(sid).map_or(0, |(_, managed)| managed.queue.len());
+        let (mut acked, mut bytes) = (unacked..sent, 0);
+        deferred.retain(|older| match older {
+            Change::Acked(of, _) => *of != sid,
+            Change::Sent(of, queued) if *of == sid && acked.next().is_some() => {
+                bytes += queued.stanza.bytes();
+                false
+            }
+            _ => true,
+        });
+        // The replica must skip the numbers of the removed stanzas before it numbers the others.
+        deferred.insert(0, change);
+        deferred.shrink_to_fit();
+        bytes
+    }
+
+    /// Completes the replica of a dead owner, before a new backup node gets it. Returns the work for a later step.
+    ///
+    /// A session whose copy is missing ends, because its counters are unknown.
+    pub fn recover(&mut self, copies: Vec<(u64, Option<SocketCopy>)>, features: &Features) -> Then<Self, ()> {
+        let (confirmed, mut lost) = (self.offline.confirmed, Vec::new());
+        for (sid, copy) in copies {
+            if copy.and_then(|copy| self.apply_copy(sid, copy)).is_none() {
+                lost.push(sid);
+            }
+        }
+        for client in &mut self.resources {
+            let Some(managed) = &mut client.managed else { continue };
+            if lost.contains(&client.sid) {
+                managed.resume_seconds_max = 0;
+            } else if features.is_inactive(client) {
+                client.features.apply(FeatureChange::new::<StalePresence>(&true));
+            }
+        }
+        Box::new(move |session, (), step| {
+            if session.offline.confirmed > confirmed {
+                session.continue_delivery(confirmed, step);
+            }
+            lost.into_iter().for_each(|sid| session.close(sid, step));
+            session.finish_step(0, step);
+        })
+    }
+
+    /// `None`: stanzas are missing between the replica and the copy.
+    fn apply_copy(&mut self, sid: u64, copy: SocketCopy) -> Option<()> {
+        copy.acked.into_iter().for_each(|h| self.apply(Change::Acked(sid, h)));
+        let managed = self.resources.iter_mut().find(|client| client.sid == sid)?.managed.as_mut()?;
+        if let Some(handled) = copy.handled.filter(|handled| is_ahead(*handled, managed.inbound_handled)) {
+            managed.set_inbound_handled(handled);
+        }
+        for (number, at, stanza) in copy.stanzas {
+            if number == managed.sent.wrapping_add(1) {
+                managed.push(UnackedStanza { stanza, at, copy_group: DELIVERED_ELSEWHERE, offline_id: 0 });
+            } else if is_ahead(number, managed.sent) {
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Whether the next owner's probe would replace this stanza for an inactive client.
+    pub fn can_probe_for(&self, sid: u64, stanza: &Stanza, step: &Step<'_, Self>) -> bool {
+        let is_local_contact = |from: &jid::Jid, env: &Env<'_>| {
+            let contact = from.to_bare();
+            env.options.domain(contact.domain().as_str()).is_some()
+                && !env.options.may_be_elsewhere(&contact)
+                && self.roster.is_to(&contact)
+                && !env.features.hides_presence(self, &contact)
+        };
+        !step.out.is_unrecorded
+            && stanza.kind == Kind::Presence(PresenceType::Available)
+            && !stanza.facts.contains(Facts::MUC_USER)
+            && stanza.to.as_ref().is_some_and(|to| to.resource().is_none())
+            && self.managed(sid).is_some()
+            && stanza.from.as_ref().is_some_and(|from| is_local_contact(from, step))
+    }
+
+    /// A client has become active. It probes its contacts if a failover may have lost their presence.
+    pub(super) fn refresh_presence(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+        let Some(client) = self.resource(sid).filter(|it| it.features.get::<StalePresence>().is_some())
+        else {
+            return;
+        };
+        let probe = client.is_available().then(|| {
+            Stanza::presence(PresenceType::Probe)
+                .with_from(client.jid.clone())
+                .with(&last::request(last::AT_LOGIN, []))
+        });
+        self.commit(Change::ClientFeature(sid, FeatureChange::new::<StalePresence>(&false)), step);
+        if let Some(probe) = probe {
+            self.probe_contacts(sid, probe, ProbeScope::HostedExcept(BTreeSet::new()), step);
+        }
+    }
+}
