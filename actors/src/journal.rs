@@ -163,6 +163,8 @@ pub enum Item {
 pub struct JournalDelta {
     /// The inputs that the earlier steps of a batch have handled, oldest first.
     pub seen_earlier: Vec<IdempotencyKey>,
+    /// The effects of these steps.
+    pub pending_earlier: Vec<PendingEffects>,
     /// The input that was handled.
     pub seen: Option<IdempotencyKey>,
     /// The effects that it caused.
@@ -458,7 +460,7 @@ impl DeliveryJournal {
         for number in delta.done {
             self.done(number);
         }
-        if let Some(mut pending) = delta.pending {
+        for mut pending in delta.pending_earlier.into_iter().chain(delta.pending) {
             self.last = pending.number;
             for (log, difference) in pending.long_fanouts() {
                 self.large.get_or_insert_default().receivers[log].push(self.last, std::mem::take(difference));

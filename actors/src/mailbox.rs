@@ -89,6 +89,15 @@ where
     });
 }
 
+/// Runs a function in an actor after the messages that wait now.
+pub fn after_mailbox<A>(ctx: &Context<A>, then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static)
+where
+    A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
+{
+    #[allow(clippy::disallowed_methods)] // bounded: a counted message causes each call
+    ctx.address().do_send(DeferredCall(Box::new(then)));
+}
+
 /// Shortens a long delay that begins at `now`, so that it ends on the grid.
 fn aligned(wait: Duration, now: Duration) -> Duration {
     if wait < ALIGNED_WAIT_MIN {
@@ -134,6 +143,11 @@ impl<A: Actor> Mailbox<A> {
         #[allow(clippy::disallowed_methods)] // bounded above
         self.addr.do_send(Envelope { body, _permit });
         Ok(())
+    }
+
+    /// Whether a message waits behind the one that the actor handles.
+    pub fn has_more(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 1
     }
 
     /// Removes the type of the actor.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{EntityActor, EntityKind, State, client_requests};
 use crate::completion::DeliveryContext;
 use crate::journal::{JournalDelta, SILENT_SECONDS};
-use crate::mailbox::later;
+use crate::mailbox::{after_mailbox, later};
 
 /// Settled effects are reported to the backup with the next change, or after this time.
 const DONE_WAIT: Duration = Duration::from_secs(1);
@@ -26,7 +26,9 @@ impl<M: EntityKind> EntityActor<M> {
         self.settle_repeated();
         self.replica.defer_done(number);
         if self.replica.unsent_done() == 1 {
-            Self::flush_later(ctx, DONE_WAIT, |owner| owner.replica.unsent_done() > 0);
+            later(ctx, DONE_WAIT, |owner: &mut Self, ctx| {
+                owner.flush_if(owner.replica.unsent_done() > 0, ctx)
+            });
         }
     }
 
@@ -52,7 +54,7 @@ impl<M: EntityKind> EntityActor<M> {
         let was_stale = self.replica.is_stale();
         if !(out.changed || out.counted) || self.defer_step(out, delivery, delta.seen).is_some() {
             if !was_stale && self.replica.is_stale() {
-                Self::flush_later(ctx, STALE_WAIT, |owner| owner.replica.is_stale());
+                later(ctx, STALE_WAIT, |owner: &mut Self, ctx| owner.flush_if(owner.replica.is_stale(), ctx));
             }
             return (appended, None);
         }
@@ -67,11 +69,14 @@ impl<M: EntityKind> EntityActor<M> {
             self.count_growth(&changes, &delta);
         }
         let State::Ready(machine) = &self.state else { return self.replica.appended() };
-        let had_batch = self.replica.has_batch();
+        let (had_batch, is_in_flight) = (self.replica.has_batch(), self.replica.is_in_flight());
+        let may_wait = self.mailbox.has_more() || is_in_flight && delta.pending.is_none();
         let state = (&self.address, machine.as_ref(), &self.journal);
-        let lsn = self.replica.append(&self.context, self.slot, state, changes, delta);
+        let lsn = self.replica.append(&self.context, self.slot, state, changes, delta, may_wait);
         if !had_batch && self.replica.has_batch() {
-            Self::flush_later(ctx, BATCH_WAIT_MAX, |owner| owner.replica.has_batch());
+            let flush =
+                |owner: &mut Self, ctx: &mut Context<Self>| owner.flush_if(owner.replica.has_batch(), ctx);
+            if is_in_flight { later(ctx, BATCH_WAIT_MAX, flush) } else { after_mailbox(ctx, flush) }
         }
         lsn
     }
@@ -90,19 +95,15 @@ impl<M: EntityKind> EntityActor<M> {
         self.replica.flush(&self.context, self.slot, state);
     }
 
-    /// Sends the unsent changes after `wait`, if `is_due` holds then.
-    fn flush_later(ctx: &mut Context<Self>, wait: Duration, is_due: fn(&Self) -> bool) {
-        later(ctx, wait, move |owner: &mut Self, ctx: &mut Context<Self>| {
-            if let State::Ready(machine) = &owner.state
-                && is_due(owner)
-            {
-                let state = (&owner.address, machine.as_ref(), &owner.journal);
-                owner.replica.flush_done(&owner.context, owner.slot, state);
-                // If the backup is unreachable, the changes can be committed without it.
-                owner.release(ctx);
-                owner.after_step(ctx);
-            }
-        });
+    /// Sends the unsent changes outside of a step.
+    fn flush_if(&mut self, is_due: bool, ctx: &mut Context<Self>) {
+        if is_due && let State::Ready(machine) = &self.state {
+            let state = (&self.address, machine.as_ref(), &self.journal);
+            self.replica.flush_done(&self.context, self.slot, state);
+            // If the backup is unreachable, the changes can be committed without it.
+            self.release(ctx);
+            self.after_step(ctx);
+        }
     }
 
     /// Sends a snapshot to the slot's backup if the backup has no replica.

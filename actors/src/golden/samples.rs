@@ -153,6 +153,7 @@ pub(super) fn items() -> Vec<Item> {
 
 fn delta() -> JournalDelta {
     JournalDelta {
+        pending_earlier: vec![],
         seen_earlier: key().into_iter().collect(),
         seen: key(),
         pending: Some(PendingEffects { number: 9, items: items(), deaths: 0 }),

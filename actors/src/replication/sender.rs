@@ -133,35 +133,44 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.append(u64::try_from(deferred + count).unwrap_or(u64::MAX))
     }
 
-    /// Moves the changes of a step to the batch, if they may wait there. Pending effects can be large, so they never wait.
-    fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &JournalDelta) -> bool {
-        if !self.is_complete || delta.pending.is_some() || delta.copies.is_some() {
+    /// Whether the backup has not confirmed all numbered changes.
+    pub fn is_in_flight(&self) -> bool {
+        self.log.committed() < self.log.appended()
+    }
+
+    /// Moves the changes and the pending effects of a step to the batch, if they may wait there.
+    fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &mut JournalDelta) -> bool {
+        if !self.is_complete || delta.copies.is_some() {
             return false;
         }
-        let bytes: Option<usize> = changes.iter().map(M::batch_bytes).sum();
-        bytes.is_some_and(|bytes| self.unsent.get_or_insert_default().batch(changes, delta.seen, bytes))
+        let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else { return false };
+        let bytes = bytes + delta.pending.as_ref().map_or(0, muster_cluster::encoded_len);
+        let unsent = self.unsent.get_or_insert_default();
+        let fits = unsent.batch(changes, delta.seen, bytes);
+        unsent.pending.extend(delta.pending.take_if(|_| fits));
+        fits
     }
 
     /// The machine has changed: sends the changes or a snapshot. Returns the number of the last change.
     ///
-    /// While an earlier frame is unconfirmed, the changes can join a batch. The caller sends it with [`Self::flush`].
+    /// With `may_wait`, the changes can join a batch. The caller sends it with [`Self::flush`].
     pub fn append<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         state: MachineRef<'_, M>,
         mut changes: Vec<C>,
-        delta: JournalDelta,
+        mut delta: JournalDelta,
+        may_wait: bool,
     ) -> Lsn {
         // Changes that were committed with one copy stay committed. The new changes wait for the second copy.
         let committed = self.log.committed();
-        let is_in_flight = committed < self.log.appended();
         // Changes that are not recorded count as one.
         let lsn = self.extend_log(changes.len().max(1));
         match (self.replica_holder(context, M::ROLE, slot), self.holder) {
             (None, _) => self.drop_backup(context, committed),
             (Some(backup), Some(at)) if backup == at => {
-                let is_batched = is_in_flight && self.batch::<M>(&mut changes, &delta);
+                let is_batched = may_wait && self.batch::<M>(&mut changes, &mut delta);
                 if !is_batched {
                     self.send_changes(context, slot, backup, state, (lsn, changes, delta), committed);
                 }

@@ -1,10 +1,10 @@
 //! Changes that the owner has applied, and that the next frame to the backup will carry.
 //!
-//! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that ran while an earlier frame was unconfirmed.
-//! Their effects wait for the backup as usual (group commit).
+//! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that ran while an earlier frame was unconfirmed,
+//! or while further inputs waited. Their effects wait for the backup as usual (group commit).
 
 use crate::completion::IdempotencyKey;
-use crate::journal::JournalDelta;
+use crate::journal::{JournalDelta, PendingEffects};
 
 /// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
@@ -21,6 +21,8 @@ pub(crate) struct Unsent<C> {
     changes: Vec<C>,
     /// The inputs that these steps have handled.
     seen: Vec<IdempotencyKey>,
+    /// Their pending effects.
+    pub(super) pending: Vec<PendingEffects>,
     batch_bytes: usize,
     /// The later changes.
     deferred: Vec<C>,
@@ -36,6 +38,7 @@ impl<C> Default for Unsent<C> {
         Self {
             changes: vec![],
             seen: vec![],
+            pending: vec![],
             batch_bytes: 0,
             deferred: vec![],
             deferred_bytes: 0,
@@ -101,6 +104,7 @@ impl<C> Unsent<C> {
     pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut JournalDelta) {
         drop(changes.splice(..0, self.changes));
         delta.seen_earlier = self.seen;
+        delta.pending_earlier = self.pending;
         delta.done = self.done;
     }
 }
@@ -122,6 +126,7 @@ mod tests {
         });
         assert_eq!(unsent.count_deferred(), 1);
         unsent.done.push(7);
+        unsent.pending.push(PendingEffects { number: 8, items: vec![], deaths: 0 });
         assert!(!unsent.has_batch());
         assert!(unsent.batch(&mut vec![2, 3], Some(keys[0]), 1) && unsent.has_batch());
         assert!(unsent.batch(&mut vec![4], Some(keys[1]), BATCH_BYTES_MAX - 1));
@@ -134,6 +139,7 @@ mod tests {
         assert_eq!(delta.done, [7]);
         let mut replica = DeliveryJournal::default();
         replica.apply(delta, ClusterTime(1));
+        assert!(!replica.is_settled());
         assert!(keys.into_iter().all(|key| replica.contains(key)));
     }
 }
