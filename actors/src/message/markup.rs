@@ -21,28 +21,10 @@ const PAYLOAD_BYTES: Range<usize> = 256..1 << 20;
 const TOKEN_BYTES_MIN: usize = 6;
 /// After a large payload, the buffer of a thread shrinks to this size, in bytes.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
-const INDEX_BITS: u32 = 10;
+const INDEX_BITS: u32 = 11;
 
 /// Frequent markup. It is a part of the format, so a change needs a new version of the records.
-const COMMON: &[u8] = b"\
-    <c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='<x xmlns='vcard-temp:x:update'><photo></photo></x>\
-    <occupant-id xmlns='urn:xmpp:occupant-id:0' id=''/><x xmlns='http://jabber.org/protocol/muc#user'>\
-    <item affiliation='none' role='participant' jid=''/></x><item affiliation='member' role='moderator' jid='\
-    <status code='100'/><status code='110'/></x><x xmlns='http://jabber.org/protocol/muc'>\
-    <event xmlns='http://jabber.org/protocol/pubsub#event'><items node='eu.siacs.conversations.axolotl.devicelist'>\
-    <item id='current'><list xmlns='eu.siacs.conversations.axolotl'><device id=''/></list></item></items></event>\
-    <items node='http://jabber.org/protocol/nick'><item id='current'><nick xmlns='http://jabber.org/protocol/nick'>\
-    <items node='urn:xmpp:avatar:metadata'><item id=''><metadata xmlns='urn:xmpp:avatar:metadata'><info bytes=''/>\
-    </metadata></item></items></event><delay xmlns='urn:xmpp:delay' stamp='\
-    <pubsub xmlns='http://jabber.org/protocol/pubsub'><query xmlns='http://jabber.org/protocol/disco#info'>\
-    <result xmlns='urn:xmpp:mam:2' id='<set xmlns='http://jabber.org/protocol/rsm'>\
-    <received xmlns='urn:xmpp:carbons:2'><sent xmlns='urn:xmpp:carbons:2'><forwarded xmlns='urn:xmpp:forward:0'>\
-    <message xmlns='jabber:client' to='<message xmlns='jabber:client' from='</message></forwarded></sent>\
-    </body><origin-id xmlns='urn:xmpp:sid:0' id='<active xmlns='http://jabber.org/protocol/chatstates'/>\
-    <markable xmlns='urn:xmpp:chat-markers:0'/><request xmlns='urn:xmpp:receipts'/>\
-    <received xmlns='urn:xmpp:receipts' id='<displayed xmlns='urn:xmpp:chat-markers:0' id='\
-    <encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='</key><key rid='</header><payload>\
-    </payload></encrypted><store xmlns='urn:xmpp:hints'/><stanza-id xmlns='urn:xmpp:sid:0' by='";
+const COMMON: &[u8] = include_bytes!("markup.txt");
 
 /// The position of each token of [`COMMON`], by its hash.
 static COMMON_INDEX: LazyLock<[u32; 1 << INDEX_BITS]> = LazyLock::new(|| {
@@ -222,8 +204,8 @@ mod tests {
 
     #[test]
     fn the_format_is_stable() {
-        let read = with_expanded(b"\xff\x01a\x02\x00\x01b\x03\xde\x0d\x00", <[u8]>::to_vec);
-        assert_eq!(read, b"a<cba<c");
+        let read = with_expanded(b"\xff\x01a\x02\x00\x01b\x03\xf2\x3b\x00", <[u8]>::to_vec);
+        assert_eq!(read, b"a<fba<f");
     }
 
     #[test]
