@@ -39,6 +39,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("proto/src/", "user_search", "lists index its table, groups read it, and removals change it"),
     ("proto/src/stream/transitions.rs", "CSI", "its elements are no stanzas, so the stream reads them"),
     ("proto/src/session/", "CARBONS carbons", "an unacknowledged copy is delivered again as its original"),
+    ("proto/src/sm_queue.rs", "carbons", "so the queue must keep such a copy through a failover"),
     ("proto/src/session/guests.rs", "PUSH", "guests must not reach other servers through an app server"),
     (
         "proto/src/pubsub/private.rs",

@@ -124,14 +124,14 @@ const SPAWNS: &[(&str, usize)] = &[
     // The supervisor.
     ("actors/src/tasks/", 3),
     // The driver watches its permanent tasks, and the node watches the driver.
-    ("cluster/", 18),
+    ("cluster/", 19),
     // The command waits for these threads.
     ("node/src/cli/", 4),
     // The monitor of a server catches the panics of its probes.
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
-    ("actors/src/", 14),
+    ("actors/src/", 15),
     ("actors/storage/", 2),
     ("node/import/", 1),
     ("node/src/admin/", 2),

@@ -44,9 +44,7 @@ impl Socket {
 
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
         match effect {
-            Effect::Write(bytes) => {
-                self.unsent.buffer().extend_from_slice(&bytes);
-            }
+            Effect::Write(bytes) => self.unsent.buffer().extend_from_slice(&bytes),
             Effect::StartTls => self.state = State::Upgrading,
             Effect::Lookup(account) => self.look_up(account, ctx),
             Effect::FetchKeys(account) => self.fetch_source_keys(account, ctx),
