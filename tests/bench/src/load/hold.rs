@@ -50,7 +50,7 @@ pub struct Status {
     pub gone: u64,
     /// Attempts to connect or log in that failed.
     pub refused: u64,
-    /// The reason of the first lost connection.
+    /// The reason of the first failure, or of a lost connection.
     pub why: Option<String>,
     /// Messages sent. A message of a phone-like user counts once for each expected delivery.
     pub sent: u64,

@@ -36,10 +36,12 @@ const REASON_CHARS_MAX: usize = 80;
 const PRINT_EVERY: u32 = 10;
 /// A run fails after this time without progress.
 const STALL_MAX: Duration = Duration::from_secs(180);
+/// The time in which an ending node must have closed its connections.
+const END_TIME_MAX: Duration = Duration::from_secs(600);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// Concurrent logins of all generators. The number is high, so that a node finds several logins each time it is scheduled.
-const CONCURRENCY: usize = 2_160;
+/// Concurrent logins for each node. So a node finds several logins each time it is scheduled.
+const CONCURRENCY: usize = 40;
 /// Concurrent logins of phone-like users, for each generator.
 const PHONES_CONCURRENCY: usize = 32;
 
@@ -136,7 +138,11 @@ impl Options {
                 first: self.users.accounts_for(first(part)),
                 clients,
                 rate: self.rate * clients as f64 / self.sessions as f64,
-                concurrency: if self.users.phones { PHONES_CONCURRENCY } else { CONCURRENCY.div_ceil(count) },
+                concurrency: if self.users.phones {
+                    PHONES_CONCURRENCY
+                } else {
+                    (CONCURRENCY * targets.len()).div_ceil(count)
+                },
             }
         };
         (0..count).map(part).filter(|part| part.clients > 0).collect()
@@ -285,9 +291,10 @@ impl MillionRun<'_> {
         self.wait(fleet, "come back", |status| {
             let back = status.connected + usize_of(status.gone) >= status.clients;
             let broken = usize_of(status.broken - before);
-            (broken >= clients_min && back) || (broken == 0 && began.elapsed() > STALL_MAX)
+            back && (broken >= clients_min || began.elapsed() > END_TIME_MAX)
         })?;
-        ensure!(fleet.status()?.broken > before, "the end of the node has closed no connection");
+        let broken = usize_of(fleet.status()?.broken - before);
+        ensure!(broken >= clients_min, "the end of the node has closed only {broken} connections");
         outcome.back_seconds = began.elapsed().as_secs_f64();
         Ok(())
     }
@@ -310,7 +317,7 @@ fn print_progress(what: &str, status: &Status) {
         status.ended,
         status.refused,
         status.why.as_ref().map_or_else(String::new, |why| format!(
-            " (first: {})",
+            " ({})",
             why.chars().take(REASON_CHARS_MAX).collect::<String>()
         )),
     );

@@ -134,6 +134,9 @@ impl<'a> Devices<'a> {
             device.broken_at = Some(now);
             self.status.connected -= 1;
             self.status.broken += 1;
+            if self.status.failed == 0 {
+                self.status.why = Some(why.to_owned());
+            }
         } else {
             self.status.refused += 1;
         }
@@ -186,7 +189,9 @@ impl<'a> Devices<'a> {
 
     pub(super) fn fail(&mut self, why: &str) {
         self.status.failed += 1;
-        self.status.why.get_or_insert_with(|| why.chars().take(QUOTED_CHARS_MAX).collect());
+        if self.status.failed == 1 {
+            self.status.why = Some(why.chars().take(QUOTED_CHARS_MAX).collect());
+        }
     }
 
     pub(super) fn receive(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {

@@ -143,7 +143,7 @@ impl<'a> RealUse<'a> {
         let fresh = Devices::new(self.devices.population);
         let old = std::mem::replace(&mut self.devices, fresh);
         self.devices.controller = old.controller;
-        match old.status.why {
+        match old.status.why.filter(|_| old.status.failed > 0) {
             Some(why) => bail!("{} requests failed: {why}", old.status.failed),
             None => Ok(()),
         }
