@@ -15,6 +15,9 @@ const FIRST_MESSAGES: usize = 200;
 const MESSAGES: usize = 600;
 /// This variable is set in the process that runs a test alone.
 const IS_ALONE: &str = "SIMULATION_IS_ALONE";
+/// With these variables, glibc returns each freed body to the system. So gaps in the heap do not count as growth.
+const RETURN_MEMORY: [(&str, &str); 2] =
+    [("MALLOC_MMAP_THRESHOLD_", "16384"), ("MALLOC_TRIM_THRESHOLD_", "0")];
 
 /// Runs the test with this full name in a process of its own. There, `test` is called.
 ///
@@ -25,8 +28,12 @@ pub fn run_alone(name: &str, test: impl FnOnce()) {
         return test();
     }
     let mut command = Command::new(std::env::current_exe().expect("the test program exists"));
-    let output =
-        command.args(["--exact", name]).env(IS_ALONE, "1").output().expect("the test program starts");
+    let output = command
+        .args(["--exact", name])
+        .env(IS_ALONE, "1")
+        .envs(RETURN_MEMORY)
+        .output()
+        .expect("the test program starts");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
 }
