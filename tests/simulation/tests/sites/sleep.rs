@@ -40,8 +40,9 @@ fn a_sleeping_phone_is_notified_after_its_account_has_moved() {
         world.move_address(PHONE, VERONA).await.unwrap();
         owner.say(ROOM, "phone");
         app.expect_all(&["<publish node='phone'", "New message"]).await;
-        let records = world.site(VERONA).store.find(PHONE);
-        assert!(records.iter().any(|(table, _)| table == SLEEPING.name), "the new home checks the account");
+        let mut entries = 0;
+        world.site(VERONA).store.scan(|record| entries += usize::from(record.collection == SLEEPING.name));
+        assert_eq!(entries, 1, "the new home checks the account");
     });
 }
 
