@@ -25,6 +25,8 @@ enum Phone {
     Registering(usize),
     /// The phone is offline. The next message for it is due at `next`.
     Away { next: Duration, messages: usize },
+    /// The phone waits until all messages are acknowledged. A message that finds it online causes no notification.
+    Returning,
     /// It reads its messages.
     Reading,
 }
@@ -132,21 +134,23 @@ impl Traffic for Phones {
             }
         }
         for pair in 0..self.phones.len() {
+            let writer = self.first + 2 * pair;
+            if self.phones[pair] == Phone::Returning && context.in_flight(writer) == 0 {
+                self.phones[pair] = Phone::Reading;
+                context.open(writer + 1);
+            }
             let Phone::Away { next, messages } = self.phones[pair] else { continue };
             if context.composing && context.now >= next && messages < MESSAGES_MAX {
                 self.phones[pair] =
                     Phone::Away { next: context.now.max(next + EVERY), messages: messages + 1 };
-                let writer = self.first + 2 * pair;
                 context.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
             }
         }
     }
 
     fn drain(&mut self, context: &mut TrafficContext<'_>) {
-        for pair in 0..self.phones.len() {
-            self.phones[pair] = Phone::Reading;
-            context.open(self.first + 2 * pair + 1);
-        }
+        self.phones.fill(Phone::Returning);
+        self.tick(context);
     }
 
     fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
