@@ -70,7 +70,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let State::Ready(machine) = &self.state else { return self.replica.appended() };
         let (had_batch, is_in_flight) = (self.replica.has_batch(), self.replica.is_in_flight());
-        let may_wait = self.mailbox.has_more() || is_in_flight && delta.pending.is_none();
+        // An entity moves only while no effects wait, and a batch makes them wait longer.
+        let may_wait =
+            self.leaving.is_none() && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
         let state = (&self.address, machine.as_ref(), &self.journal);
         let lsn = self.replica.append(&self.context, self.slot, state, changes, delta, may_wait);
         if !had_batch && self.replica.has_batch() {
