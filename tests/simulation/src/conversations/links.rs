@@ -36,10 +36,11 @@ fn one_slow_link_delays_only_the_rooms_that_use_it() {
         near.enter(&delayed, "near").await;
         far.enter(&delayed, "far").await;
 
+        // The pacer would slow down a burst, so one large stanza fills the link.
+        flooder.send(&format!("<message to='{}' type='headline'><body>{}", far.bare(), "x".repeat(160_000)));
+        sleep(Duration::from_secs(1)).await;
         scene.network.slow(0, 2, DELAY);
-        let status = "x".repeat(8_000);
-        flooder
-            .send(&format!("<presence to='{}'><status>{status}</status></presence>", far.bare()).repeat(20));
+        flooder.send("</body></message>");
         sleep(DELAY / 8).await;
         near.say(&delayed, "late");
         near.say(&free, "prompt");
