@@ -17,7 +17,9 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput};
+use muster_proto::machine::{
+    ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
+};
 use muster_proto::options::Options;
 use muster_proto::session::unreplicated::Client;
 use muster_proto::stanza::Stanza;
