@@ -59,6 +59,8 @@ pub trait Sockets: std::any::Any + Send + Sync {
     );
     /// The copy of a connection. Later outputs of `dead_owner` are dropped.
     fn seal_copy(&self, socket: SocketId, dead_owner: u64) -> SocketCopy;
+    /// Whether the successor of the node `owner` has read the copy of a connection.
+    fn is_sealed(&self, socket: SocketId, owner: u64) -> bool;
     /// Keeps the copy of a closed connection while the completion is open.
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion;
     /// Tells all connections that the owner of some accounts has died. `lost` has a flag for each slot.

@@ -31,6 +31,8 @@ const SOURCES_MAX: usize = 4_096;
 const FANOUT_SOURCES_MAX: usize = 65_536;
 /// How far numbers may fall behind the clock, in milliseconds: one day. They wrap around after 49 days.
 const BEHIND_MAX: u32 = 86_400_000;
+/// The numbers of a source that is silent for longer are void: one week. After 24 days, a new number would seem to be old.
+const VALID_SECONDS: u32 = 7 * 86_400;
 /// For so many numbers below the highest, the journal knows whether they have arrived.
 const WINDOW: u32 = 64;
 /// A journal without pending effects keeps room for at most so many steps.
@@ -349,6 +351,11 @@ impl DeliveryJournal {
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
+    /// As [`Self::contains`], for a source whose numbers follow the clock.
+    pub fn contains_at(&self, key: IdempotencyKey, now: ClusterTime) -> bool {
+        self.source(key.source).is_some_and(|source| source.is_valid(now)) && self.contains(key)
+    }
+
     /// Whether the input is so old that the journal has no record of it. Such an input counts as handled.
     pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
         self.source(key.source)
@@ -358,18 +365,20 @@ impl DeliveryJournal {
     /// Whether the input was handled before. If not, it is recorded.
     pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
         let time: JournalTime = time.into();
-        let at = u32::try_from(time.now.0 / 1_000).unwrap_or(u32::MAX);
+        let at = seconds(time.now);
         let (name, members) = (key.source, bit_of(key.source));
         let source = match self.index_of(name) {
             Some(place) => self.sources.get_mut(place),
             None => self.large.as_mut().and_then(|large| large.sources.get_mut(&name)),
         };
+        let new = Source { name, members, highest: key.number, at, below: 0 };
         let Some(source) = source else {
-            self.add_source(Source { name, members, highest: key.number, at, below: 0 }, time);
+            self.add_source(new, time);
             return false;
         };
-        let mut changed = Source { name, members, at, ..*source };
-        let is_known = changed.record(key.number);
+        let is_valid = source.is_valid(time.now);
+        let mut changed = if is_valid { Source { name, members, at, ..*source } } else { new };
+        let is_known = is_valid && changed.record(key.number);
         if source.members == members {
             *source = changed;
         } else {
@@ -470,6 +479,10 @@ impl DeliveryJournal {
     }
 }
 
+fn seconds(time: ClusterTime) -> u32 {
+    u32::try_from(time.0 / 1_000).unwrap_or(u32::MAX)
+}
+
 /// The number that adjacent sources have in common.
 fn range_of(name: u64) -> u64 {
     name / ADJACENT_SOURCES
@@ -481,6 +494,10 @@ fn bit_of(name: u64) -> u64 {
 }
 
 impl Source {
+    fn is_valid(&self, now: ClusterTime) -> bool {
+        seconds(now).saturating_sub(self.at) <= VALID_SECONDS
+    }
+
     fn record(&mut self, number: u32) -> bool {
         if number == self.highest {
             return true;
@@ -588,6 +605,15 @@ mod tests {
         let mut journal = DeliveryJournal::default();
         let mut see = |number| journal.record(key(1, number), NOW);
         assert_eq!([u32::MAX, 0, 1, u32::MAX, 0].map(&mut see), [false, false, false, true, true]);
+    }
+
+    #[test]
+    fn an_input_after_a_silent_month_is_new() {
+        let (mut journal, month) = (DeliveryJournal::default(), 30 * 86_400_000_u32);
+        let (next, later) = (key(1, month), ClusterTime(NOW.0 + u64::from(month)));
+        journal.record(key(1, 0), NOW);
+        assert!(journal.contains_at(key(1, 0), NOW) && !journal.contains_at(next, later));
+        assert_eq!([journal.record(next, later), journal.record(next, later)], [false, true]);
     }
 
     #[test]

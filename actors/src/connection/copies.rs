@@ -43,7 +43,7 @@ pub(super) struct KeptCopy {
 impl KeptCopy {
     /// Adds an output of that owner. Returns `false` if its successor may have given the numbers to other stanzas.
     pub(super) fn add(&mut self, owner: u64, output: &UnreplicatedOutput, now: ClusterTime) -> bool {
-        if self.dead_owner == Some(owner) {
+        if self.is_sealed(owner) {
             return false;
         }
         let SocketCopy { keys, stanzas, handled, .. } = &mut self.copy;
@@ -58,6 +58,10 @@ impl KeptCopy {
             stanzas.extend(output.stanzas.iter().map(|(number, stanza)| (*number, now, stanza.clone())));
         }
         true
+    }
+
+    pub(super) fn is_sealed(&self, owner: u64) -> bool {
+        self.dead_owner == Some(owner)
     }
 
     /// Returns the copy for the successor of that owner.

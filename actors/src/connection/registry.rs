@@ -262,6 +262,10 @@ impl Sockets for SocketRegistry {
         self.with_copy(socket.number, |kept| kept.seal(dead_owner)).unwrap_or_default()
     }
 
+    fn is_sealed(&self, socket: SocketId, owner: u64) -> bool {
+        self.shard(socket.number).copies.lock().get(&socket.number).is_some_and(|kept| kept.is_sealed(owner))
+    }
+
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion {
         if context.membership.is_alone() || socket.node != context.membership.me() {
             return Completion::default();

@@ -114,6 +114,8 @@ impl NodeContext {
             NodeMessage::Batch(batch) => handle_batch(self, from, batch),
             NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => match message {
                 ToSocket::Unreplicated(output) => self.sockets.receive_output(self, from, socket, *output),
+                // They could confirm an output that the copy has refused.
+                ToSocket::Ack(_) | ToSocket::Handled(_) if self.sockets.is_sealed(socket, from) => {}
                 message => self.sockets.send(self, socket, message),
             },
             NodeMessage::RequestCopy { kind, address, socket, dead_owner } => {

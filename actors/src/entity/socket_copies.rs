@@ -197,6 +197,10 @@ impl<M: EntityKind> EntityActor<M> {
         else {
             return Vec::new();
         };
-        machine.session_ids().filter(|sid| self.journal.contains(key_for_session(key, *sid))).collect()
+        let now = self.context.now();
+        machine
+            .session_ids()
+            .filter(|sid| self.journal.contains_at(key_for_session(key, *sid), now))
+            .collect()
     }
 }

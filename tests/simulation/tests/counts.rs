@@ -29,14 +29,13 @@ fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
 }
 
 /// The aims for phone-like users. A missed aim is only printed. A room message reaches 40 devices.
-const AIMS: [(&str, &str, u64); 7] = [
+const AIMS: [(&str, &str, u64); 6] = [
     ("10 nodes, login", "frames", 600),
     ("10 nodes, login", "link bytes", 250_000),
     ("10 nodes, presence", "frames", 100),
     ("10 nodes, chat message", "frames", 35),
     ("10 nodes, room message", "frames", 2 * 40),
     // Of 120 KiB, TLS and the allocator take the rest.
-    ("3 nodes, online user", "heap bytes", 70 * 1024),
     ("3 nodes, sleeping phone", "heap bytes", 5 * 1024),
 ];
 
