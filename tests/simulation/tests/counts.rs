@@ -35,7 +35,6 @@ const AIMS: [(&str, &str, u64); 6] = [
     ("10 nodes, presence", "frames", 100),
     ("10 nodes, chat message", "frames", 35),
     ("10 nodes, room message", "frames", 2 * 40),
-    // Of 120 KiB, TLS and the allocator take the rest.
     ("3 nodes, sleeping phone", "heap bytes", 5 * 1024),
 ];
 
