@@ -181,13 +181,14 @@ pub(crate) fn run<F: Future + 'static>(
             let _: Poll<()> = Pin::new(&mut outside).poll(cx);
             directed.as_mut().poll(cx)
         });
-        let outcome = outcome.await.expect("the director does not panic");
+        // The nodes end before a failure is reported, because dropping them during a panic can deadlock.
+        let outcome = outcome.await;
         for nodes in clusters.take() {
             (0..nodes.count()).for_each(|place| nodes.kill(place, true));
         }
         drop(outside);
         drop(inside);
-        outcome
+        outcome.expect("the director does not panic")
     })
 }
 
