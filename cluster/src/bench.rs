@@ -38,7 +38,7 @@ pub fn decode<M: DeserializeOwned>(payload: &[u8]) -> Option<M> {
     codec::decode(payload).ok()
 }
 
-/// What a receiver learns of a payload. `None`: the payload can be decoded.
+/// Describes a payload that a receiver cannot decode. `None`: the payload can be decoded.
 pub fn unreadable<M: DeserializeOwned>(payload: &[u8]) -> Option<Unreadable<'_>> {
     codec::decode::<M>(payload).err().map(|error| Unreadable::new::<M>(payload, error))
 }
