@@ -63,8 +63,10 @@ pub trait Sockets: std::any::Any + Send + Sync {
     fn is_sealed(&self, socket: SocketId, owner: u64) -> bool;
     /// Keeps the copy of a closed connection while the completion is open.
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion;
-    /// Tells all connections that the owner of some accounts has died. `lost` has a flag for each slot.
-    fn report_lost_slots(&self, lost: &Arc<Vec<bool>>);
+    /// The owner of some accounts has died, and their connections must hold back new events. `lost` has a flag for each slot.
+    fn begin_failover(&self, lost: Vec<bool>);
+    /// Tells these connections to repeat their events to the new owners.
+    fn finish_failover(&self);
     /// Connects to another server for the entity of its domain.
     fn connect_to_server(&self, context: &Arc<NodeContext>, connect: Connect);
 }

@@ -206,7 +206,7 @@ impl SmQueue {
     pub(crate) fn resume(&mut self, h: u32) -> AckResult {
         let has = self.trim(h);
         self.sent = h.wrapping_add(u32::try_from(self.queue.len()).unwrap_or(u32::MAX));
-        self.detached = None;
+        (self.detached, self.pending.is_repeat_requested) = (None, false);
         has
     }
 
@@ -233,6 +233,11 @@ impl SmQueue {
             .last
             .filter(|last| !is_ahead(self.inbound_handled, *last))
             .unwrap_or(self.inbound_handled)
+    }
+
+    /// Whether stanzas are missing before an event. `earlier` is the number of the stanza before it, if the event tells it.
+    pub fn has_gap(&self, earlier: Option<u32>) -> bool {
+        earlier.map_or(self.pending.is_repeat_requested, |earlier| is_ahead(earlier, self.received()))
     }
 
     /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and

@@ -9,6 +9,7 @@ pub(crate) mod certificate_selection;
 mod copies;
 pub(crate) mod dialer;
 mod effects;
+mod failover;
 pub mod fence;
 mod guesses;
 mod io;
@@ -35,7 +36,6 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
-use muster_cluster::Slot;
 use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
@@ -100,6 +100,8 @@ pub struct Socket {
     attached: bool,
     /// The partition of the external domain that has this connection; 0 for a client.
     partition: u8,
+    /// The number of failovers of its slot that the socket has handled or skipped, modulo 256.
+    failovers: u8,
     /// Data that waits because the client reads slowly.
     backlog: Option<Box<Backlog>>,
     /// Set while a large unfinished stanza counts for the quota of its domain.
@@ -174,6 +176,7 @@ impl Socket {
             sid: None,
             attached: false,
             partition: 0,
+            failovers: 0,
             backlog: None,
             memory: None,
             events_sent: 0,
@@ -386,14 +389,6 @@ impl Socket {
     fn wake(&self) {
         self.waker.as_ref().inspect(|waker| waker.wake_by_ref());
     }
-
-    fn is_lost(&self, slots: &[bool]) -> bool {
-        let Some(account) = self.stream.account() else { return false };
-        slots
-            .get(usize::from(Slot::of(self.entity_address(account).as_str().as_bytes()).0))
-            .copied()
-            .unwrap_or_default()
-    }
 }
 
 impl Actor for Socket {
@@ -424,8 +419,7 @@ impl Handler<Envelope<SocketCall>> for Socket {
     fn handle(&mut self, envelope: Envelope<SocketCall>, ctx: &mut Context<Self>) {
         match envelope.body {
             SocketCall::Owner(message) => self.on_session_message(message, ctx),
-            SocketCall::SlotsLost(slots) if self.is_lost(&slots) => self.owner_lost(ctx),
-            SocketCall::SlotsLost(_) => {}
+            SocketCall::Failover(failover) => self.handle_failover(&failover, ctx),
             SocketCall::End(error) => {
                 self.parse_last_messages(ctx);
                 self.end(error, ctx);

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::copies::KeptCopy;
 use super::dialer::{self, Dialer};
+use super::failover::Failover;
 use super::fence::Fence;
 use crate::completion::Completion;
 use crate::connection::{Connection, Socket};
@@ -28,8 +29,8 @@ const MAILBOX_MAX: usize = 65_536;
 pub enum SocketCall {
     /// From the session of its account.
     Owner(ToSocket),
-    /// The owner of these slots has died.
-    SlotsLost(Arc<Vec<bool>>),
+    /// The owner of some slots has died.
+    Failover(Arc<Failover>),
     /// The node closes the connection.
     End(StreamError),
     /// Check whether the client has been silent since the last check.
@@ -66,6 +67,8 @@ struct SocketShard {
     sockets: Mutex<HashMap<u64, Mailbox<Socket>>>,
     /// It is locked before `sockets`.
     copies: Mutex<HashMap<u64, Box<KeptCopy>>>,
+    /// It is locked before all others.
+    last_failover: Mutex<Arc<Failover>>,
 }
 
 /// Keeps the copy of the connection with this number.
@@ -94,6 +97,7 @@ impl SocketRegistry {
             executor: executor.clone(),
             sockets: Mutex::default(),
             copies: Mutex::default(),
+            last_failover: Mutex::default(),
         };
         Self {
             shards: executors.iter().map(shard).collect(),
@@ -173,6 +177,11 @@ impl SocketRegistry {
         {
             copies.remove(&number);
         }
+    }
+
+    /// The last failover that has begun for the connection with this number. The next one waits for the guard.
+    pub(super) fn last_failover(&self, number: u64) -> MutexGuard<'_, Arc<Failover>> {
+        self.shard(number).last_failover.lock()
     }
 
     /// Sends a message to all connections.
@@ -275,8 +284,16 @@ impl Sockets for SocketRegistry {
         Completion::new(move || drop(guard))
     }
 
-    fn report_lost_slots(&self, lost: &Arc<Vec<bool>>) {
-        self.broadcast(|| SocketCall::SlotsLost(lost.clone()));
+    fn begin_failover(&self, lost: Vec<bool>) {
+        let failover = Arc::new(self.last_failover(0).next(lost));
+        for shard in &self.shards {
+            *shard.last_failover.lock() = failover.clone();
+        }
+    }
+
+    fn finish_failover(&self) {
+        let failover = self.last_failover(0).clone();
+        self.broadcast(|| SocketCall::Failover(failover.clone()));
     }
 
     fn connect_to_server(&self, context: &Arc<NodeContext>, connect: Connect) {

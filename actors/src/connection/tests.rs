@@ -1,11 +1,13 @@
 //! Tests of timeouts: a silent client is disconnected, but not while it waits for this server.
 
 use std::io::Write;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Context;
 use actix::dev::ContextFut;
+use muster_cluster::State::{Down, Joining, Up};
 use muster_proto::accounts::stored::look_up;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{SocketId, ToSocket};
@@ -24,6 +26,7 @@ use crate::connection::registry::SocketCall;
 use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
+use crate::moving_slots::SLOTS;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 use crate::overload::pacer;
 use crate::storage::Batch;
@@ -124,9 +127,7 @@ async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
     let message = |number| format!("<message to='romeo@capulet.lit/orchard' id='m{number}'/>");
     flooder.write_all((1..=300).map(message).collect::<String>().as_bytes()).await.unwrap();
     other.write_all(message(0).as_bytes()).await.unwrap();
-    let heard = hears(&mut receiver, "id='m300'").await;
-    let number = |rest: &str| rest.split('\'').next().unwrap().parse().unwrap();
-    let mut numbers: Vec<usize> = heard.split("id='m").skip(1).map(number).collect();
+    let mut numbers = numbers_until(&mut receiver, 300).await;
     let position = numbers.iter().position(|number| *number == 0).expect("the single message comes first");
     numbers.remove(position);
     assert_eq!(numbers, (1..=300).collect::<Vec<_>>());
@@ -135,6 +136,61 @@ async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
     flooder.write_all((1..=300).map(message).collect::<String>().as_bytes()).await.unwrap();
     drop(flooder);
     hears(&mut receiver, "id='m300'").await;
+}
+
+/// A client of a node that has a peer, so that its socket keeps unconfirmed events. The peer is down.
+async fn client_in_cluster(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
+    let context = context(Limits::default()).await;
+    context.membership.set_table(testing::table(2, &[("alone", 7, Up), ("dead", 8, Down)]).into());
+    let mut client = client(&context).await;
+    if is_managed {
+        client.write_all(b"<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+        hears(&mut client, "<enabled").await;
+    }
+    (context, client)
+}
+
+/// Sends messages to the client itself, and lets the node handle them.
+async fn send_numbers(context: &NodeContext, client: &mut TcpStream, numbers: Range<usize>, suffix: &str) {
+    let message = |number| format!("<message to='romeo@capulet.lit/orchard' id='m{number}'/>{suffix}");
+    client.set_nodelay(true).unwrap();
+    client.write_all(numbers.map(message).collect::<String>().as_bytes()).await.unwrap();
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+        context.executors[0].barrier().await;
+    }
+}
+
+/// The numbers of the messages that arrive up to `last`.
+async fn numbers_until(client: &mut TcpStream, last: usize) -> Vec<usize> {
+    let number = |rest: &str| rest.split('\'').next().unwrap().parse().unwrap();
+    hears(client, &format!("id='m{last}'")).await.split("id='m").skip(1).map(number).collect()
+}
+
+/// The first two messages go to a node that is dead.
+async fn lose_two_messages(context: &NodeContext, client: &mut TcpStream) {
+    let table = context.membership.table();
+    context.membership.set_table(testing::table(2, &[("alone", 7, Joining), ("dead", 8, Up)]).into());
+    send_numbers(context, client, 0..2, "").await;
+    context.membership.set_table(table);
+}
+
+#[actix::test]
+async fn a_new_stanza_does_not_overtake_those_that_a_dead_owner_has_lost() {
+    let (context, mut client) = client_in_cluster(false).await;
+    lose_two_messages(&context, &mut client).await;
+    context.sockets.begin_failover(vec![true; SLOTS.into()]);
+    send_numbers(&context, &mut client, 2..20, "").await;
+    context.sockets.finish_failover();
+    assert_eq!(numbers_until(&mut client, 19).await, Vec::from_iter(0..20));
+}
+
+#[actix::test]
+async fn events_after_a_gap_do_not_confirm_the_missing_stanzas() {
+    let (context, mut client) = client_in_cluster(true).await;
+    lose_two_messages(&context, &mut client).await;
+    send_numbers(&context, &mut client, 2..20, &"<r xmlns='urn:xmpp:sm:3'/>".repeat(3)).await;
+    assert_eq!(numbers_until(&mut client, 19).await, Vec::from_iter(0..20));
 }
 
 #[actix::test]

@@ -148,6 +148,7 @@ impl Socket {
             self.partition =
                 dialled.unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options));
         }
+        self.skip_earlier_failovers();
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);
@@ -211,7 +212,9 @@ impl Socket {
             SessionEvent::Client(stanza) => Input::Client { sid, stanza },
             SessionEvent::SmEvent(event) => Input::SmEvent { sid, socket: self.id, event },
         };
-        self.call_entity(account, input, DeliveryContext::of_socket(self.id, number));
+        self.unless_failing_over(|| {
+            self.call_entity(account, input, DeliveryContext::of_socket(self.id, number))
+        });
     }
 
     /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner without a replica had

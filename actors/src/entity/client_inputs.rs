@@ -47,6 +47,10 @@ impl<M: EntityKind> EntityActor<M> {
                 // Otherwise the connection would stay open, and everything that it sends would be lost.
                 self.context.send_to_socket(socket, ToSocket::Interrupt(StreamError::session_ended()));
             }
+            // The machine requests a repetition. A report of this event would make the socket discard the missing ones.
+            (_, Some(_)) if self.follows_gap(&input) => {
+                self.feed(input, DeliveryContext::default(), false, ctx)
+            }
             (ClientInput::Event { sid, number, needs_dedup }, Some(origin)) => {
                 self.handle_client_event(input, sid, number, needs_dedup, origin, ctx);
             }
@@ -84,6 +88,14 @@ impl<M: EntityKind> EntityActor<M> {
                 self.feed(input, delivery, true, ctx);
             }
         }
+    }
+
+    /// Whether the input is an event of a managed stream whose earlier stanzas are missing.
+    fn follows_gap(&self, input: &Input) -> bool {
+        let (State::Ready(machine), Input::SmEvent { sid, event, .. }) = (&self.state, input) else {
+            return false;
+        };
+        machine.queue(*sid).is_some_and(|queue| queue.has_gap(event.earlier_stanza()))
     }
 
     /// Ends the streams of a moving account when all handled inputs are safe. Later inputs of clients wait behind the order.

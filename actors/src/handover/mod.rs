@@ -67,6 +67,9 @@ impl NodeContext {
         let old = self.membership.table();
         let diff = TableDiff::between(&old, &new, self.membership.me());
         self.quarantine.note_table(&old, &new);
+        if !diff.owner_died.is_empty() {
+            self.sockets.begin_failover(slots_of_sessions(&diff.owner_died));
+        }
         self.expect_slots(&diff, new.epoch());
         let promoted = self.fail_over(&diff);
         let may_be_lost = self.may_lack_replicas(old.view(), &diff);
@@ -191,8 +194,8 @@ impl NodeContext {
             tracing::info!(incarnation = node, "a node is gone; the sessions of its connections were told");
             self.send_to_all_entities(&Input::NodeLost(*node));
         }
-        if let Some(lost) = slots_of_sessions(&diff.owner_died) {
-            self.sockets.report_lost_slots(&lost);
+        if !diff.owner_died.is_empty() {
+            self.sockets.finish_failover();
         }
         if !diff.state_lost.is_empty() {
             let slots = diff.state_lost.iter().copied().collect();
@@ -322,11 +325,11 @@ impl NodeContext {
     }
 }
 
-/// The slots of sessions among these, if there are any.
-fn slots_of_sessions(slot_keys: &HashSet<SlotKey>) -> Option<Arc<Vec<bool>>> {
+/// For each slot, whether its sessions are among these.
+fn slots_of_sessions(slot_keys: &HashSet<SlotKey>) -> Vec<bool> {
     let mut slots = vec![false; usize::from(SLOTS)];
     for (role, slot) in slot_keys {
         slots[usize::from(*slot)] |= *role == Role::Sessions;
     }
-    slots.contains(&true).then(|| Arc::new(slots))
+    slots
 }

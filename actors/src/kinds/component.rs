@@ -5,6 +5,7 @@ use muster_proto::component::Component;
 use muster_proto::external::partition;
 use muster_proto::machine::Step;
 use muster_proto::options::Options;
+use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
@@ -32,6 +33,10 @@ impl EntityKind for Component {
 
     fn has_connection(&self, sid: u64) -> bool {
         self.connection(sid).is_some()
+    }
+
+    fn queue(&self, sid: u64) -> Option<&SmQueue> {
+        Some(&self.connection(sid)?.queue)
     }
 
     fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {

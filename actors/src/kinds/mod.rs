@@ -22,6 +22,7 @@ use muster_proto::machine::{
 };
 use muster_proto::options::Options;
 use muster_proto::session::unreplicated::Client;
+use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
@@ -151,6 +152,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// Whether a connection has the session of that number here.
     fn has_connection(&self, _sid: u64) -> bool {
         false
+    }
+
+    /// The queue of that session, if it is managed.
+    fn queue(&self, _sid: u64) -> Option<&SmQueue> {
+        None
     }
 
     /// All inputs of a connection up to the stanza of that number are safe.

@@ -5,6 +5,7 @@ use muster_proto::external::partition;
 use muster_proto::machine::Step;
 use muster_proto::options::{Options, RemoteKind};
 use muster_proto::remote_domain::RemoteDomain;
+use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
@@ -33,6 +34,10 @@ impl EntityKind for RemoteDomain {
 
     fn has_connection(&self, sid: u64) -> bool {
         self.connection(sid).is_some()
+    }
+
+    fn queue(&self, sid: u64) -> Option<&SmQueue> {
+        Some(&self.connection(sid)?.queue)
     }
 
     fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {

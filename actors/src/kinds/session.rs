@@ -8,6 +8,7 @@ use muster_proto::machine::{ClusterTime, Env, Machine, Out, SocketCopy, Step, Th
 use muster_proto::options::Options;
 use muster_proto::session::unreplicated::Client;
 use muster_proto::session::{Change, Session};
+use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId, RestoreTransient};
@@ -95,6 +96,10 @@ impl EntityKind for Session {
 
     fn has_connection(&self, sid: u64) -> bool {
         self.resource(sid).is_some()
+    }
+
+    fn queue(&self, sid: u64) -> Option<&SmQueue> {
+        self.resource(sid)?.managed.as_deref()
     }
 
     fn record_input(&mut self, step: &mut Step<'_, Self>) {

@@ -38,6 +38,17 @@ pub enum SmEvent {
     Written(u64),
 }
 
+impl SmEvent {
+    /// The number of the last stanza before this event, if the event tells it.
+    pub fn earlier_stanza(&self) -> Option<u32> {
+        match self {
+            Self::Stanza(number, _) | Self::Answered(number, _) => Some(number.wrapping_sub(1)),
+            Self::AckRequested(number) => Some(*number),
+            Self::Enable { .. } | Self::Acked(_) | Self::Active(_) | Self::Written(_) => None,
+        }
+    }
+}
+
 /// An expired resource, so that its client can still learn which stanzas were handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiredResource {
