@@ -70,8 +70,8 @@ needs-postgres:
 	$(call need,ls /usr/lib/postgresql/*/bin/initdb,postgresql)
 
 .PHONY: build
-build: needs web generator ## Build the server for production, target/release/muster, and its load generator
-	cargo build --release --locked -p muster
+build: needs web ## Build the server for production, target/release/muster, and its load generator
+	cargo build --release --locked -p muster -p muster-bench
 
 # BENCH= names a load generator that is already built.
 .PHONY: generator
