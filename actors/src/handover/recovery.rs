@@ -146,7 +146,8 @@ impl NodeContext {
         slots.retain(|slot| !failed.contains(slot) && !leaving.contains(slot) && !departed.contains(slot));
         let slots: Vec<u16> = slots.into_iter().collect();
         let epoch = self.membership.epoch();
-        if !slots.is_empty()
+        // An empty report restarts the time limit of the new owner.
+        if (!slots.is_empty() || self.handovers.leaving.has_entities_for(new_owner, Instant::now()))
             && self
                 .send(new_owner, NodeMessage::SlotsMoved { epoch, role, slots, is_requested: true })
                 .is_err()

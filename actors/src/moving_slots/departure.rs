@@ -3,14 +3,19 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::SlotKey;
 use crate::kinds::KindId;
+
+/// How long an entity that has not left keeps the new owner of its slot waiting.
+const DELAY_MAX: Duration = Duration::from_secs(50);
 
 /// The kind and the address of an entity.
 pub type EntityId = (KindId, BareJid);
@@ -21,6 +26,7 @@ pub(crate) struct Departures(Mutex<HashMap<SlotKey, VecDeque<Departure>>>);
 
 struct Departure {
     to: u64,
+    since: Instant,
     /// Not all entities of the slot were told to leave.
     is_notifying: bool,
     /// The slot has not arrived here yet. Messages for it are forwarded.
@@ -41,7 +47,8 @@ impl Departures {
     /// A slot moves to that node. The departure is not complete before all entities were told.
     pub(crate) fn begin(&self, slot_key: SlotKey, to: u64) {
         let (actors, gone) = Default::default();
-        let departure = Departure { to, is_notifying: true, is_awaited: false, actors, gone };
+        let departure =
+            Departure { to, since: Instant::now(), is_notifying: true, is_awaited: false, actors, gone };
         match self.0.lock().entry(slot_key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(departure),
             // Thousands of slots leave at once, so the queue has room for one entry.
@@ -155,6 +162,12 @@ impl Departures {
         !redirected.is_empty()
     }
 
+    /// Whether that node should go on waiting, because entities for it are still finishing their work here.
+    pub(crate) fn has_entities_for(&self, node: u64, now: Instant) -> bool {
+        let is_busy = |it: &Departure| it.to == node && !it.actors.is_empty() && now < it.since + DELAY_MAX;
+        self.0.lock().values().flatten().any(is_busy)
+    }
+
     /// The slots of one role that are leaving.
     pub(crate) fn slots(&self, role: Role) -> HashSet<u16> {
         self.0.lock().keys().filter(|slot_key| slot_key.0 == role).map(|slot_key| slot_key.1).collect()
@@ -206,6 +219,18 @@ mod tests {
 
     fn address(name: &str) -> EntityId {
         (KindId(0), BareJid::new(name).unwrap())
+    }
+
+    #[test]
+    fn a_slow_entity_keeps_its_new_owner_waiting_for_a_limited_time() {
+        let (departures, slot_key, now) = (Departures::default(), (Role::Sessions, 1), Instant::now());
+        let entity = (KindId(0), BareJid::new("romeo@capulet.lit").unwrap());
+        departures.begin(slot_key, 2);
+        departures.add_entity(slot_key, &entity);
+        assert!(departures.has_entities_for(2, now) && !departures.has_entities_for(3, now));
+        assert!(!departures.has_entities_for(2, Instant::now() + DELAY_MAX));
+        departures.left(slot_key, &entity, |_, _, _| {});
+        assert!(!departures.has_entities_for(2, now));
     }
 
     #[test]
