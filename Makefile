@@ -76,7 +76,7 @@ build: needs web ## Build the server for production, target/release/muster, and 
 # BENCH= names a load generator that is already built.
 .PHONY: generator
 generator: needs
-	$(if $(filter file,$(origin BENCH)),cargo build --release --locked -p muster-bench)
+	$(if $(filter file,$(origin BENCH)),cargo build --release --locked -p muster -p muster-bench --bin muster-bench)
 
 # The files of a release. MUSTER= names a program that is already built, in place of the release build.
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
