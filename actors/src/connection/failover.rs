@@ -3,6 +3,8 @@
 //! A socket runs on another thread than the change of the routing table, and learns of that change later. A new event would
 //! reach the new owner before those that the dead owner did not confirm. So the socket only keeps new events until it repeats all.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use actix::Context;
 use muster_cluster::Slot;
 
@@ -15,13 +17,15 @@ pub struct Failover {
     lost: Vec<bool>,
     /// The number of failovers of the slot up to this one, modulo 256.
     counts: Vec<u8>,
+    /// The routing table has the new owners.
+    pub(super) is_finished: AtomicBool,
 }
 
 impl Failover {
     /// The following failover.
     pub(super) fn next(&self, lost: Vec<bool>) -> Self {
         let count = |(slot, is_lost): (usize, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
-        Self { counts: lost.iter().enumerate().map(count).collect(), lost }
+        Self { counts: lost.iter().enumerate().map(count).collect(), lost, is_finished: false.into() }
     }
 
     fn count(&self, slot: usize) -> u8 {
@@ -34,10 +38,13 @@ impl Socket {
         Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()).0.into())
     }
 
-    /// Ignores the failovers before the request for a session.
-    pub(super) fn skip_earlier_failovers(&mut self) {
+    /// Ignores the finished failovers that the socket has not handled. Returns whether there are any.
+    pub(super) fn skip_failovers(&mut self) -> bool {
         let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
-        self.failovers = self.slot().map_or(0, |slot| last.count(slot));
+        let Some(slot) = self.slot().filter(|_| !last.lost.is_empty()) else { return false };
+        let is_running = last.lost[slot] && !last.is_finished.load(Ordering::Acquire);
+        let finished = last.count(slot).wrapping_sub(is_running.into());
+        std::mem::replace(&mut self.failovers, finished) != finished
     }
 
     /// Calls `send`, unless this socket has yet to handle a failover of its slot. No failover begins during the call.
@@ -48,10 +55,11 @@ impl Socket {
         }
     }
 
-    /// The routing table has the new owners.
+    /// Continues with the new owner, if the failover is the next one of this socket's slot.
     pub(super) fn handle_failover(&mut self, failover: &Failover, ctx: &mut Context<Self>) {
-        if let Some(slot) = self.slot().filter(|slot| failover.lost[*slot]) {
-            self.failovers = failover.count(slot);
+        let next = self.failovers.wrapping_add(1);
+        if self.slot().is_some_and(|slot| failover.count(slot) == next) {
+            self.failovers = next;
             self.owner_lost(ctx);
         }
     }

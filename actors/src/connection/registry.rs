@@ -293,6 +293,7 @@ impl Sockets for SocketRegistry {
 
     fn finish_failover(&self) {
         let failover = self.last_failover(0).clone();
+        failover.is_finished.store(true, Ordering::Release);
         self.broadcast(|| SocketCall::Failover(failover.clone()));
     }
 

@@ -53,7 +53,7 @@ impl Socket {
             }
             WriteOutcome::Duplicate => return,
             // The missing stanzas arrive first, and then this message again.
-            WriteOutcome::OutOfOrder if self.is_resend_requested => return,
+            WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => return,
             WriteOutcome::OutOfOrder => return self.reattach(),
         }
         if self.stream.needs_ack_request() && !std::mem::replace(&mut self.is_ack_timer_set, true) {

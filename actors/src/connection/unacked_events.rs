@@ -148,7 +148,7 @@ impl Socket {
             self.partition =
                 dialled.unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options));
         }
-        self.skip_earlier_failovers();
+        self.skip_failovers();
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);
@@ -167,7 +167,7 @@ impl Socket {
         let request = self.login.as_ref().and_then(|login| login.session_request.as_ref());
         if let (Some(request), Some(account)) = (request, self.stream.account()) {
             let input = Input::Login { socket: self.id, request: SessionRequest::clone(request), instead_of };
-            self.call_entity(account, input, DeliveryContext::default());
+            self.unless_failing_over(|| self.call_entity(account, input, DeliveryContext::default()));
         }
     }
 
@@ -232,22 +232,25 @@ impl Socket {
         self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
     }
 
-    /// Repeats all unconfirmed events.
+    /// Repeats all unconfirmed events, or ends the stream if some were not kept.
     pub(super) fn resend(&mut self, ctx: &mut Context<Self>) {
-        let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
         let missing = self.events_sent - self.events_handled;
-        if u64::try_from(self.unacked.events.len()).ok() != Some(missing) {
-            return self.end_after_loss(ctx);
+        match self.sid.is_some() && u64::try_from(self.unacked.events.len()).ok() != Some(missing) {
+            true => self.end_after_loss(ctx),
+            false => self.resend_kept(),
         }
+    }
+
+    pub(super) fn resend_kept(&self) {
+        let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
         for UnackedEvent { number, event, .. } in self.unacked.events.clone() {
-            self.deliver_event(&account, sid.get(), number, event);
+            self.deliver_event(account, sid.get(), number, event);
         }
     }
 
     /// The session has another owner, or a message of the session was lost.
     pub(super) fn reattach(&mut self) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
-        self.is_resend_requested = true;
         let input =
             Input::Reattach { sid: sid.get(), socket: self.id, last_written: self.stream.last_written() };
         self.call_entity(&account, input, DeliveryContext::default());
@@ -278,6 +281,8 @@ impl Socket {
             self.resend(ctx);
             return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()));
         }
-        self.send_session_request(None);
+        if self.attached {
+            self.send_session_request(None);
+        }
     }
 }

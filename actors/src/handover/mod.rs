@@ -283,10 +283,14 @@ impl NodeContext {
 
     /// Handles the waiting calls of an arrived slot, in order.
     fn start_slot(self: &Arc<Self>, slot_key: SlotKey) {
-        loop {
+        for round in 0.. {
             let waiting = {
                 let mut arriving = self.handovers.arriving.lock();
                 let Some(arrival) = arriving.get_mut(&slot_key) else { return };
+                if round == 0 && arrival.is_starting {
+                    return;
+                }
+                arrival.is_starting = false;
                 if arrival
                     .orphaned
                     .as_ref()
@@ -300,6 +304,7 @@ impl NodeContext {
                     self.handovers.arriving_count.store(arriving.len(), Ordering::Release);
                     break;
                 }
+                arrival.is_starting = true;
                 arrival.take()
             };
             waiting.into_iter().for_each(|parked| self.call_after_waiting(parked.0, &parked.1, parked.2));

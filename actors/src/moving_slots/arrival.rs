@@ -26,6 +26,8 @@ pub(crate) struct Arrival {
     pub(crate) orphaned: Option<OrphanedSlot>,
     /// Everything has arrived. The slot waits only for earlier messages of other nodes.
     pub(crate) is_complete: bool,
+    /// A thread is routing the parked calls. No other thread may let later calls pass.
+    pub(crate) is_starting: bool,
     /// Some entities may have died with all their replicas. The other nodes get a report when the rest has arrived.
     pub(crate) may_lack_state: bool,
     /// Messages from earlier periods in which this node owned the slot.
@@ -85,6 +87,7 @@ impl Arrival {
             since,
             orphaned: None,
             is_complete: false,
+            is_starting: false,
             may_lack_state: false,
             earlier: VecDeque::new(),
             periods,

@@ -102,11 +102,10 @@ impl Departures {
 
     /// An entity has left. After the last one the slot is reported to the new owner.
     pub(crate) fn left(&self, slot_key: SlotKey, entity: &EntityId, report: impl Fn(Role, u64, Vec<u16>)) {
-        self.change(slot_key, report, |departure| {
-            let left = departure.actors.take(entity);
-            let is_first = left.is_some();
-            departure.gone.extend(left);
-            is_first
+        self.change(slot_key, report, |queue| {
+            // An entity that was told twice to leave leaves once.
+            queue.iter_mut().for_each(|departure| departure.gone.extend(departure.actors.take(entity)));
+            true
         });
     }
 
@@ -118,18 +117,18 @@ impl Departures {
 
     /// Records an incoming handover of the slot. Returns whether an outgoing handover was waiting for it.
     pub(crate) fn arrived(&self, slot_key: SlotKey, report: impl Fn(Role, u64, Vec<u16>)) -> bool {
-        self.change(slot_key, report, |departure| std::mem::take(&mut departure.is_awaited))
+        self.change(slot_key, report, |queue| queue.iter_mut().any(|it| std::mem::take(&mut it.is_awaited)))
     }
 
-    /// Changes the first departure of a slot to which the change applies.
+    /// Changes the departures of a slot. If `change` returns true, reports the completed ones.
     fn change(
         &self,
         slot_key: SlotKey,
         report: impl Fn(Role, u64, Vec<u16>),
-        change: impl FnMut(&mut Departure) -> bool,
+        change: impl FnOnce(&mut VecDeque<Departure>) -> bool,
     ) -> bool {
         let mut departures = self.0.lock();
-        let is_changed = departures.get_mut(&slot_key).is_some_and(|queue| queue.iter_mut().any(change));
+        let is_changed = departures.get_mut(&slot_key).is_some_and(change);
         if is_changed {
             depart(&mut departures, slot_key, report);
         }
@@ -223,14 +222,12 @@ mod tests {
 
     #[test]
     fn a_slow_entity_keeps_its_new_owner_waiting_for_a_limited_time() {
-        let (departures, slot_key, now) = (Departures::default(), (Role::Sessions, 1), Instant::now());
-        let entity = (KindId(0), BareJid::new("romeo@capulet.lit").unwrap());
-        departures.begin(slot_key, 2);
-        departures.add_entity(slot_key, &entity);
-        assert!(departures.has_entities_for(2, now) && !departures.has_entities_for(3, now));
-        assert!(!departures.has_entities_for(2, Instant::now() + DELAY_MAX));
-        departures.left(slot_key, &entity, |_, _, _| {});
-        assert!(!departures.has_entities_for(2, now));
+        let (now, leaving, romeo) = (Instant::now(), departures(&[2]), address("romeo@capulet.lit"));
+        leaving.add_entity(PLACE, &romeo);
+        assert!(leaving.has_entities_for(2, now) && !leaving.has_entities_for(3, now));
+        assert!(!leaving.has_entities_for(2, Instant::now() + DELAY_MAX));
+        leaving.left(PLACE, &romeo, ignore);
+        assert!(!leaving.has_entities_for(2, now));
     }
 
     #[test]
@@ -253,6 +250,7 @@ mod tests {
         leaving.add_entity(PLACE, &romeo);
         leaving.all_are_notified([PLACE].into_iter(), |_| false, ignore);
         leaving.begin(PLACE, 3);
+        leaving.add_entity(PLACE, &romeo);
         leaving.all_are_notified([PLACE].into_iter(), |_| false, ignore);
         assert_eq!(leaving.count(), 1, "the second waits for the first");
         leaving.left(PLACE, &romeo, ignore);

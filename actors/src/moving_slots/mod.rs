@@ -141,8 +141,10 @@ impl Handovers {
     /// The highest epoch that this message may have to be handled now.
     pub(crate) fn handled_epoch_max(&self, membership: &Membership, message: &NodeMessage) -> u64 {
         match message {
-            // A request for slots needs the complete list of leaving ones.
-            NodeMessage::RequestSlots { .. } => self.applied_epoch.load(Ordering::Acquire),
+            // A request for slots needs the complete list of leaving ones. A slot starts after dead nodes' calls are discarded.
+            NodeMessage::RequestSlots { .. } | NodeMessage::SlotsMoved { .. } => {
+                self.applied_epoch.load(Ordering::Acquire)
+            }
             _ => membership.epoch(),
         }
     }

@@ -19,7 +19,6 @@ use super::quarantine::RETENTION_MS;
 use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
 use crate::clock::now;
 use crate::completion::DeliveryContext;
-use crate::connection::registry::{SocketCall, SocketRegistry};
 use crate::context::NodeContext;
 use crate::journal::DeliveryJournal;
 use crate::kinds::EntityKind;
@@ -182,8 +181,8 @@ fn a_socket_repeats_a_stanza_after_two_deaths_and_refuses_it_after_three() {
                 if death == deaths {
                     context.membership.set_table(alone.clone());
                 }
-                SocketRegistry::of(&context)
-                    .broadcast(|| SocketCall::SlotsLost(Arc::new(vec![true; usize::from(u16::MAX)])));
+                context.sockets.begin_failover(vec![true; u16::MAX.into()]);
+                context.sockets.finish_failover();
             }
             exchange(&mut client, "", expected).await;
             exchange(&mut client, &xml(ROMEO, "second"), "second!").await;

@@ -233,8 +233,10 @@ impl NodeContext {
         if let Some(other) = owner.filter(|owner| *owner != self.membership.me()) {
             return self.call_remote(other, &table, kind, address, call);
         }
-        if registry.call(slot.0, address, call, None, || true).is_err() {
-            count_dropped("parked_call");
+        match registry.call(slot.0, address, call, None, || self.membership.is_current_table(&table)) {
+            Ok(()) => {}
+            Err(Undelivered::Moved(call)) => self.call_after_waiting(kind, address, call),
+            Err(_) => count_dropped("parked_call"),
         }
     }
 
