@@ -1,12 +1,13 @@
 """Three instances of a component share a domain. An instance, its node and the owner of the domain are killed while people talk to it.
 
-Usage: components.py MUSTER DIR PORT DOMAIN SECRET   (the binary; the folder of `make up`; the STARTTLS port of its first node; the
-name and the secret of the component). The components connect to port PORT + 90.
+Usage: components.py MUSTER DIR PORT DOMAIN SECRET [partitioned]   (the binary; the folder of `make up`; the STARTTLS port of its first
+node; the name and the secret of the component). The components connect to port PORT + 90.
 """
 
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import sys
 from pathlib import Path
@@ -17,6 +18,8 @@ from kit import until_async
 from slix import Client
 
 MESSAGES = 1_000
+# The unanswered messages of a person. So the number of repetitions does not depend on the speed of the machine.
+WINDOW = 40
 # What an earlier run has left does not count.
 RUN = str(os.getpid())
 PEOPLE = ("romeo", "juliet", "admin")
@@ -30,6 +33,11 @@ class Person(Client):
         self.register_plugin("xep_0198")
         self.heard, self.refused = [], []
         self.add_event_handler("message", self.hear)
+        self.add_event_handler("stream_error", lambda error: print(f"{self.boundjid}: {error}", flush=True))
+
+    def missing(self, sent):
+        assert self.is_connected(), f"{self.boundjid} was disconnected"
+        return sorted({*range(sent)} - {*self.heard, *self.refused})
 
     def hear(self, message):
         if message["from"].domain == DOMAIN:
@@ -54,12 +62,11 @@ async def scene(muster, folder, base, secret):
             await restart(muster, folder, node, base, signal.SIGTERM)
     chosen = []
     await asyncio.start_server(spread([base + 4, base + 14, base + 24], chosen.append), "127.0.0.1", base + 90)
-    bots = []
+    bots, file = [], folder.parent / "received"
+    file.unlink(missing_ok=True)
 
     async def start():
         number = len(bots)
-        file = folder.parent / f"bot-{number}"
-        file.unlink(missing_ok=True)
         command = (sys.executable, Path(__file__).with_name("bot.py"), DOMAIN, secret, str(base + 90), file)
         with open(folder.parent / "bots.log", "ab") as log:
             bots.append(await asyncio.create_subprocess_exec(*command, stderr=log))
@@ -79,6 +86,8 @@ async def scene(muster, folder, base, secret):
             await start()
         await asyncio.gather(*(person.start() for person in people))
         await talk(people, bots, start, lambda: kill(other), lambda: kill(owner))
+        for person in people:
+            check(person, file.read_text())
     finally:
         for bot in bots:
             if bot.returncode is None:
@@ -102,21 +111,31 @@ async def talk(people, bots, start, kill_node, kill_owner):
             message["id"] = message["body"]
             message.send()
         await asyncio.sleep(0.01)
+        await answered(people, number + 1 - WINDOW)
     await asyncio.gather(*faults)
-    wanted = set(range(MESSAGES))
+    await answered(people, MESSAGES)
+
+
+async def answered(people, count):
     with contextlib.suppress(TimeoutError):
-        await until_async(lambda: all(wanted <= {*person.heard, *person.refused} for person in people))
+        await until_async(lambda: not any(person.missing(count) for person in people))
     for person in people:
-        first = list(dict.fromkeys(person.heard))
-        missing = sorted(wanted - {*person.heard, *person.refused})
-        assert not missing, f"{person.boundjid}: neither answered nor refused: {missing}"
+        assert not person.missing(count), f"{person.boundjid}: neither answered nor refused: {person.missing(count)}"
+
+
+def check(person, notes):
+    received = [int(number) for number in re.findall(rf"{person.boundjid.user} {RUN}-(\d+)", notes)]
+    assert {*received} >= {*person.heard}
+    # Answers that come through connections of different partitions have no order.
+    for numbers in [received] if IS_PARTITIONED else [received, person.heard]:
+        first = list(dict.fromkeys(numbers))
         assert first == sorted(first), f"{person.boundjid}: out of order: {first}"
-        twice = len(person.heard) - len(first)
-        # What a lost connection had not confirmed comes again.
-        assert twice < MESSAGES // 10, f"{person.boundjid}: {twice} came twice"
-        print(f"components: {MESSAGES} messages of {person.boundjid.user} in order, {len(person.refused)} refused, {twice} answered twice")
+    twice = len(person.heard) - len({*person.heard})
+    # What a lost connection had not confirmed comes again.
+    assert twice < MESSAGES // 10, f"{person.boundjid}: {twice} came twice"
+    print(f"components: {MESSAGES} messages of {person.boundjid.user} in order, {len(person.refused)} refused, {twice} answered twice")
 
 
 if __name__ == "__main__":
-    program, directory, port, DOMAIN, secret = sys.argv[1:]
+    program, directory, port, DOMAIN, secret, *IS_PARTITIONED = sys.argv[1:]
     asyncio.run(asyncio.wait_for(scene(program, Path(directory), int(port), secret), 150))

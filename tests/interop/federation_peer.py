@@ -170,7 +170,13 @@ async def endless(port, files, to):
 
 
 async def flood(port, files, victim):
-    link = await Link.prove(port, files, victim.boundjid.domain)
+    # The connections of the previous attack can still count for the limits.
+    link = None
+    async with asyncio.timeout(60):
+        while not link:
+            await asyncio.sleep(0.2)
+            with contextlib.suppress(ConnectionError, AssertionError):
+                link = await Link.prove(port, files, victim.boundjid.domain)
     reading = asyncio.create_task(link.is_ended())
     with contextlib.suppress(ConnectionError):
         for _ in range(FLOOD // 100):

@@ -24,17 +24,19 @@ DOMAIN, PASSWORD = 'verona.lit', 'wherefore art thou'
 IS_ROOT = os.geteuid() == 0
 # An HTTP client that ignores the proxies of the environment.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-PROCESSES, PORTS = [], set()
+PROCESSES = []
+# The system gives these ports to no other socket. Concurrent tests begin at different ones.
+PORTS = iter(range(27_000 + os.getpid() % 47 * 100, 32_768))
 
 
 def free_port():
-    """The system can offer a port again while its process has not started."""
+    """A port that is free for TCP and UDP."""
     while True:
-        with socket.socket() as bound:
-            bound.bind(('', 0))
-            if (port := bound.getsockname()[1]) not in PORTS:
-                PORTS.add(port)
-                return port
+        port = next(PORTS)
+        with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind(('', port))
+            udp.bind(('', port))
+            return port
 
 
 def listens(port):

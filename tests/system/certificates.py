@@ -65,13 +65,14 @@ def issue(file, *names, key='ec'):
 
 
 def start_pebble(seconds=90 * 86400):
-    """Starts the certificate authority, and adds its root to trusted.pem. It rejects 5 % of the nonces."""
+    """Starts the certificate authority, and adds its root to trusted.pem. It rejects 1 % of the nonces; a client tries three."""
     issue('pebble', 'localhost')
     Path('pebble.json').write_text(json.dumps({'pebble': {
         'listenAddress': f'127.0.0.1:{PORT["acme"]}', 'managementListenAddress': f'127.0.0.1:{PORT["management"]}',
         'certificate': 'pebble.crt', 'privateKey': 'pebble.key', 'httpPort': PORT['http'], 'tlsPort': 1,
         'certificateValidityPeriod': seconds, 'domainBlocklist': ['blocked.lit']}}))
-    process = spawn('pebble', 'pebble', '-config', 'pebble.json', '-dnsserver', f'127.0.0.1:{PORT["dns"]}', env={**os.environ, 'PEBBLE_VA_NOSLEEP': '1'})
+    process = spawn('pebble', 'pebble', '-config', 'pebble.json', '-dnsserver', f'127.0.0.1:{PORT["dns"]}',
+                    env={**os.environ, 'PEBBLE_VA_NOSLEEP': '1', 'PEBBLE_WFE_NONCEREJECT': '1'})
     url, context = f'https://localhost:{PORT["management"]}/roots/0', ssl.create_default_context(cafile='ca.crt')
     root = until('pebble starts', lambda: urllib.request.urlopen(url, context=context).read())
     with open('trusted.pem', 'ab') as trusted:

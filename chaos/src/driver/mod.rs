@@ -172,7 +172,7 @@ impl TrafficDriver {
                 for index in 0..self.traffic.len() {
                     self.with(index, clients, |traffic, context| traffic.query_final_state(context));
                 }
-                Phase::Querying { until: now + ANSWER_TIMEOUT * 2 }
+                Phase::Querying { until: now + DRAIN_TIME_MAX }
             }
             Phase::Querying { until } if now > until || self.is_answered() => {
                 self.record_final_state();

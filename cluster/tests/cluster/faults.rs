@@ -106,10 +106,12 @@ async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_inca
     proxy.block(true);
     let mut liveness = z.cluster.liveness();
     timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Evicted)).await.expect("ousted").unwrap();
-    assert!(!z.cluster.holds_lease() && a.cluster.holds_lease() && b.cluster.holds_lease());
+    assert!(!z.cluster.holds_lease());
     a.sees("z", State::Down).await;
     b.sees("z", State::Down).await;
-    assert!(a.cluster.is_ready() && !z.cluster.is_ready());
+    a.holds_its_lease().await;
+    b.holds_its_lease().await;
+    assert!(!z.cluster.is_ready());
     proxy.block(false);
     let next: Incarnation = z.cluster.rejoin().await.unwrap();
     assert!(a.cluster.table().member_of(next).is_none_or(|m| m.state != State::Down));

@@ -54,7 +54,8 @@ async fn a_node_of_another_authority_never_gets_up() {
     config.network.as_mut().unwrap().tls = Authority::new().issue("c");
     let c = stage.start_with(config).await;
     assert!(timeout(std::time::Duration::from_secs(1), c.cluster.join()).await.is_err());
-    assert!(a.cluster.is_ready() && b.cluster.is_ready());
+    a.holds_its_lease().await;
+    b.holds_its_lease().await;
     a.send(&b, 1).await;
     assert_eq!(b.inbox.of(1).await, [1]);
 }

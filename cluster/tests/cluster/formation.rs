@@ -103,7 +103,8 @@ async fn most_nodes_may_leave_at_once_and_the_others_go_on() {
     }
     a.send(&b, 1).await;
     assert_eq!(b.inbox.of(1).await, [1]);
-    assert!(a.cluster.is_ready() && b.cluster.is_ready());
+    a.holds_its_lease().await;
+    b.holds_its_lease().await;
 }
 
 #[tokio::test]

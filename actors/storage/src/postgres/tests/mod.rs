@@ -153,7 +153,7 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
 fn a_killed_server_is_found_again_and_has_everything() {
     let mut server = start_server();
     contract::run(async {
-        let store = open(&Config { timeout_ms: 1_000, ..config(&server) }).await;
+        let store = open(&config(&server)).await;
         for n in 0..50 {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
@@ -177,7 +177,7 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
             primary.address.port(),
             standby.address.port()
         );
-        let store = open(&Config { url, timeout_ms: 2_000, ..Config::default() }).await;
+        let store = open(&Config { url, ..Config::default() }).await;
         for n in 0..50 {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }

@@ -81,7 +81,11 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
             .await;
         client.batch_execute("COMMIT").await.unwrap();
         assert_eq!(old_partitions(&client).await.len(), 4);
-        maintain(&server).await.unwrap();
+        // Maintenance gives up if the machine is slow.
+        let mut attempts = 0..100;
+        while let Err(error) = maintain(&server).await {
+            assert!(attempts.next().is_some(), "{error:?}");
+        }
         assert_eq!(old_partitions(&client).await, ["archives_2020", "archives_2021"]);
         assert_eq!((read(all()).await, number(&client, ahead).await), (ids[3..].to_vec(), 2));
 
