@@ -38,13 +38,22 @@ impl Socket {
         Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()).0.into())
     }
 
-    /// Ignores the finished failovers that the socket has not handled. Returns whether there are any.
-    pub(super) fn skip_failovers(&mut self) -> bool {
+    /// Ignores the failovers that have finished before the request for a session.
+    pub(super) fn skip_failovers(&mut self) {
         let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
-        let Some(slot) = self.slot().filter(|_| !last.lost.is_empty()) else { return false };
+        let Some(slot) = self.slot().filter(|_| !last.lost.is_empty()) else { return };
         let is_running = last.lost[slot] && !last.is_finished.load(Ordering::Acquire);
-        let finished = last.count(slot).wrapping_sub(is_running.into());
-        std::mem::replace(&mut self.failovers, finished) != finished
+        self.failovers = last.count(slot).wrapping_sub(is_running.into());
+    }
+
+    /// Repeats the events now if a failover holds them back. A socket that closes cannot wait.
+    pub(super) fn release_events(&mut self) {
+        let Some(slot) = self.slot() else { return };
+        let count = SocketRegistry::of(&self.context).last_failover(self.id.number).count(slot);
+        if std::mem::replace(&mut self.failovers, count) != count && self.sid.is_some() {
+            self.count_death();
+            self.resend_kept();
+        }
     }
 
     /// Calls `send`, unless this socket has yet to handle a failover of its slot. No failover begins during the call.

@@ -368,9 +368,7 @@ impl Socket {
 
     /// Tells the session that this connection is gone, once.
     fn detach(&mut self, resumable: bool) {
-        if self.skip_failovers() {
-            self.resend_kept();
-        }
+        self.release_events();
         self.hasten_acks();
         self.sid = None;
         self.set_login_permit(None);

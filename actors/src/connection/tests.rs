@@ -186,6 +186,18 @@ async fn a_new_stanza_does_not_overtake_those_that_a_dead_owner_has_lost() {
 }
 
 #[actix::test]
+async fn a_client_that_leaves_during_a_failover_loses_no_message() {
+    let (context, mut receiver) = client_in_cluster(false).await;
+    let mut sender = stranger(&context);
+    sender.write_all(words().replace("orchard", "wall").as_bytes()).await.unwrap();
+    hears(&mut sender, "<jid>").await;
+    lose_two_messages(&context, &mut sender).await;
+    context.sockets.begin_failover(vec![true; SLOTS.into()]);
+    send_numbers(&context, &mut sender, 2..3, "</stream:stream>").await;
+    assert_eq!(numbers_until(&mut receiver, 2).await, [0, 1, 2]);
+}
+
+#[actix::test]
 async fn events_after_a_gap_do_not_confirm_the_missing_stanzas() {
     let (context, mut client) = client_in_cluster(true).await;
     lose_two_messages(&context, &mut client).await;

@@ -257,7 +257,7 @@ impl Socket {
     }
 
     /// Counts the death of an owner for each unconfirmed event, and refuses the stanzas that reach their repetition limit.
-    fn count_death(&mut self) {
+    pub(super) fn count_death(&mut self) {
         let Some(account) = self.stream.account() else { return };
         for UnackedEvent { deaths, event, .. } in &mut self.unacked.events {
             *deaths = deaths.saturating_add(1);
