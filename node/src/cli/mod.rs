@@ -24,6 +24,7 @@ mod group;
 mod import;
 mod init;
 mod join;
+mod output;
 mod owner;
 mod password;
 mod remote;
@@ -66,6 +67,8 @@ Exit codes: 64 for an error in the configuration, 69 for an unavailable port, fi
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    options: output::GlobalOptions,
 }
 
 #[derive(Subcommand)]
@@ -155,6 +158,7 @@ enum Failure {
 
 /// Runs the command, and returns its exit code.
 pub fn run(cli: Cli) -> ExitCode {
+    cli.options.install();
     let done = match cli.command {
         Command::Init(init) => init::run(&init),
         Command::Join(options) => join::run(&options),
