@@ -26,6 +26,7 @@ use crate::deliveries::Deliveries;
 use crate::diagnostics::Diagnostics;
 use crate::executor::Executor;
 use crate::kinds::{EntityKind, KindId};
+use crate::live_options::LiveOptions;
 use crate::membership::Membership;
 use crate::message::draft::Link;
 use crate::message::{NodeMessage, with_condition};
@@ -74,7 +75,7 @@ pub trait Sockets: std::any::Any + Send + Sync {
 /// The shared state of a node.
 pub struct NodeContext {
     /// The configured domains and limits.
-    pub options: Options,
+    pub options: LiveOptions,
     /// Every feature.
     pub features: Features,
     /// The store.
@@ -174,7 +175,7 @@ impl NodeContext {
                 diagnostics: Diagnostics::new(&membership, &requests),
                 membership,
                 requests,
-                options: parts.options,
+                options: LiveOptions::new(parts.options),
                 features: parts.features,
                 storage: parts.storage,
                 store_outage: StoreOutage::default(),

@@ -24,6 +24,7 @@ mod journal;
 pub mod json;
 pub mod key_derivation;
 mod kinds;
+mod live_options;
 mod mailbox;
 mod membership;
 mod message;

@@ -133,7 +133,7 @@ impl System {
     /// # Errors
     /// A fault that another attempt would not solve. The error names what to fix.
     pub async fn start(setup: Setup) -> Result<Self, StartError> {
-        Self::start_with(setup, async |_, _| {}).await
+        Self::start_with(setup, async |_, _, _| {}).await
     }
 
     /// As [`System::start`]. `prepare` runs when the store is open, before the node enters the cluster.
@@ -141,8 +141,8 @@ impl System {
     /// # Errors
     /// As [`System::start`].
     pub async fn start_with(
-        setup: Setup,
-        prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>),
+        mut setup: Setup,
+        prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>, &mut Options),
     ) -> Result<Self, StartError> {
         let storage = storage::open_when_reachable(&setup.storage).await?;
         storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
@@ -164,7 +164,7 @@ impl System {
             (sites.admit)(&*storage, &setup.options.sites).await?;
         }
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
-        prepare(storage.clone(), providers.clone()).await;
+        prepare(storage.clone(), providers.clone(), &mut setup.options).await;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
         let executors: Vec<_> = arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect();
@@ -317,6 +317,15 @@ impl System {
     /// The domains and limits.
     pub fn options(&self) -> &Options {
         &self.context.options
+    }
+
+    /// Uses other options from the next step on. They must share the registries and the secrets of the present ones.
+    /// Returns false if this process can keep no further options. Calls must not overlap.
+    pub fn replace_options(&self, options: Options) -> bool {
+        let is_replaced = self.context.options.replace(options);
+        self.context.overload.rate_limits.set_limits(&self.options().limits);
+        SocketRegistry::of(&self.context).set_limits(&self.options().limits);
+        is_replaced
     }
 
     /// The invitation of this token, if it is valid.

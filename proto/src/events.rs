@@ -56,8 +56,8 @@ pub struct Receiver {
     pub addresses: Vec<String>,
 }
 
-/// The feature for these receivers.
-pub struct Events(pub Vec<Receiver>);
+/// The feature that writes the events for [`crate::options::Options::receivers`].
+pub struct Events;
 
 /// The owner of one queue of a receiver in [`EVENTS`].
 pub fn queue(receiver: &str, number: u8) -> String {
@@ -80,13 +80,13 @@ impl Receiver {
 
 /// Writes an event for all receivers that want it. `id` increases for each address.
 fn write<M: Machine>(
-    receivers: &[Receiver],
     kind: EventKind,
     (address, id): (&BareJid, u64),
     details: impl FnOnce() -> Value,
     step: &mut Step<'_, M>,
 ) {
-    let wanting: Vec<_> = receivers.iter().filter(|receiver| receiver.wants(kind, address)).collect();
+    let wanting: Vec<_> =
+        step.options.receivers.iter().filter(|receiver| receiver.wants(kind, address)).collect();
     if wanting.is_empty() {
         return;
     }
@@ -104,13 +104,13 @@ fn write<M: Machine>(
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
-    cx.step.features.receivers().iter().any(|receiver| receiver.wants(kind, &cx.session.address))
+    cx.step.options.receivers.iter().any(|receiver| receiver.wants(kind, &cx.session.address))
 }
 
 /// Writes an event of the account for all receivers that want it.
 pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Value) {
     let id = cx.session.next_event(cx.step.date);
-    write(cx.step.features.receivers(), kind, (&cx.session.address, id), details, cx.step);
+    write(kind, (&cx.session.address, id), details, cx.step);
 }
 
 fn message(stanza: &Stanza) -> Value {
@@ -171,24 +171,19 @@ impl Feature for Events {
             HookPoint::Unavailable,
             HookPoint::Subscription,
         ];
-        hooks.receivers.clone_from(&self.0);
         for point in points {
             hooks.on(point, |cx, event| {
+                if cx.step.options.receivers.is_empty() {
+                    return;
+                }
                 let Some((kind, details)) = external_event(cx, event) else { return };
                 emit(cx, kind, || details);
             });
         }
-        let receivers = self.0.clone();
-        hooks.room_filter(RoomFilter::Outgoing, move |cx, stanza| {
-            if stanza.facts.contains(Facts::BODY) {
+        hooks.room_filter(RoomFilter::Outgoing, |cx, stanza| {
+            if !cx.step.options.receivers.is_empty() && stanza.facts.contains(Facts::BODY) {
                 let id = cx.room.next_message_id(cx.step.date);
-                write(
-                    &receivers,
-                    EventKind::RoomMessage,
-                    (&cx.room.address, id),
-                    || message(stanza),
-                    cx.step,
-                );
+                write(EventKind::RoomMessage, (&cx.room.address, id), || message(stanza), cx.step);
             }
             Verdict::Pass
         });
@@ -220,12 +215,12 @@ mod tests {
             kinds: kinds.to_vec(),
             addresses: vec![address.to_owned()],
         };
-        let events = Events(vec![
+        let mut world = World::default();
+        world.options.receivers = vec![
             receiver("bot", &[EventKind::Message], "juliet@capulet.lit"),
             receiver("log", &[EventKind::Connected], "montague.lit"),
-        ]);
-        let mut world = World::default();
-        world.features = Features::new(vec![Box::new(events)]);
+        ];
+        world.features = Features::new(vec![Box::new(Events)]);
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let romeo = world.enter("romeo@montague.lit/orchard");
         for text in ["one", "two"] {

@@ -62,6 +62,8 @@ crate::with_defaults! {
         pub started: Timestamp = Timestamp(0),
         /// Domains that external components serve (XEP-0114).
         pub components: Vec<Component>,
+        /// The programs that get events.
+        pub receivers: Vec<crate::events::Receiver>,
         /// The limits of the logs to other sites.
         pub links: LinkLimits,
         /// Whether the limits for failed logins apply to every relayed client, whatever the visited site says.

@@ -13,6 +13,7 @@ const ACTORS_LAYERS: &[&str] = &[
     "storage",
     "clock",
     "json",
+    "live_options",
     "status",
     "redacted",
     "sabotage",

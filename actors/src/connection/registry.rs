@@ -61,6 +61,11 @@ const LATE_MAX: Duration = Duration::from_secs(2);
 /// The number of ticks in which all connections are checked once.
 const BUCKETS: u64 = 64;
 
+fn check_interval(limits: &Limits) -> Duration {
+    let idle_time_max = Duration::from_secs(limits.idle_seconds_max);
+    (idle_time_max / u32::try_from(BUCKETS).unwrap_or(u32::MAX)).max(Duration::from_millis(1))
+}
+
 /// The connections of one actor thread.
 struct SocketShard {
     executor: Executor,
@@ -92,7 +97,6 @@ impl SocketShard {
 impl SocketRegistry {
     /// A registry without connections.
     pub fn new(executors: &[Executor], limits: &Limits, fenced_time_max: Duration) -> Self {
-        let idle_time_max = Duration::from_secs(limits.idle_seconds_max);
         let shard = |executor: &Executor| SocketShard {
             executor: executor.clone(),
             sockets: Mutex::default(),
@@ -106,8 +110,7 @@ impl SocketRegistry {
             last: AtomicU64::new(0),
             count: AtomicUsize::new(0),
             idle_checks: Mutex::new(CheckSchedule {
-                interval: (idle_time_max / u32::try_from(BUCKETS).unwrap_or(u32::MAX))
-                    .max(Duration::from_millis(1)),
+                interval: check_interval(limits),
                 next: Instant::now(),
                 bucket: 0,
             }),
@@ -117,6 +120,12 @@ impl SocketRegistry {
     /// The connections of a node.
     pub fn of(context: &NodeContext) -> &Self {
         (&*context.sockets as &dyn Any).downcast_ref().expect("each node is built with a registry of sockets")
+    }
+
+    pub(crate) fn set_limits(&self, limits: &Limits) {
+        let mut schedule = self.idle_checks.lock();
+        schedule.interval = check_interval(limits);
+        schedule.next = schedule.next.min(Instant::now() + schedule.interval);
     }
 
     /// Sends the idle check to the connections that are due. Called periodically.

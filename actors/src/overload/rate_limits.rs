@@ -66,7 +66,7 @@ enum ConnectionKey {
 
 /// The counters.
 pub struct RateLimits {
-    limits: Limits,
+    limits: Mutex<Limits>,
     /// Connections without a session, by network.
     connections: KeyedSemaphore<ConnectionKey>,
     /// Relayed connections without a session, by site.
@@ -172,8 +172,14 @@ impl RateLimits {
             accept_rate: Rate { tokens: burst, period: Duration::from_secs(burst) / per_second.max(1) },
             attempts: Mutex::default(),
             undecided: KeyedSemaphore::new(usize::MAX, usize::MAX),
-            limits,
+            limits: Mutex::new(limits),
         }
+    }
+
+    /// Changes the limits for each address and account. The counters stay.
+    pub(crate) fn set_limits(&self, limits: &Limits) {
+        self.connections.set_per_key_max(limits.connections_per_address_max);
+        self.limits.lock().clone_from(limits);
     }
 
     /// Counts a new connection of the node. Returns the time for which it must wait.
@@ -210,22 +216,22 @@ impl RateLimits {
             }
             return None;
         };
-        let tokens = u64::from(self.limits.connections_per_address_per_second_max) * 2;
+        let tokens = u64::from(self.limits.lock().connections_per_address_per_second_max) * 2;
         let wait = connects.accepted.reserve(1, &Rate { tokens, period: Duration::from_secs(2) }, now);
         Some((Admission { address, permit: Some(Box::new(permit)) }, wait))
     }
 
     fn rate(&self, attempt_key: &AttemptKey) -> Rate {
         let tokens = match attempt_key {
-            AttemptKey::Address(_) => self.limits.failures_per_address_max,
-            AttemptKey::Pair(..) => self.limits.failures_per_account_max,
-            AttemptKey::UnfamiliarAddresses(_) => self.limits.failures_from_new_addresses_max,
+            AttemptKey::Address(_) => self.limits.lock().failures_per_address_max,
+            AttemptKey::Pair(..) => self.limits.lock().failures_per_account_max,
+            AttemptKey::UnfamiliarAddresses(_) => self.limits.lock().failures_from_new_addresses_max,
             AttemptKey::Branch(_) => {
-                let tokens = u64::from(self.limits.failures_per_address_max) * ADDRESSES_PER_BRANCH;
+                let tokens = u64::from(self.limits.lock().failures_per_address_max) * ADDRESSES_PER_BRANCH;
                 return Rate { tokens, period: WINDOW };
             }
             AttemptKey::Registrations(_) => {
-                let tokens = self.limits.registrations_per_address_max.into();
+                let tokens = self.limits.lock().registrations_per_address_max.into();
                 return Rate { tokens, period: REGISTRATION_WINDOW };
             }
         };

@@ -50,10 +50,8 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     secrets::load(config, &options)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut features = muster_features::all();
-    let receivers = receivers(&config.webhooks, &config.redis_streams);
-    if !receivers.is_empty() {
-        features.push(Box::new(Events(receivers)));
-    }
+    options.receivers = receivers(&config.webhooks, &config.redis_streams);
+    features.push(Box::new(Events));
     let sources = |(domain, settings): (&String, _)| {
         Ok((domain.clone(), accounts::sources(domain, settings, &config.options.federation)?))
     };

@@ -7,7 +7,6 @@ use minidom::Element;
 
 use super::room::RoomHooks;
 use super::{AddressKind, Budgets, Cx, Event, Feature, Handler, HookPoint, IqAnswer, State, state};
-use crate::events::Receiver;
 use crate::form::Form;
 use crate::host::Host;
 use crate::machine::Env;
@@ -102,7 +101,6 @@ pub struct Hooks {
     external_filters: Vec<OnExternal>,
     component_greetings: Vec<OnComponentOpened>,
     nodes: Vec<(&'static str, NodeHooks)>,
-    pub(crate) receivers: Vec<Receiver>,
     pub(super) room: RoomHooks,
 }
 
@@ -256,11 +254,6 @@ impl Features {
         hooks.announced.sort_unstable_by_key(|(_, name)| *name);
         hooks.announced.dedup();
         Self { hooks }
-    }
-
-    /// The programs that get events.
-    pub(crate) fn receivers(&self) -> &[Receiver] {
-        &self.hooks.receivers
     }
 
     /// The features that disco#info announces at a kind of address: sorted, each once.

@@ -68,7 +68,7 @@ pub(crate) async fn run(
     let _ = bound.send(addresses);
 
     let system = tokio::select! {
-        system = System::start_with(setup, async |store, providers| shared.stored_domains.open(store, providers).await) => system?,
+        system = System::start_with(setup, async |store, providers, _| shared.stored_domains.open(store, providers).await) => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
     let serve = async {

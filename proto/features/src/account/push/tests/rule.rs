@@ -183,8 +183,10 @@ fn a_program_is_told_although_the_user_has_no_registration() {
     for (before, after, address, expected) in cases {
         let (kinds, addresses) = (vec![EventKind::PushNeeded], vec![address.to_owned()]);
         let mut features = crate::all();
-        features.push(Box::new(Events(vec![Receiver { name: "app".into(), kinds, addresses }])));
-        let mut verona = Verona::with(World::with_features(crate::testing::options(), features), true);
+        features.push(Box::new(Events));
+        let mut options = crate::testing::options();
+        options.receivers = vec![Receiver { name: "app".into(), kinds, addresses }];
+        let mut verona = Verona::with(World::with_features(options, features), true);
         before(&mut verona);
         verona.sends(CHAT);
         after(&mut verona);
