@@ -58,19 +58,41 @@ pub(super) struct Restore {
 pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
     let (config, path) = (options.file.load()?, &options.path);
     require_store(&config)?;
+    let is_piped = path == Path::new("-");
+    if is_piped && io::stdout().is_terminal() {
+        return Err(to_failure("a backup is binary. Redirect the output, or name a file"));
+    }
+    let written = write_backup(&config, options);
+    let file = std::path::absolute(path).ok().filter(|_| !is_piped).unwrap_or_else(|| path.clone());
+    let (file, outcome) = (file.display().to_string(), written.as_ref().map_err(ToString::to_string));
+    let recorded = as_owner(&config, || block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure));
+    let summary = written?;
+    if let Err(error) = recorded {
+        eprintln!("warning: the dashboard will not list this backup: {error}");
+    }
+    if is_piped {
+        eprint!("{}", describe(&summary, false));
+        return Ok(());
+    }
+    say!(
+        "{}{} is complete. It has password keys and messages, so keep it private.",
+        describe(&summary, false),
+        path.display()
+    );
+    Ok(())
+}
+
+fn write_backup(config: &Config, options: &Backup) -> Result<Summary, Failure> {
+    let path = &options.path;
     let create = |output: &mut (dyn Write + Send)| {
-        as_owner(&config, || {
+        as_owner(config, || {
             let output = progress("written", None).wrap_write(output);
-            let created = block_on(backup::create(&config, !options.no_files, output))?;
+            let created = block_on(backup::create(config, !options.no_files, output))?;
             created.map_err(|error| to_failure(format!("the backup has failed: {error}")))
         })
     };
     if path == Path::new("-") {
-        if io::stdout().is_terminal() {
-            return Err(to_failure("a backup is binary. Redirect the output, or name a file"));
-        }
-        eprint!("{}", describe(&create(&mut io::stdout())?, false));
-        return Ok(());
+        return create(&mut io::stdout());
     }
     let is_backup = || {
         let mut start = Vec::new();
@@ -83,7 +105,7 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
             path.display()
         )));
     }
-    let summary = write_atomically(path, |file| {
+    write_atomically(path, |file| {
         let summary = create(file)?;
         let has = |name: &str| summary.records.contains_key(name);
         // The store may have been emptied for a restore of this very file.
@@ -94,13 +116,7 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
             )));
         }
         Ok(summary)
-    })?;
-    say!(
-        "{}{} is complete. It has password keys and messages, so keep it private.",
-        describe(&summary, false),
-        path.display()
-    );
-    Ok(())
+    })
 }
 
 /// Refuses a file of SQLite that does not exist. Otherwise a wrong configuration would give an empty result.

@@ -14,12 +14,12 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields, MakeWriter};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
-use super::escape;
+use super::{audit_log, escape};
 use crate::config::{Log, LogFormat};
 
 /// The length at which a value is cut.
@@ -33,7 +33,8 @@ static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 pub fn start(log: &Log, node: &str) {
     let (level, handle) = reload::Layer::new(filter(&log.level));
     let format = LineFormat { node: node.to_owned(), is_json: matches!(log.format, LogFormat::Json) };
-    if subscriber(level, format, std::io::stderr).try_init().is_ok() {
+    let audit = AuditCopy(LineFormat { is_json: true, ..format.clone() });
+    if subscriber(level, format, std::io::stderr).with(audit).try_init().is_ok() {
         // Only the first handle belongs to the installed subscriber.
         LEVEL.get_or_init(|| handle);
         std::panic::set_hook(Box::new(log_panic));
@@ -79,7 +80,19 @@ pub fn set_level(level: &str) {
 }
 
 fn filter(level: &str) -> EnvFilter {
-    EnvFilter::new(format!("muster::panic=error,{level}"))
+    EnvFilter::new(format!("muster::panic=error,muster::audit=info,{level}"))
+}
+
+/// Passes the lines of the audit log to its stored copy.
+struct AuditCopy(LineFormat);
+
+impl<S: Subscriber> Layer<S> for AuditCopy {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if event.metadata().target() == "muster::audit" {
+            let fields = self.0.fields(event, audit_log::VALUE_CHARS_MAX).text;
+            audit_log::record(&self.0.node, &format!("{{{}}}", fields.trim_start_matches(',')));
+        }
+    }
 }
 
 /// Writes each event as exactly one line.
@@ -157,13 +170,17 @@ impl Fields {
 
     /// The value without the credentials of URLs, and cut at the limit.
     fn shortened(&self, value: &str) -> String {
-        let mut value: String =
-            value.split_inclusive(char::is_whitespace).flat_map(without_credentials).collect();
+        let mut value = without_url_secrets(value);
         if let Some((end, _)) = value.char_indices().nth(self.chars_max) {
             value.replace_range(end.., "…");
         }
         value
     }
+}
+
+/// The text without the credentials of its URLs.
+pub(crate) fn without_url_secrets(text: &str) -> String {
+    text.split_inclusive(char::is_whitespace).flat_map(without_credentials).collect()
 }
 
 /// The parts of a word. A URL loses its user, its password and its query.

@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod acme;
+pub(crate) mod audit_log;
 pub(crate) mod auth_password;
 pub(crate) mod certificates;
 pub(crate) mod credentials;

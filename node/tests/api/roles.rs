@@ -105,6 +105,8 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("PATCH /groups/{domain}/{id} {}", "", "capulet appointed accounts"),
     ("DELETE /groups/{domain}/{id}", "", "capulet appointed accounts"),
     ("POST /groups/{domain}/{id}/members {}", "", "capulet appointed accounts"),
+    ("GET /reports/{domain}", "", "capulet appointed accounts"),
+    ("DELETE /reports/{domain}/{id}", "", "capulet appointed accounts"),
     ("GET /traces", "", "capulet appointed montague accounts"),
     ("GET /traces/{id}", "", "capulet appointed montague accounts"),
     ("DELETE /traces/{id}", "", "capulet appointed montague accounts"),

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::runtime::file_store::FileDirectory;
 
 const CONFIGURATION: &str = "The configuration and the files that it names, such as TLS keys, API tokens and passwords. Save them separately.";
-const PROCESSES: &str = "Sessions, temporary rooms, the list of nodes, join tokens, and the keys and certificates of links. New nodes have their own.";
+const PROCESSES: &str = "Sessions, temporary rooms, the audit log, the list of nodes, join tokens, and the keys and certificates of links. New nodes have their own.";
 
 /// A backup in progress.
 struct Backup<W: Write> {

@@ -6,6 +6,7 @@
 mod create;
 pub(crate) mod files;
 mod format;
+pub(crate) mod history;
 mod restore;
 mod secret;
 mod target;

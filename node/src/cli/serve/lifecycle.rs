@@ -146,6 +146,7 @@ async fn start_tasks(
     }
     logins::start(system, config);
     users::resume_operations(system.clone());
+    crate::runtime::audit_log::start(system);
     crate::runtime::retention::start(system.clone());
     crate::runtime::resources::watch(system.clone(), config.node.data.clone());
     system.maintain_lists();
@@ -206,6 +207,7 @@ async fn handle_commands(
                     reload_settings(config);
                 }
                 Some(Command::Stop) => {
+                    crate::runtime::audit_log::flush(system).await;
                     return drain::leave(system, &config.node, until_stop(command_receiver)).await;
                 }
                 Some(Command::Kill) | None => return system.kill(),

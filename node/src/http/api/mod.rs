@@ -17,6 +17,7 @@ pub(crate) mod directories;
 pub(crate) mod domains;
 mod error;
 pub(crate) mod groups;
+mod history;
 mod invitations;
 mod messages;
 mod moves;
@@ -290,6 +291,14 @@ static OPERATIONS: &[Operation] = operations! {
     post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
     /// Removes all archived messages of a room.
     delete "/rooms/{jid}/archive" by_path(Scope::Rooms) => archives::erase_of_room;
+    /// A page of the audit log of all nodes, newest first.
+    get "/audit" READ => history::audit;
+    /// The last 50 runs of `muster backup`, newest first.
+    get "/backups" READ => history::backups;
+    /// A page of the open abuse reports of a domain, newest first. They can quote messages, so the scope is `accounts`.
+    get "/reports/{domain}" by_handler(Scope::Accounts) => history::reports;
+    /// Closes an abuse report, which deletes it.
+    delete "/reports/{domain}/{id}" by_handler(Scope::Accounts) => history::close_report;
     /// The running traces. A trace shows who writes to whom, so the scope is `accounts`.
     get "/traces" by_handler(Scope::Accounts) => diagnostics::traces;
     /// Starts to trace the stanzas of an address on all nodes. 409: too many traces run.

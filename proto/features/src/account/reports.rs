@@ -11,10 +11,11 @@ use minidom::Element;
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder, Spec, State, Verdict};
 use muster_proto::host::Host;
-use muster_proto::machine::{Machine, Step};
+use muster_proto::machine::{Machine, Step, Timestamp};
 use muster_proto::registries::Registries;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
+use muster_proto::store::{FieldRange, table};
 use muster_proto::token_bucket::Rate;
 use muster_proto::upload::day;
 use muster_proto::xml::{Build, el};
@@ -29,6 +30,29 @@ const TEXT_CHARS_MAX: usize = 2_000;
 const REMOTE_DOMAIN_RATE: Rate = Rate { tokens: 20, period: Duration::from_secs(3_600) };
 /// Reports that one local domain exchanges with all other servers, in each direction.
 const LOCAL_DOMAIN_RATE: Rate = Rate { tokens: 200, ..REMOTE_DOMAIN_RATE };
+/// The open reports that a domain keeps from its users, and also from other servers. Older ones remain only as messages.
+const STORED_MAX: usize = 500;
+
+table! {
+    /// The open reports of a domain. A newer report has a smaller id.
+    pub REPORTS: Map<str, Report> = "abuse-reports", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip
+}
+
+/// A report that no administrator has closed.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The time of its arrival.
+    pub at: Timestamp,
+    /// An account of the domain, or another server.
+    pub reporter: String,
+    /// The address that the report is about.
+    pub reported: String,
+    /// `spam`, `abuse` or `unknown`.
+    pub reason: String,
+    /// The comments of the reporter.
+    pub text: String,
+}
 
 /// XEP-0377.
 pub struct Reports;
@@ -103,6 +127,7 @@ pub(crate) fn notify_admins(session: &mut Session, block: &Element, step: &mut S
         let reported = item.attr("jid").unwrap_or_default();
         let intro = format!("{} has blocked {reported} and reports this address", session.address);
         let message = message(session, &id, &intro, reported, report);
+        store(session, &id, &session.address, reported, report, step);
         to_admins(session, message, &session.address, step);
         let is_elsewhere = Jid::new(reported).is_ok_and(|jid| {
             jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, step)
@@ -135,6 +160,7 @@ fn on_report(domain: &mut Host, message: &Stanza, report: Element, step: &mut St
             let id = format!("report-{:x}", step.random);
             let intro = format!("The server {} reports {reported}", from.domain());
             let told = self::message(domain, &id, &intro, reported.as_str(), &report);
+            store(domain, &id, &from.to_domain(), reported.as_str(), &report, step);
             to_admins(domain, told, from, step);
         }
         _ => {
@@ -179,6 +205,30 @@ fn to_admins<M: Responder>(sender: &M, mut message: Stanza, reporter: &Jid, step
     }
 }
 
+/// Stores a report for the dashboard. Reports of other servers cannot displace those of users.
+fn store<M: Responder>(sender: &M, id: &str, reporter: &Jid, reported: &str, report: &Element, step: &mut Step<'_, M>) {
+    let Ok(reported) = Jid::new(reported) else { return };
+    let origin = if reporter.node().is_some() { "user" } else { "server" };
+    let (domain, id) = (sender.address().domain().to_string(), format!("{:016x}-{id}-{origin}", !step.date.0));
+    let stored = Report {
+        at: step.date,
+        reporter: reporter.to_string(),
+        reported: reported.to_string(),
+        reason: reason(report).unwrap_or("unknown").to_owned(),
+        text: comments(report).trim_start().chars().take(TEXT_CHARS_MAX).collect(),
+    };
+    step.persist(vec![REPORTS.set(&domain, &id, &stored)]);
+    let ids = REPORTS.names(&domain, FieldRange { limit: 4 * STORED_MAX, ..FieldRange::default() });
+    step.query(ids, move |_, ids, step| {
+        // After a failure, the next report removes the excess.
+        let excess = ids.iter().flatten().filter(|id| id.ends_with(origin)).skip(STORED_MAX);
+        let removals: Vec<_> = excess.map(|id| REPORTS.remove(&domain, id)).collect();
+        if !removals.is_empty() {
+            step.persist(removals);
+        }
+    });
+}
+
 fn address(jid: &str) -> Element {
     el("jid", ns::JID).text_of(jid)
 }
@@ -191,12 +241,17 @@ fn message(sender: &impl Responder, id: &str, intro: &str, reported: &str, repor
 }
 
 fn text(intro: &str, report: &Element) -> String {
-    let reason = match report.attr("reason") {
-        Some("urn:xmpp:reporting:spam") => "for spam",
-        Some("urn:xmpp:reporting:abuse") => "for abuse",
-        _ => "without a known reason",
-    };
-    let mut text = format!("{intro} {reason}.");
+    let reason = reason(report).map_or("without a known reason".to_owned(), |reason| format!("for {reason}"));
+    format!("{intro} {reason}.{}", comments(report))
+}
+
+fn reason(report: &Element) -> Option<&str> {
+    report.attr("reason")?.strip_prefix("urn:xmpp:reporting:").filter(|it| ["spam", "abuse"].contains(it))
+}
+
+/// The comments of a report, each after an empty line.
+fn comments(report: &Element) -> String {
+    let mut text = String::new();
     for comment in report.children().filter(|child| child.is("text", ns::REPORTING)) {
         let comment: String = comment.text().trim().chars().take(TEXT_CHARS_MAX).collect();
         text.push_str(&format!("\n\n{comment}"));
@@ -208,8 +263,7 @@ fn text(intro: &str, report: &Element) -> String {
 mod tests {
     use muster_proto::federation::{Federation, Rules};
 
-    use super::REMOTE_DOMAIN_RATE;
-    use super::REPORTS_MAX;
+    use super::{REMOTE_DOMAIN_RATE, REPORTS, REPORTS_MAX, STORED_MAX};
     use crate::testing::World;
 
     #[test]
@@ -236,6 +290,23 @@ mod tests {
         }
         (2..REPORTS_MAX + 10).for_each(|number| world.says(juliet, &block(number, report)));
         assert_eq!(world.hears(admin).len(), REPORTS_MAX as usize - 1);
+    }
+
+    #[test]
+    fn a_domain_keeps_the_newest_reports_of_each_origin() {
+        let (mut world, _, far) = federated();
+        let jid = "<jid xmlns='urn:xmpp:jid:0'>tybalt@capulet.lit</jid>";
+        world.says(far, &format!("<message from='far.example' to='capulet.lit'>{REPORT}{jid}</message>"));
+        let item = |number| format!("<item jid='spam{number}@far.example'><report xmlns='urn:xmpp:reporting:1'/></item>");
+        let items: String = (0..REPORTS_MAX).map(item).collect();
+        for number in 0..=STORED_MAX / REPORTS_MAX as usize {
+            world.now.0 += 1;
+            let user = world.enter(&format!("user{number}@capulet.lit/desk"));
+            world.says(user, &format!("<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'>{items}</block></iq>"));
+        }
+        let stored = world.store.select(REPORTS.all("capulet.lit"));
+        let oldest = Vec::from_iter(stored[STORED_MAX - 1..].iter().map(|(_, it)| (&*it.reporter, &*it.reason)));
+        assert_eq!(oldest, [("user1@capulet.lit", "unknown"), ("far.example", "spam")]);
     }
 
     #[test]
