@@ -3,8 +3,12 @@
 use muster::assets::{Assets, Page, Part};
 
 /// All embedded files. `build.rs` lists the files of the chat.
-pub const ASSETS: Assets =
-    Assets { manual: PAGES, dashboard: FILES, chat: include!(concat!(env!("OUT_DIR"), "/chat.rs")) };
+pub const ASSETS: Assets = Assets {
+    manual: PAGES,
+    pictures: PICTURES,
+    dashboard: FILES,
+    chat: include!(concat!(env!("OUT_DIR"), "/chat.rs")),
+};
 
 macro_rules! pages {
     ($($part:ident $name:literal $title:literal $file:literal,)*) => {
@@ -78,12 +82,14 @@ const PAGES: &[Page] = pages![
 ];
 
 macro_rules! files {
-    ($($name:literal)*) => {
-        &[$(($name, include_bytes!(concat!("../web/admin/", $name)) as &[u8])),*]
+    ($directory:literal: $($name:literal)*) => {
+        &[$(($name, include_bytes!(concat!($directory, $name)) as &[u8])),*]
     };
 }
 
-const FILES: &[(&str, &[u8])] = files!(
+const PICTURES: &[(&str, &[u8])] = files!("../../docs/": "dashboard.png" "sites.png");
+
+const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"
     "domains.js" "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"

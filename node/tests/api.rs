@@ -184,7 +184,7 @@ impl Api {
 #[test]
 fn every_answer_is_as_described() {
     let api = Api::new();
-    for path in ["/session", "/status", "/cluster", "/audit", "/backups", ] {
+    for path in ["/session", "/status", "/cluster", "/audit", "/backups"] {
         api.does("GET", path, path, Value::Null);
     }
     for topic in ["events", "traffic", "health", "settings", "waiting"] {

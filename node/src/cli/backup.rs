@@ -65,7 +65,8 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
     let written = write_backup(&config, options);
     let file = std::path::absolute(path).ok().filter(|_| !is_piped).unwrap_or_else(|| path.clone());
     let (file, outcome) = (file.display().to_string(), written.as_ref().map_err(ToString::to_string));
-    let recorded = as_owner(&config, || block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure));
+    let recorded =
+        as_owner(&config, || block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure));
     let summary = written?;
     if let Err(error) = recorded {
         eprintln!("warning: the dashboard will not list this backup: {error}");

@@ -9,6 +9,8 @@ static INSTALLED: OnceLock<Assets> = OnceLock::new();
 pub struct Assets {
     /// The pages of the manual.
     pub manual: &'static [Page],
+    /// The pictures of the manual, by the name of their file.
+    pub pictures: &'static [(&'static str, &'static [u8])],
     /// The files of the dashboard, by name.
     pub dashboard: &'static [(&'static str, &'static [u8])],
     /// The files of the chat, by name. Those that end in `.gz` are compressed.

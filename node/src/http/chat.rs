@@ -49,6 +49,8 @@ pub(super) struct Settings {
     /// The origin of uploaded files, if it is on this machine. The page then uses it without TLS, and needs no certificate.
     local_files: Option<String>,
     omemo: bool,
+    /// Whether the cluster is a site, so that a message can wait for another one.
+    sites: bool,
 }
 
 impl Settings {
@@ -74,6 +76,7 @@ impl Settings {
             files: urls.iter().map(origin).chain(without_tls).collect(),
             local_files,
             omemo: listener.services().contains(&Service::Chat) && !OMEMO.is_empty(),
+            sites: false,
         }
     }
 
@@ -122,7 +125,7 @@ pub(super) async fn settings(
     listener: Data<HttpListener>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
-    let mut settings = listener.chat.clone();
+    let mut settings = Settings { sites: shared.options().sites.is_enabled(), ..listener.chat.clone() };
     let named = query.domain.as_deref().and_then(|name| shared.options().domain(name));
     if let Some(domain) = named.or_else(|| listener.domain_of(request.head())) {
         // The page of an added domain names no other domain.

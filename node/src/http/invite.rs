@@ -13,14 +13,17 @@ use qrcodegen::{QrCode, QrCodeEcc};
 use serde::Deserialize;
 
 use super::listener::HttpListener;
-use super::page::{escaped, html, private, with_scripts};
+use super::page::{escaped, html, organisation, private, with_scripts};
 use crate::http::state::Shared;
 
 /// The width of the white border of a QR code, in modules (ISO/IEC 18004).
 const QR_BORDER: i32 = 4;
 /// Links to apps that understand invitations.
-pub(super) const APPS: &str = "<p>Apps: <a href=\"https://conversations.im\">Conversations</a> (Android), <a href=\"https://monal-im.org\">Monal</a> \
-                    (iPhone, Mac), <a href=\"https://gajim.org\">Gajim</a> (Windows, Linux), <a href=\"https://dino.im\">Dino</a> (Linux).</p>\n";
+pub(super) const APPS: &str = "<div class=\"cards apps\">\n\
+    <a href=\"https://conversations.im\"><b>Conversations</b>Android</a>\n\
+    <a href=\"https://monal-im.org\"><b>Monal</b>iPhone, iPad, Mac</a>\n\
+    <a href=\"https://gajim.org\"><b>Gajim</b>Windows, Linux</a>\n\
+    <a href=\"https://dino.im\"><b>Dino</b>Linux</a>\n</div>\n";
 
 /// The form that an invited user submits.
 #[derive(Deserialize)]
@@ -63,14 +66,15 @@ pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpRespon
 
 fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option<&str>) -> HttpResponse {
     let domain = escaped(token.owner.domain().as_str());
-    let title = match token.owner.node() {
+    let domain_options = system.options().domain(token.owner.domain().as_str());
+    let title = domain_options.as_deref().map_or_else(|| domain.clone(), organisation);
+    let lead = match token.owner.node() {
         Some(_) if invitation.contact => {
             format!("{} invites you to chat", escaped(token.owner.as_str()))
         }
         _ => format!("You are invited to chat at {domain}"),
     };
-    let mut body = format!("<h1>{title}</h1>\n");
-    let domain_options = system.options().domain(token.owner.domain().as_str());
+    let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}.</p>\n");
     let link = domain_options.and_then(|domain| token.web_page(&domain));
     if let Some(code) = qr_code(&link.unwrap_or_else(|| invitation.uri(token)), "this invitation") {
         body.push_str(&format!(
@@ -97,8 +101,8 @@ fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option
     }
     let uri = escaped(&invitation.uri(token));
     body.push_str(&format!(
-        "<h2>Do you have a chat app for XMPP?</h2>\n<p><a class=\"button\" href=\"{uri}\">Open the invitation in it</a></p>\n{APPS}\
-         <p>After you have installed one, open this page again.</p>\n"
+        "<h2>Use an app</h2>\n<p>Install one of these apps. Then return to this page, and open the invitation.</p>\n\
+         {APPS}<p><a class=\"button\" href=\"{uri}\">Open the invitation in the app</a></p>\n"
     ));
     html("Invitation", &body)
 }

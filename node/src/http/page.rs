@@ -8,7 +8,9 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
 use muster_dev::network::Network;
 use muster_dev::processes::DEMO_USERS;
+use muster_proto::options::Domain;
 
+use super::invite::{APPS, starting};
 use super::{HttpListener, demo, static_file};
 use crate::config::Service;
 use crate::http::state::Shared;
@@ -18,47 +20,13 @@ const LAYOUT: &str = include_str!("page.html");
 pub(super) const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
                                  form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-/// A link of the start page.
-struct Card {
-    service: Service,
-    path: &'static str,
-    title: &'static str,
-    text: &'static str,
-}
-
-const CARDS: &[Card] = &[
-    Card { service: Service::Chat, path: "/chat", title: "Chat", text: "Log in and talk, in this browser" },
-    Card {
-        service: Service::Chat,
-        path: "/account",
-        title: "Your account",
-        text: "Create and revoke passwords for your devices",
-    },
-    Card {
-        service: Service::Dashboard,
-        path: "/admin",
-        title: "Dashboard",
-        text: "Manage the cluster, users and rooms, as an administrator",
-    },
-    Card {
-        service: Service::Manual,
-        path: "/manual",
-        title: "Manual",
-        text: "Connect a client, configure and operate the server",
-    },
-    Card {
-        service: Service::Health,
-        path: "/ready",
-        title: "/ready",
-        text: "Whether clients may be sent to this node, or why not",
-    },
-    Card {
-        service: Service::Metrics,
-        path: "/metrics",
-        title: "/metrics",
-        text: "All metrics, for Prometheus",
-    },
-];
+/// The links for users on the start page.
+const CARDS: &str = "<div class=\"cards\">\n\
+    <a href=\"/chat\"><b>Chat in this browser</b>Log in and write, with nothing to install</a>\n\
+    <a href=\"/account\"><b>Your account</b>Create and revoke passwords for your devices</a>\n</div>\n";
+/// The links for administrators on the start page: service, path and title.
+const ADMIN_LINKS: [(Service, &str, &str); 2] =
+    [(Service::Dashboard, "/admin", "Dashboard"), (Service::Manual, "/manual", "Manual")];
 
 /// A route for GET and HEAD.
 pub(super) fn route() -> Route {
@@ -70,7 +38,7 @@ pub(super) fn html(title: &str, body: &str) -> HttpResponse {
     HttpResponse::Ok()
         .content_type("text/html; charset=utf-8")
         .insert_header(("content-security-policy", POLICY))
-        .body(LAYOUT.replace("{title}", title).replace("{body}", body))
+        .body(LAYOUT.replace("{body}", body).replacen("{title}", title, 1))
 }
 
 /// A page whose content or URL is a secret. Browsers must neither store it nor tell other sites about it.
@@ -114,29 +82,42 @@ pub(super) fn escaped(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// The start page: the state of this node, and links to the services of this listener.
+/// The name of the organisation that has a domain, as HTML.
+pub(super) fn organisation(domain: &Domain) -> String {
+    escaped(if domain.title.is_empty() { &domain.name } else { &domain.title })
+}
+
+/// The start page: the name of the organisation, and the ways to chat.
 pub(super) async fn start(
     request: HttpRequest,
     shared: Data<Shared>,
     listener: Data<HttpListener>,
 ) -> HttpResponse {
-    let (class, state) = match shared.is_ready() {
-        Ok(()) => ("state ready", "ready for clients"),
-        Err(why) => ("state", why),
+    let Some(domain) = listener.domain_of(request.head()).or_else(|| shared.options().domains.first()) else {
+        return starting();
     };
-    let cards = CARDS.iter().filter(|card| listener.serves(card.service));
-    let cards =
-        cards.map(|Card { path, title, text, .. }| format!("<a href=\"{path}\"><b>{title}</b>{text}</a>\n"));
-    let demo = demo::directory(&request, &listener, &shared).filter(|_| listener.serves(Service::Chat));
-    let demo = demo.map(demo_cards).unwrap_or_default();
-    let body = format!(
-        "<h1 class=\"brand\">Muster</h1>\n\
-         <p class=\"lead\">An XMPP chat server in which many nodes serve one domain.</p>\n\
-         <p class=\"{class}\">This node is {state}.</p>\n\
-         {demo}<div class=\"cards\">\n{}</div>\n",
-        cards.collect::<String>()
+    let (title, name) = (organisation(&domain), escaped(&domain.name));
+    let mut body = format!(
+        "<h1>{title}</h1>\n<p class=\"lead\">Messages and group chats, on your phone and your computer.</p>\n"
     );
-    html("Muster", &body)
+    if let Some(text) = domain.unavailability() {
+        body += &format!("<p class=\"problem\">{}</p>\n", escaped(&text));
+    }
+    if listener.serves(Service::Chat) {
+        body.extend(demo::directory(&request, &listener, &shared).map(demo_cards));
+        body += CARDS;
+    }
+    let advice = if domain.registration { "Create one in the app." } else { "Ask your administrator." };
+    body += &format!(
+        "<h2>Get an app</h2>\n<p>Install an app, and log in with your address and your password. \
+         Your address looks like <b>name@{name}</b>.</p>\n{APPS}<p>No account yet? {advice}</p>\n"
+    );
+    let links = ADMIN_LINKS.into_iter().filter(|(service, ..)| listener.serves(*service));
+    let links: String = links.map(|(_, path, title)| format!(" <a href=\"{path}\">{title}</a>")).collect();
+    if !links.is_empty() {
+        body += &format!("<footer>For administrators:{links}</footer>\n");
+    }
+    html(&title, &body)
 }
 
 /// A link for each user of the demonstration. A second click reuses the tab, because two tabs must not share one OMEMO device.

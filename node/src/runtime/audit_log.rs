@@ -75,13 +75,15 @@ impl AuditEntry {
         let has_fewer_rights = account.filter(|it| it.node().is_some()).is_some_and(|account| {
             !options.allows(Principal::Account(&account, SiteId::PRIMARY), Scope::Nodes, Target::Cluster)
         });
-        let is_of_other_site = field("site")
-            .is_some_and(|site| site != options.site_name(None) && site != options.site_name(SiteId::PRIMARY));
+        let is_of_other_site = field("site").is_some_and(|site| {
+            site != options.site_name(None) && site != options.site_name(SiteId::PRIMARY)
+        });
         // Logins have the field `right`, changes by users have `account`, and failed joins have `error`.
         if ["right", "account", "error"].into_iter().any(|name| field(name).is_some())
             || field("credential") == Some(SITE_CERTIFICATE)
             || field("status") == Some("403")
-            || field("path").is_some_and(|path| path.ends_with("/v1/messages") || path.ends_with("/v1/session"))
+            || field("path")
+                .is_some_and(|path| path.ends_with("/v1/messages") || path.ends_with("/v1/session"))
         {
             access
         } else if has_fewer_rights || is_of_other_site {
@@ -111,7 +113,8 @@ impl Queue {
 
     /// Adds an entry. A full queue ends with an entry that reports the gap.
     fn push(&mut self, at: u64, node: &str, mut fields: BTreeMap<String, String>) {
-        const GAP: &str = "later entries are only in the log of this node, because too many waited for the store";
+        const GAP: &str =
+            "later entries are only in the log of this node, because too many waited for the store";
         let mut event = fields.remove("message").unwrap_or_default();
         if self.entries.len() >= QUEUED_MAX {
             if self.entries.back().is_some_and(|last| last.event == GAP) {
@@ -204,8 +207,14 @@ async fn remove(store: &impl Store, partition: &str, ids: &[String]) -> Result<(
 }
 
 /// At most `limit` entries after an id that contain a text, in any case.
-pub(crate) async fn read(store: &impl Store, search: &str, after: &str, limit: usize) -> Result<AuditPage, StoreError> {
-    let (search, mut page) = (search.to_lowercase(), AuditPage { entries: vec![], next: Some(after.to_owned()) });
+pub(crate) async fn read(
+    store: &impl Store,
+    search: &str,
+    after: &str,
+    limit: usize,
+) -> Result<AuditPage, StoreError> {
+    let (search, mut page) =
+        (search.to_lowercase(), AuditPage { entries: vec![], next: Some(after.to_owned()) });
     let batch = if search.is_empty() { limit + 1 } else { BATCH };
     for _ in 0..SEARCHED_BATCHES_MAX {
         let Some(after) = page.next.take() else { break };

@@ -75,6 +75,10 @@ fn documents_link_to_files_that_exist() {
                 continue;
             };
             let file = root().join(page.file).parent().unwrap().join(dest_url.split('#').next().unwrap());
+            let is_built_in = embedded::ASSETS.pictures.iter().any(|(name, _)| file.ends_with(name));
+            if dest_url.ends_with(".png") && !is_built_in {
+                faults.push(format!("{}: add {dest_url} to node/src/embedded.rs", page.file));
+            }
             if !dest_url.contains(':') && !file.exists() {
                 faults.push(format!("{}: {dest_url} does not exist", page.file));
             }

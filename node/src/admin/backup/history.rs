@@ -46,7 +46,11 @@ pub(crate) struct BackupRun {
 ///
 /// # Errors
 /// The store cannot be written.
-pub(crate) async fn record(config: &Config, file: String, outcome: Result<&Summary, String>) -> Result<(), String> {
+pub(crate) async fn record(
+    config: &Config,
+    file: String,
+    outcome: Result<&Summary, String>,
+) -> Result<(), String> {
     let summary = outcome.as_ref().ok();
     let count = |name: &str| summary.and_then(|it| it.records.get(name)).copied().unwrap_or(0);
     let run = BackupRun {

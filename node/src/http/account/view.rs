@@ -65,7 +65,7 @@ impl Notice {
         private(
             "Your account",
             status,
-            &format!("<nav><a href=\"/\">Muster</a></nav>\n<h1>Your account</h1>\n{head}{notice}{body}"),
+            &format!("<nav><a href=\"/\">Start page</a></nav>\n<h1>Your account</h1>\n{head}{notice}{body}"),
         )
     }
 }
@@ -114,7 +114,7 @@ pub(super) fn devices(token: &SessionToken, devices: &[Device], notice: &Notice)
     let table = match rows.is_empty() {
         true => "<p>You have no device passwords.</p>\n".to_owned(),
         false => format!(
-            "<table>\n<tr><th>Device</th><th>Created</th><th>Expires</th><th></th></tr>\n{rows}</table>\n"
+            "<table>\n<tr><th>Device</th><th>Created</th><th>Expires</th><td></td></tr>\n{rows}</table>\n"
         ),
     };
     let fields = format!(

@@ -109,7 +109,11 @@ pub(super) async fn reports(
     Ok(Json(AbuseReportPage { reports: reports.collect(), next: pages.position() }))
 }
 
-pub(super) async fn close_report(caller: ReqData<Caller>, shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
+pub(super) async fn close_report(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    path: Path<(String, String)>,
+) -> ApiResult {
     let ((domain, id), store) = (path.into_inner(), system(&shared)?.accounts());
     require_domain(&caller, &shared, &domain)?;
     let report = REPORTS.get(&domain, &id).read(&store).await?;

@@ -5,12 +5,13 @@ mod search;
 
 use std::sync::OnceLock;
 
-use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::{Path, Query};
+use actix_web::{HttpRequest, HttpResponse};
 use serde::Deserialize;
 
-use super::page::{escaped, html};
+use super::page::{POLICY, escaped, html};
+use super::static_file;
 use crate::http::assets::{Assets, Part};
 use render::Rendered;
 
@@ -44,8 +45,16 @@ pub(super) async fn contents(query: Query<SearchQuery>) -> HttpResponse {
     layout("Search", None, &query, &search::results(pages(), &query))
 }
 
-/// A page of the manual.
-pub(super) async fn page(name: Path<String>) -> HttpResponse {
+/// The content of a picture that is built in.
+fn picture(name: &str) -> Option<&'static [u8]> {
+    Assets::installed().pictures.iter().find(|(file, _)| *file == name).map(|(_, bytes)| *bytes)
+}
+
+/// A page or a picture of the manual.
+pub(super) async fn page(request: HttpRequest, name: Path<String>) -> HttpResponse {
+    if let Some(bytes) = picture(&name) {
+        return static_file::respond(&request, &name, bytes, false, POLICY);
+    }
     let Some(found) = pages().iter().find(|rendered| rendered.page.name == name.as_str()) else {
         let body =
             "<h1>Not found</h1>\n<p>The manual has no such page. Use the search or the contents.</p>\n";

@@ -31,7 +31,7 @@ impl Rendered {
         let events: Vec<_> = Parser::new_ext(&markdown, Options::ENABLE_TABLES).collect();
         let sections = sections(&events);
         let mut anchors = sections.iter().map(|section| &section.anchor);
-        let mut in_plain_link = false;
+        let (mut in_plain_link, mut in_picture) = (false, false);
         let events = events.into_iter().filter_map(|event| match event {
             Event::Start(Tag::Heading { level, .. }) => {
                 let anchor = anchors.next()?;
@@ -43,12 +43,20 @@ impl Rendered {
                 Some(Event::Start(Tag::Link { link_type, dest_url: address?.into(), title, id }))
             }
             Event::End(TagEnd::Link) if in_plain_link => None,
-            // Pictures are not built in; their descriptions stay.
-            Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image) => None,
+            // A picture that is not built in becomes its description.
+            Event::Start(Tag::Image { link_type, dest_url, title, id }) => {
+                let name = dest_url.trim_start_matches("docs/");
+                in_picture = super::picture(name).is_some();
+                let dest_url = format!("/manual/{name}").into();
+                in_picture.then_some(Event::Start(Tag::Image { link_type, dest_url, title, id }))
+            }
+            Event::End(TagEnd::Image) if !in_picture => None,
             other => Some(other),
         });
         let mut html = String::new();
         pulldown_cmark::html::push_html(&mut html, events);
+        // Wide code and tables scroll, so the keyboard must reach them.
+        let html = html.replace("<pre>", "<pre tabindex=\"0\">").replace("<table>", "<table tabindex=\"0\">");
         Self { page, html, sections }
     }
 }

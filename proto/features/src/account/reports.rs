@@ -206,10 +206,18 @@ fn to_admins<M: Responder>(sender: &M, mut message: Stanza, reporter: &Jid, step
 }
 
 /// Stores a report for the dashboard. Reports of other servers cannot displace those of users.
-fn store<M: Responder>(sender: &M, id: &str, reporter: &Jid, reported: &str, report: &Element, step: &mut Step<'_, M>) {
+fn store<M: Responder>(
+    sender: &M,
+    id: &str,
+    reporter: &Jid,
+    reported: &str,
+    report: &Element,
+    step: &mut Step<'_, M>,
+) {
     let Ok(reported) = Jid::new(reported) else { return };
     let origin = if reporter.node().is_some() { "user" } else { "server" };
-    let (domain, id) = (sender.address().domain().to_string(), format!("{:016x}-{id}-{origin}", !step.date.0));
+    let (domain, id) =
+        (sender.address().domain().to_string(), format!("{:016x}-{id}-{origin}", !step.date.0));
     let stored = Report {
         at: step.date,
         reporter: reporter.to_string(),
@@ -297,15 +305,21 @@ mod tests {
         let (mut world, _, far) = federated();
         let jid = "<jid xmlns='urn:xmpp:jid:0'>tybalt@capulet.lit</jid>";
         world.says(far, &format!("<message from='far.example' to='capulet.lit'>{REPORT}{jid}</message>"));
-        let item = |number| format!("<item jid='spam{number}@far.example'><report xmlns='urn:xmpp:reporting:1'/></item>");
+        let item = |number| {
+            format!("<item jid='spam{number}@far.example'><report xmlns='urn:xmpp:reporting:1'/></item>")
+        };
         let items: String = (0..REPORTS_MAX).map(item).collect();
         for number in 0..=STORED_MAX / REPORTS_MAX as usize {
             world.now.0 += 1;
             let user = world.enter(&format!("user{number}@capulet.lit/desk"));
-            world.says(user, &format!("<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'>{items}</block></iq>"));
+            world.says(
+                user,
+                &format!("<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'>{items}</block></iq>"),
+            );
         }
         let stored = world.store.select(REPORTS.all("capulet.lit"));
-        let oldest = Vec::from_iter(stored[STORED_MAX - 1..].iter().map(|(_, it)| (&*it.reporter, &*it.reason)));
+        let oldest =
+            Vec::from_iter(stored[STORED_MAX - 1..].iter().map(|(_, it)| (&*it.reporter, &*it.reason)));
         assert_eq!(oldest, [("user1@capulet.lit", "unknown"), ("far.example", "spam")]);
     }
 
