@@ -408,7 +408,7 @@ impl System {
     pub async fn stop(&self) {
         self.tasks().stop();
         if let Err(error) = self.cluster.leave().await {
-            tracing::warn!(%error, "this node could not remove itself from the view");
+            tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
         }
         self.context.storage.close().await;
         self.context.quarantine.close();
@@ -433,7 +433,7 @@ impl System {
         self.context.sites.load(SiteData::Homes).await;
         self.context.load_groups().await;
         match self.cluster.join().await {
-            Ok(()) => tracing::info!("this node is a member of the cluster; slots are moving to it"),
+            Ok(()) => tracing::info!("this node is a member of the cluster"),
             Err(error) => tracing::warn!(%error, "this node could not join the cluster"),
         }
     }
@@ -468,7 +468,7 @@ impl System {
                     return self.discard_state("this node was replaced; please connect again");
                 }
                 Liveness::Evicted => {
-                    tracing::error!(
+                    tracing::warn!(
                         "this node was declared down; it closes its client connections and joins again"
                     );
                     self.discard_state("this node was cut off; please connect again");

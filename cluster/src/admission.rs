@@ -12,8 +12,6 @@ use crate::{
 
 /// The pause before the next attempt while the register is unavailable.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// One of so many failed attempts is logged.
-const LOG_EVERY: u64 = 60;
 /// Recovery raises the epoch by this number. Paused members and a separate store for archives may know epochs that are
 /// newer than a restored backup.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
@@ -24,16 +22,15 @@ const RECOVERY_EPOCHS: u64 = 1_000_000;
 /// # Errors
 /// The store belongs to other nodes, or the node's key or certificate cannot be used.
 pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), StartError> {
-    let mut failures = 0_u64;
+    let outage = muster_metrics::Outage::of("start", "");
     loop {
         match try_admit(config, register).await {
-            Ok(true) => return Ok(()),
+            Ok(true) => { if let Some(seconds) = outage.ends() { tracing::info!(seconds, "the store is available again"); } return Ok(()); }
             Ok(false) => {}
             Err(StartError::Register(error)) => {
-                if failures.is_multiple_of(LOG_EVERY) {
-                    tracing::error!(%error, "the store cannot be reached; this node tries again each second");
+                if outage.begins() {
+                    tracing::warn!(%error, "the store cannot be reached; this node tries again each second");
                 }
-                failures += 1;
                 tokio::time::sleep(RETRY_AFTER).await;
             }
             Err(error) => return Err(error),
@@ -79,7 +76,7 @@ async fn checked_view(
     if has_same_lock(config, &view) {
         running = running.filter(|_| is_locked(config, &view));
     } else if let Some(member) = &running {
-        tracing::info!(member = %member.node, "the view has a stand-alone node; this node checks whether it is alive");
+        tracing::info!(member = %member.node, "a stand-alone node has used this store; this node checks whether it still runs");
         let found = probe::ask(register, |_| true).await?;
         (view, running) = (found.view, found.alive.into_iter().find(|member| member.link.is_none()));
     }

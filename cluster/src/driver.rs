@@ -90,6 +90,7 @@ pub(crate) struct MembershipDriver<'a> {
     leaving_since: Option<Instant>,
     /// Whether the lease held at the last check.
     had_lease: bool,
+lease_outage: muster_metrics::Outage,
     /// Number of ticks so far.
     ticks: u32,
     /// Number of ticks since the lease last held.
@@ -186,6 +187,7 @@ impl<'a> MembershipDriver<'a> {
             desired_state,
             leaving_since: None,
             had_lease: false,
+lease_outage: muster_metrics::Outage::of("lease", ""),
             ticks: 0,
             ticks_without_lease: 0,
         }
@@ -260,7 +262,7 @@ impl<'a> MembershipDriver<'a> {
             _ => shared.health.lock().advise(roles, fitness, || shared.status(), now),
         };
         if matches!(advice, Advice::Withdraw(_)) && self.resources.log_throttle.due("withdrawal").is_some() {
-            tracing::error!(cause = ?fitness, "this node withdraws, because other nodes can do its work better");
+            tracing::error!(cause = ?fitness, "this node withdraws: it is too slow or lacks the store, so other nodes take over its work");
         }
         self.membership.set_advice(advice);
     }
@@ -284,7 +286,7 @@ impl<'a> MembershipDriver<'a> {
         }
         let register = self.membership.is_register_up();
         if self.resources.shared.is_register_up.swap(register, Ordering::Relaxed) != register {
-            tracing::info!(reached = register, "the view register");
+            tracing::debug!(reached = register, "the view register");
             metrics::muster_cluster_register_up().set(f64::from(u8::from(register)));
         }
     }
@@ -320,12 +322,12 @@ impl<'a> MembershipDriver<'a> {
             }
             Effect::Reset(peer) => {
                 if let Some(remote) = self.context.remotes.load().get(&peer) {
-                    tracing::info!(peer = %remote.peer.node, "a link is silent and is opened again");
+                    tracing::debug!(peer = %remote.peer.node, "a link is silent and is opened again");
                     remote.reset();
                 }
             }
             Effect::Evicted => {
-                tracing::warn!(incarnation = %self.context.me.incarnation, "this node was removed from the cluster");
+                tracing::debug!(incarnation = %self.context.me.incarnation, "this node was removed from the cluster");
                 self.close_links();
                 self.resources.shared.liveness.send_replace(Liveness::Evicted);
             }
@@ -347,12 +349,7 @@ impl<'a> MembershipDriver<'a> {
     fn adopt(&mut self, view: View, broadcast: bool) {
         let shared = &self.resources.shared;
         let before = shared.table.load_full();
-        for member in &view.members {
-            let was = before.member(&member.node).map(|m| (m.incarnation, m.state));
-            if was != Some((member.incarnation, member.state)) {
-                tracing::info!(epoch = view.epoch, member = %member.node, state = ?member.state, "the view changed");
-            }
-        }
+        reporting::log_changes(before.view(), &view, &self.context.me.node);
         self.context.epoch.store(view.epoch, Ordering::Relaxed);
         self.update_links(&view);
         if broadcast {

@@ -41,7 +41,7 @@ impl SocketRegistry {
         if !context.is_fenced() || context.membership.epoch() == 0 {
             *since = None;
             if self.fence.closed.swap(false, Ordering::Relaxed) {
-                tracing::info!("this node has its lease again and accepts clients");
+                tracing::info!("this node accepts clients again");
             }
             return;
         }
@@ -50,7 +50,7 @@ impl SocketRegistry {
         }
         let clients = self.count();
         if !self.fence.closed.swap(true, Ordering::Relaxed) && clients > 0 {
-            tracing::warn!(clients, "no lease: this node closes its client connections");
+            tracing::warn!(clients, "this node is still cut off, and closes its client connections");
         }
         let why = StreamError::with_text(StreamCondition::SystemShutdown, "this node is cut off from others");
         self.close_up_to(usize::MAX, &why);

@@ -318,7 +318,7 @@ impl<M: EntityKind> EntityActor<M> {
         let on_reply = move |reply: Result<Reply, StoreError>, owner: &mut Self, ctx: &mut Context<Self>| {
             owner.open_requests -= 1;
             if reply == Err(StoreError::Stale) {
-                tracing::warn!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
+                tracing::debug!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
             let span = if reply.is_err() { owner.span("store") } else { tracing::Span::none() };
             span.in_scope(|| owner.step(ctx, delivery, |machine, step| then(machine, reply, step)));

@@ -20,7 +20,7 @@ pub fn report<M: Machine>(context: &NodeContext, address: &BareJid, out: &Out<M>
 
 fn busy_partition(domain: &str) {
     muster_partitions_busy_total().increment(1);
-    tracing::warn!(domain, "a partition is busy; raise `partitions` of this peer or component");
+    tracing::warn!(domain, "the queue for a server or component is busy; raise its `partitions`");
 }
 
 /// An account is over one of its budgets.

@@ -237,7 +237,9 @@ impl<M: EntityKind> EntityActor<M> {
                 self.refuse_all(envelopes, Condition::InternalServerError);
             }
             Err(error) => {
-                tracing::warn!(slot = self.slot, jid = %self.context.redacted(&self.address), %error, "{} could not be loaded", M::NAME);
+                if !crate::storage::has_outage() {
+tracing::warn!(jid = %self.context.redacted(&self.address), %error, "{} could not be loaded from the store", M::NAME);
+}
                 self.refuse_all(envelopes, Condition::ResourceConstraint);
             }
         }

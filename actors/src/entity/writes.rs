@@ -195,8 +195,10 @@ impl<M: EntityKind> EntityActor<M> {
                     Some(Box::pin(sleep(PAUSE.1.min(PAUSE.0 * (1 << accepted.failures.min(8))))));
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
-                let jid = self.context.redacted(&self.address);
-                tracing::warn!(slot = self.slot, %jid, %error, "the store has rejected a write; it is repeated");
+                if accepted.failures == 1 && accepted.is_rejected && !crate::storage::has_outage() {
+let jid = self.context.redacted(&self.address);
+tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");
+}
             } else if let Some(write) = accepted.queue.pop_front() {
                 (accepted.failures, accepted.is_rejected) = (0, false);
                 self.written(write, ctx);

@@ -101,9 +101,9 @@ impl NodeContext {
     fn fail_over(self: &Arc<Self>, diff: &TableDiff) -> Vec<EntityId> {
         let promoted = self.promote(|role, of, slot| diff.inherits(role, of, slot));
         if !promoted.is_empty() {
-            tracing::warn!(
-                entities = promoted.len(),
-                "the owner of these slots is gone; this node takes over from its replicas"
+            tracing::info!(
+                count = promoted.len(),
+                "this node has taken over sessions and rooms from their replicas"
             );
         }
         promoted
@@ -191,7 +191,7 @@ impl NodeContext {
     fn handle_deaths(self: &Arc<Self>, diff: &TableDiff) {
         self.recover_orphans(&diff.dead);
         for node in &diff.dead {
-            tracing::info!(incarnation = node, "a node is gone; the sessions of its connections were told");
+            tracing::debug!(incarnation = node, "a node is gone; the sessions of its connections were told");
             self.send_to_all_entities(&Input::NodeLost(*node));
         }
         if !diff.owner_died.is_empty() {
@@ -317,9 +317,9 @@ impl NodeContext {
     pub fn check_slot_timeouts(self: &Arc<Self>) {
         let late = self.handovers.late(Instant::now());
         if !late.is_empty() {
-            tracing::warn!(
+            tracing::error!(
                 slots = late.len(),
-                "slots did not arrive in time; their sessions and rooms are lost"
+                "another node did not hand over sessions and rooms in time; their clients must log in or join again"
             );
         }
         self.report_arrived_slots(late.iter().copied());

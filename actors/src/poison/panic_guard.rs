@@ -59,7 +59,7 @@ impl PanicGuard {
             tracing::error!(
                 jid = self.redacted(address),
                 why,
-                "an input caused a panic; the actor continues from its last committed state"
+                "an input caused a panic; the account or room continues without it. Please report this bug"
             );
             self.record(address, Instant::now());
             Panicked

@@ -74,7 +74,7 @@ impl Quarantine {
                 self.log.get_or_init(|| log).crashes.iter().for_each(|crash| self.note_death(crash.at))
             }
             Err(error) => {
-                tracing::error!(folder = %directory.display(), %error, "this node cannot record poison messages");
+                tracing::error!(folder = %directory.display(), %error, "this node cannot record which messages cause a crash");
             }
         }
     }

@@ -44,13 +44,13 @@ impl System {
         // Dialback needs incoming connections, so this comes before the node refuses them.
         self.announce_shutdown().await;
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
-            tracing::info!("draining: slots move first, then connections close");
+            tracing::info!("this node is draining: it hands over its sessions and rooms, and then closes its connections");
         }
         let mut progress = Progress::new(stall_time_max);
         match tokio::time::timeout(stall_time_max, self.cluster.drain()).await {
             Ok(Ok(_)) => progress.last = Instant::now(),
-            Ok(Err(error)) => tracing::warn!(%error, "other nodes could not be told in time"),
-            Err(error) => tracing::warn!(%error, "other nodes could not be told in time"),
+            Ok(Err(error)) => tracing::warn!(%error, "other nodes could not be told of the drain in time"),
+            Err(error) => tracing::warn!(%error, "other nodes could not be told of the drain in time"),
         }
         let context = &self.context;
         progress.wait_while("slots", || self.slots_to_hand_over()).await;
@@ -80,7 +80,7 @@ impl System {
         // The new owners may not have replicas yet.
         is_empty &= progress.wait_while("copies", || self.needed_replicas()).await;
         if is_empty {
-            tracing::info!("drained");
+            tracing::info!("this node is drained");
         }
         is_empty
     }
@@ -93,7 +93,7 @@ impl System {
         self.cluster.join().await?;
         self.context.lifecycle.leaving.store(false, Ordering::Relaxed);
         self.context.lifecycle.draining.store(false, Ordering::Release);
-        tracing::info!("the drain was ended: slots come back");
+        tracing::info!("the drain was cancelled; this node takes sessions and rooms again");
         Ok(())
     }
 
@@ -201,7 +201,7 @@ impl Progress {
             }
             if count > 0 && logged_at.elapsed() >= LOG_EVERY {
                 logged_at = Instant::now();
-                tracing::warn!(count, "the drain waits for {what}");
+                tracing::info!(count, "the drain waits for {what}");
             }
         }
         true

@@ -156,7 +156,7 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
         }
     };
     if timeout(REST_TIME_MAX, ended).await.is_err() {
-        tracing::warn!(jid = %context.redacted(address), "an entity is reloaded with unfinished work");
+        tracing::warn!(jid = %context.redacted(address), "an account or a room is reloaded with unfinished work");
         call(Call::Evict);
     }
     registry.forget_sleeping(slot, address);

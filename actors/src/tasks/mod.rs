@@ -34,7 +34,7 @@ pub enum Next {
     Interval,
     /// After this pause.
     After(Duration),
-    /// After this pause, which replaces the backoff. The step has failed with this error.
+    /// After this pause, which replaces the backoff. The step has failed with this error, and logs its own failures.
     Retry(Duration, String),
     /// The task is complete.
     End,
@@ -145,7 +145,8 @@ impl Tasks {
                 pause = Some(match instance.catch_panic(pause_and_step).await {
                     None => backoff.min(BACKOFF_MAX),
                     Some(Err(error)) => {
-                        instance.record_error(error.to_string());
+                        instance.log_error(&error.to_string());
+instance.record_error(error.to_string());
                         backoff.min(interval)
                     }
                     Some(Ok(next)) => {

@@ -4,6 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use muster_metrics::Outage;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -69,12 +70,13 @@ pub(super) struct Instance {
     record: Arc<Record>,
     /// The number of failures since the last success.
     pub(super) failures: u32,
+outage: Outage,
 }
 
 impl Instance {
     pub(super) fn new(record: Arc<Record>) -> Self {
         record.status.lock().running += 1;
-        Self { record, failures: 0 }
+        Self { outage: Outage::of("task", record.name), record, failures: 0 }
     }
 
     /// The output of `work`. `None`: a panic was caught and recorded.
@@ -99,14 +101,17 @@ impl Instance {
         None
     }
 
-    pub(super) fn record_error(&mut self, error: String) {
-        let task = self.record.name;
-        match self.failures.saturating_add(1) {
-            1 => tracing::info!(task, error, "a background task has failed and will be repeated"),
-            FAILURES_FOR_WARNING => tracing::warn!(task, error, "a background task keeps failing"),
-            _ => tracing::debug!(task, error, "a background task has failed again"),
-        }
-        muster_task_errors_total(task).increment(1);
+    /// Logs an error if it persists, and no outage of the store explains it.
+pub(super) fn log_error(&self, error: &str) {
+let (task, persists) = (self.record.name, self.failures >= FAILURES_FOR_WARNING - 1);
+if persists && !crate::storage::has_outage() && self.outage.begins() {
+tracing::warn!(task, error, "a background task keeps failing");
+} else {
+tracing::debug!(task, error, "a background task has failed and will be repeated");
+}}
+
+pub(super) fn record_error(&mut self, error: String) {
+        muster_task_errors_total(self.record.name).increment(1);
         self.record_failure(error);
     }
 
@@ -120,6 +125,7 @@ impl Instance {
     }
 
     pub(super) fn record_success(&mut self) {
+if let Some(seconds) = self.outage.ends() { tracing::info!(task = self.record.name, seconds, "a background task works again"); }
         self.record.status.lock().last_success_at = Some(now().0);
         self.record.last_success.set((now().0 / 1_000) as f64);
         self.clear_failures();

@@ -12,6 +12,7 @@ mod contract;
 mod error;
 mod measured;
 mod memory;
+mod outage;
 mod packing;
 #[cfg(test)]
 mod panic_tests;
@@ -42,6 +43,7 @@ pub use config::{Config, Kind, Synchronous, Topology};
 pub use error::StartError;
 pub use measured::MeteredStorage;
 pub use memory::Memory;
+pub use outage::{has_outage, wait_for_store};
 pub use pending::Pending;
 pub use postgres::{Standbys, standbys};
 pub use remote::RemoteStore;
@@ -235,6 +237,7 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
         Kind::Postgres => Arc::new(postgres::open(config).await?),
     };
     let retrying = RetryingStorage::new(store, config.queue_bytes_max, config.queue_time())?;
+retrying.report_to(outage::observer(config));
     Ok(Arc::new(MeteredStorage::new(Arc::new(retrying))))
 }
 
@@ -243,24 +246,10 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
 /// # Errors
 /// The error is permanent, so a retry cannot help.
 pub async fn open_when_reachable(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
-    const AGAIN_AFTER: Duration = Duration::from_secs(1);
-    const LOG_EVERY: u64 = 60;
-    for attempt in 0_u64.. {
-        match open(config).await {
-            Err(error) if error.is_temporary() => {
-                if attempt.is_multiple_of(LOG_EVERY) {
-                    tracing::error!(attempt, %error, "the store cannot be reached; this node tries again each second and is not ready until then");
-                }
-                tokio::time::sleep(AGAIN_AFTER).await;
-            }
-            opened => {
-                return opened.inspect(|_| {
-                    if attempt > 0 {
-                        tracing::info!(attempt, "the store was reached");
-                    }
-                });
-            }
-        }
-    }
-    unreachable!("the number of attempts cannot overflow")
+    let outage = muster_metrics::Outage::of("start", "");
+loop {
+match open(config).await {
+Err(error) if error.is_temporary() => outage::pause_start(&outage, error).await,
+opened => return opened.inspect(|_| outage::record_success(&outage)),
+}}
 }

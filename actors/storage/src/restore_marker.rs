@@ -1,6 +1,5 @@
 //! The record that `muster restore` leaves in a store. It keeps nodes from using incomplete data or an obsolete secret.
 
-use std::time::Duration;
 
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 
@@ -9,8 +8,6 @@ use super::{StartError, Storage};
 /// The owner of the record. No address has a space, so no lock has this owner.
 pub const OWNER: &str = "muster restore";
 
-/// The pause before the next attempt while the store is unavailable.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The state of the last restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,14 +52,8 @@ impl RestoreMarker {
     /// # Errors
     /// A restore is incomplete, or has replaced this secret.
     pub async fn admit(storage: &dyn Storage, server_secret: &[u8]) -> Result<(), StartError> {
-        let marker = loop {
-            match Self::load(storage).await {
-                Ok(marker) => break marker,
-                Err(error) => tracing::error!(%error, "the store cannot be read; this node tries again"),
-            }
-            tokio::time::sleep(RETRY_AFTER).await;
-        };
-        match marker {
+        let marker = crate::wait_for_store(|| Self::load(storage)).await;
+match marker {
             Self { incomplete: Some(_), .. } => Err(StartError::IncompleteRestore),
             _ if marker.replaced_secret == Some(fingerprint(server_secret)) => {
                 Err(StartError::ReplacedSecret)

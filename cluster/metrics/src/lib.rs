@@ -1,6 +1,9 @@
 //! Each metric has one declaration: see [`declare!`]. `/metrics` and `docs/metrics.md` follow the declarations.
 
+mod outage;
+
 pub use metrics::{Counter, Gauge, Histogram};
+pub use outage::Outage;
 #[doc(hidden)]
 pub use {inventory, metrics as facade};
 

@@ -1,7 +1,7 @@
 //! Metrics and log lines about the view, the lease and the links.
 
 use super::MembershipDriver;
-use crate::{Incarnation, Role, RoutingTable, State, metrics};
+use crate::{Incarnation, NodeId, Role, RoutingTable, State, View, metrics};
 
 /// Metrics of links are updated once in so many ticks.
 const TICKS_PER_REPORT: u32 = 10;
@@ -34,16 +34,14 @@ impl MembershipDriver<'_> {
     fn report_lease(&mut self) {
         let holds = self.resources.shared.holds_lease();
         self.ticks_without_lease = if holds { 0 } else { self.ticks_without_lease.saturating_add(1) };
-        if holds != self.had_lease {
-            self.had_lease = holds;
-            match holds {
-                true => tracing::info!("this node has a lease and can serve its slots"),
-                false => {
-                    metrics::muster_cluster_fenced_total().increment(1);
-                    tracing::warn!("the lease is lost; this node waits until a majority answers again");
-                }
-            }
-        }
+        if std::mem::replace(&mut self.had_lease, holds) && !holds {
+metrics::muster_cluster_fenced_total().increment(1);
+if !self.membership.left() && self.lease_outage.begins() {
+tracing::warn!("this node has lost contact with the majority of nodes; its users wait");
+}
+} else if holds && let Some(seconds) = self.lease_outage.ends() {
+tracing::info!(seconds, "this node has contact with the majority of nodes again");
+}
         metrics::muster_cluster_lease_held().set(f64::from(u8::from(holds)));
     }
 
@@ -52,13 +50,32 @@ impl MembershipDriver<'_> {
         if !missing.is_empty() && self.resources.log_throttle.due("majority").is_some() {
             tracing::error!(
                 ?missing,
-                "most members of the stored view do not answer; start them, or check the network. If they are gone \
+                "most nodes of the cluster do not answer; start them, or check the network. If they are gone \
                  permanently, as after a restore onto other or fewer nodes, run `muster cluster recover`. \
                  If an earlier error names their versions, only upgrade the older nodes"
             );
         }
     }
 }
+
+/// Logs the changes of the other members. The first view of a process has none.
+pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
+for new in view.members.iter().filter(|new| before.epoch > 0 && new.node != *me) {
+let (old, member, epoch) = (before.member(&new.node), tracing::field::display(&new.node), view.epoch);
+let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
+let was = old.map_or(State::Down, |old| old.state);
+match was {
+_ if is_same_run && new.state != State::Down => {}
+State::Up => tracing::warn!(member, epoch, "a node has failed; the others take over its sessions and rooms"),
+State::Joining | State::Draining => tracing::info!(member, epoch, "a node has left"),
+State::Down => {}
+}
+match new.state {
+state if is_same_run && state == was => {}
+State::Up => tracing::info!(member, epoch, "a node has joined"),
+State::Draining => tracing::info!(member, epoch, "a node is draining"),
+State::Joining | State::Down => {}
+}}}
 
 /// Sets the gauges of a new table.
 pub(super) fn report(table: &RoutingTable, me: Incarnation) {

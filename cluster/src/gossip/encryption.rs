@@ -161,7 +161,7 @@ impl EncryptedSocket {
     fn dropped(&self, reason: &'static str, peer: SocketAddr) {
         metrics::muster_gossip_dropped_total(reason).increment(1);
         if let Some(times) = self.log_throttle.due(reason) {
-            tracing::warn!(%peer, reason, times, "dropped gossip");
+            tracing::warn!(%peer, reason, times, "a gossip packet was dropped; if the sender is a node, compare its cluster key and its clock");
         }
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn listen(
                 // Most likely the process has no file descriptor left. Meanwhile the connection waits in the kernel's
                 // queue.
                 if let Some(times) = context.log_throttle.due("accept") {
-                    tracing::warn!(times, %error, "cannot accept a link");
+                    tracing::warn!(times, %error, "a connection of another node cannot be accepted");
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;

@@ -166,7 +166,7 @@ fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload:
     metrics::muster_link_unreadable_total(kind).increment(1);
     if let Some(times) = context.log_throttle.due(kind) {
         let peer = &remote.peer.node;
-        tracing::error!(%peer, kind, version, times, %error, "a message cannot be decoded");
+        tracing::error!(%peer, kind, version, times, %error, "a message of another node cannot be decoded; compare the versions of the nodes");
     }
 }
 

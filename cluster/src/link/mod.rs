@@ -130,7 +130,7 @@ impl LinkContext {
     fn refused(&self, reason: &'static str, from: SocketAddr, error: &dyn std::fmt::Display) {
         metrics::muster_link_refused_total(reason).increment(1);
         if let Some(times) = self.log_throttle.due(reason) {
-            tracing::warn!(%from, reason, times, %error, "refused a link");
+            tracing::warn!(%from, reason, times, %error, "a link between nodes was refused");
         }
     }
 }
@@ -243,7 +243,7 @@ impl Remote {
         }
         match codec::control(control) {
             Ok(frame) => self.control_outbox.push_control(&frame),
-            Err(error) => tracing::error!(peer = %self.peer.node, %error, "a control frame cannot be sent"),
+            Err(error) => tracing::error!(peer = %self.peer.node, %error, "a message about the membership cannot be sent to a node"),
         }
     }
 }

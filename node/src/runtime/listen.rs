@@ -46,11 +46,11 @@ muster_metrics::declare! {
 pub fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
-        return tracing::info!(limit = limit.current, "open files: the limit is at its maximum");
+        return tracing::debug!(limit = limit.current, "open files: the limit is at its maximum");
     }
     match setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
         Ok(()) => {
-            tracing::info!(from = limit.current, to = limit.maximum, "open files: the soft limit was raised")
+            tracing::debug!(from = limit.current, to = limit.maximum, "open files: the soft limit was raised")
         }
         Err(error) => {
             tracing::warn!(%error, limit = limit.current, "open files: the soft limit could not be raised");

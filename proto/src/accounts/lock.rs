@@ -64,7 +64,7 @@ impl Lock {
         if host.clocks().now < self.expires
             && let Err(error) = host.write(vec![Write::Remove(self.key)]).await
         {
-            tracing::warn!(%error, "a lock was not released; it expires within a minute");
+            tracing::debug!(%error, "a lock was not released; it expires within a minute");
         }
     }
 }

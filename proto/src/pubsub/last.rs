@@ -279,7 +279,7 @@ fn send_stored<C: NodeContainer>(
             Err(StoreError::Unavailable(_)) if retries > 0 => {
                 return send_stored(session, stored, to, basis, retries - 1, step);
             }
-            Err(error) => return tracing::warn!(%error, "last items cannot be read and are not sent"),
+            Err(error) => return tracing::debug!(%error, "last items cannot be read and are not sent"),
         };
         let event_of = |(name, at): &(String, u64)| {
             // The reader has been notified of an item that was published during the query.

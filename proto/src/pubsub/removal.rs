@@ -61,7 +61,7 @@ pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, st
         Ok(true) => {}
         Ok(false) => forget(&mut Cx::new(AddressKind::PubSub, session, None, step), &creator),
         Err(_) if retries > 0 => check_creator(creator, retries - 1, step),
-        Err(error) => tracing::warn!(%error, "the account of the creator of a node cannot be read"),
+        Err(error) => tracing::debug!(%error, "the account of the creator of a node cannot be read"),
     });
 }
 

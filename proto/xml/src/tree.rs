@@ -58,7 +58,7 @@ pub(super) fn build(
                     if !is_complete {
                         tracing::warn!(
                             bytes = bytes.len(),
-                            "XML expands too much; some elements were omitted"
+                            "a stanza needs too much memory when parsed; some of its elements were omitted"
                         );
                     }
                     return Some(element);

@@ -49,7 +49,7 @@ impl Homes {
                 }
             }
         }
-        tracing::info!("all accounts and rooms of this site are in the home registry");
+        tracing::info!("all accounts and rooms of this site are registered for the other sites");
         Ok(())
     }
 

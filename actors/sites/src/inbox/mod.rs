@@ -275,7 +275,7 @@ impl InboxTask {
                     tracing::warn!(
                         site,
                         partition,
-                        "an entry of another site is overdue and will be repeated"
+                        "a message from another site was not handled in time; that site sends it again"
                     );
                     return Err(io::Error::other("an entry has not become safe in time"));
                 }

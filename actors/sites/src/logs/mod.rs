@@ -141,7 +141,7 @@ impl Logs {
             tracing::error!(
                 site = self.site_label(site),
                 bytes = content.len(),
-                "a notice is too large for a link"
+                "a change is too large for a link, and was not sent to another site"
             );
             return self.count_refused_entry(site, Refusal::Oversized);
         }

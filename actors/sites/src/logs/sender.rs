@@ -231,7 +231,7 @@ impl OutboxTask {
                 site,
                 partition = partition.0,
                 is_complete,
-                "a site has lost confirmed entries; they are sent again"
+                "a site has lost messages that it had confirmed; they are sent again"
             );
         }
         let position = position.max(status.trimmed);

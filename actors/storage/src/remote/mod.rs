@@ -57,7 +57,7 @@ struct WorkerHandle {
 
 /// The state that a worker shares with its senders.
 struct WorkerState {
-    is_reachable: AtomicBool,
+    outage: muster_metrics::Outage,
     /// The number of requests that were sent to the worker and that it has not executed yet.
     unanswered: AtomicUsize,
     recent: Arc<recent_writes::RecentWrites>,
@@ -222,7 +222,7 @@ impl WorkerPool {
 
 impl WorkerHandle {
     fn is_reachable(&self) -> bool {
-        self.state.is_reachable.load(Ordering::Relaxed)
+        !self.state.outage.is_failing()
     }
 
     fn unanswered(&self) -> usize {

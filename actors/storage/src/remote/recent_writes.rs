@@ -154,7 +154,7 @@ impl RecentWrites {
         if !batches.is_empty() {
             tracing::warn!(
                 writes = batches.len(),
-                "the store went back in time; its last writes are repeated"
+                "the store lacks its last writes, as after a failover; this node repeats them"
             );
         }
         while !batches.is_empty() {

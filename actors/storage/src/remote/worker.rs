@@ -13,7 +13,7 @@ use tokio::time::{self, Instant};
 use super::recent_writes::RecentWrites;
 use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool, WorkerState};
 use crate::budget::Budget;
-use crate::{Config, StartError};
+use crate::{Config, StartError, outage};
 
 /// A group ends when it has this number of requests.
 const GROUP_MAX: usize = 512;
@@ -81,7 +81,7 @@ pub(crate) async fn open<
             .await?;
         let (requests, queue) = mpsc::unbounded_channel();
         let state = Arc::new(WorkerState {
-            is_reachable: AtomicBool::new(true),
+            outage: outage::observer(config),
             unanswered: AtomicUsize::new(0),
             recent: worker.recent_writes(),
         });
@@ -133,15 +133,11 @@ async fn run<W: Worker>(
     state: Arc<WorkerState>,
     timeout: Duration,
 ) {
-    let record = |failure: Option<&String>| {
-        if state.is_reachable.swap(failure.is_none(), Ordering::Relaxed) != failure.is_none() {
-            match failure {
-                None => tracing::info!("{} is reachable again", W::SERVER),
-                Some(reason) => tracing::warn!(%reason, "{} cannot be reached", W::SERVER),
-            }
-        }
-    };
-    loop {
+    let record = |failure: Option<&String>| match failure {
+None => outage::record_success(&state.outage),
+Some(reason) => outage::record_failure(&state.outage, format_args!("{}: {reason}", W::SERVER)),
+};
+loop {
         let Ok(first) = time::timeout(PROBE_TIME, queue.recv()).await else {
             record(worker.probe().await.as_ref().err());
             continue;

@@ -73,7 +73,10 @@ impl RetryingStorage {
         }))
     }
 
-    /// Repeats the writes that are due, and ends the requests whose timeout has passed.
+    /// Makes failed writes a part of the store's outage in the log.
+pub(crate) fn report_to(&self, outage: muster_metrics::Outage) { self.0.queue().report.outage = outage; }
+
+/// Repeats the writes that are due, and ends the requests whose timeout has passed.
     pub fn tick(&self) {
         self.0.tick();
     }

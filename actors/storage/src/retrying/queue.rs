@@ -46,7 +46,7 @@ pub(super) struct Queue {
     is_stalled: bool,
     backing_off: usize,
     closed: Option<Vec<AnswerSender<()>>>,
-    report: OutageReporter,
+    pub(super) report: OutageReporter,
 }
 
 struct Entry {
@@ -359,7 +359,7 @@ impl Queue {
                 *retry_at = Some(now + *backoff * (50 + (simulation::random() % 50) as u32) / 100);
                 *backoff = BACKOFF.1.min(*backoff * 2);
                 self.backing_off += 1;
-                self.report.record_retry(reason, now);
+                self.report.record_retry(reason);
                 return Vec::new();
             }
             // One of the combined batches may have caused the error, so each is sent alone.
@@ -491,12 +491,12 @@ impl Queue {
         drop(expired);
     }
 
-    /// Updates the gauges, and logs the state of an outage from time to time.
+    /// Updates the gauges, and logs the end of an outage.
     pub(super) fn report(&mut self) {
         if self.state() >= QueueState::Full {
             self.report.full(self.bytes, self.entries.len());
-        }
+        } else if self.state() == QueueState::Normal { self.report.has_room(); }
         let oldest = self.entries.values().next().map(|entry| entry.queued_at.elapsed());
-        self.report.tick(self.entries.len(), self.bytes, oldest.unwrap_or_default(), self.backing_off);
+        self.report.tick( self.bytes, oldest.unwrap_or_default(), self.backing_off);
     }
 }

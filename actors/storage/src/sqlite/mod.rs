@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::{ViewRegister, priority};
+use muster_metrics::Outage;
 use muster_store::{Query, Reply, StoreError};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
@@ -55,19 +56,8 @@ pub struct Sqlite {
 struct Shared {
     budget: Arc<Budget>,
     loads: ThreadLoads,
-    can_read: AtomicBool,
-    can_write: AtomicBool,
+    reads: Outage, writes: Outage,
     closed: AtomicBool,
-}
-
-/// Logs a change of the state.
-fn record_health<T>(works: &AtomicBool, what: &str, outcome: &Result<T, StoreError>) {
-    if works.swap(outcome.is_ok(), Ordering::Relaxed) != outcome.is_ok() {
-        match outcome {
-            Ok(_) => tracing::info!(what, "the store works again"),
-            Err(error) => tracing::warn!(what, %error, "the store does not work"),
-        }
-    }
 }
 
 /// A request to a thread.
@@ -122,8 +112,7 @@ impl Sqlite {
         let shared = Arc::new(Shared {
             budget: Budget::new(config.queue_bytes_max),
             loads: ThreadLoads::default(),
-            can_read: AtomicBool::new(true),
-            can_write: AtomicBool::new(true),
+            reads: crate::outage::observer(config), writes: crate::outage::observer(config),
             closed: AtomicBool::new(false),
         });
         let known = Arc::clone(&shared);
@@ -164,7 +153,8 @@ impl Storage for Sqlite {
     }
 
     fn is_reachable(&self) -> bool {
-        self.shared.can_read.load(Ordering::Relaxed) && self.shared.can_write.load(Ordering::Relaxed)
+        let Shared { reads, writes, closed, .. } = &*self.shared;
+!(reads.is_failing() || writes.is_failing() || closed.load(Ordering::Relaxed))
     }
 
     fn waiting(&self) -> usize {
@@ -179,7 +169,6 @@ impl Storage for Sqlite {
             worker.send(Request::Close { done });
             let _ = ended.await;
         }
-        self.shared.can_write.store(false, Ordering::Relaxed);
     }
 }
 
@@ -222,11 +211,11 @@ impl Shared {
 
     /// Records the result of the last query. Queries succeed while a disk is full.
     fn record_read<T>(&self, outcome: &Result<T, StoreError>) {
-        record_health(&self.can_read, "reads", outcome);
+        crate::outage::record(&self.reads, outcome);
     }
 
     /// Records the result of the writer's last transaction.
     fn record_write(&self, outcome: &Result<(), StoreError>) {
-        record_health(&self.can_write, "writes", outcome);
+        crate::outage::record(&self.writes, outcome);
     }
 }

@@ -3,10 +3,11 @@
 use std::net::ToSocketAddrs;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use muster_metrics::Outage;
 use native_tls::TlsConnector;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
@@ -94,6 +95,8 @@ pub(crate) struct Server {
     searches: Pool,
     binds: Pool,
     is_up: AtomicBool,
+/// Only a monitored server logs its outages, because only probes are sure to see their end.
+outage: OnceLock<Outage>,
     /// Held during a DNS lookup. A timeout cannot end a lookup, so a slow name server could otherwise take all blocking threads.
     lookup: Arc<tokio::sync::Mutex<()>>,
 }
@@ -108,7 +111,7 @@ impl Server {
             tls,
             searches,
             binds,
-            is_up: AtomicBool::new(true),
+            is_up: AtomicBool::new(true), outage: OnceLock::new(),
             lookup: Arc::default(),
         }
     }
@@ -184,8 +187,9 @@ impl Server {
             Ok(_) => {
                 muster_directory_query_seconds(self.domain.clone(), self.url.to_string())
                     .record(started.elapsed());
-                if !self.is_up.swap(true, Ordering::Relaxed) {
-                    tracing::info!(server = %self.url, "a server of the directory answers again");
+                self.is_up.store(true, Ordering::Relaxed);
+if let Some(seconds) = self.outage.get().and_then(Outage::ends) {
+                    tracing::info!(domain = self.domain, server = %self.url, seconds, "a server of the directory answers again");
                 }
             }
             // One name with too many entries says nothing about the server.
@@ -200,8 +204,9 @@ impl Server {
         muster_directory_errors_total(self.domain.clone(), self.url.to_string()).increment(1);
         self.searches.idle().clear();
         self.binds.idle().clear();
-        if self.is_up.swap(false, Ordering::Relaxed) {
-            tracing::warn!(server = %self.url, %error, "a server of the directory has failed");
+        self.is_up.store(false, Ordering::Relaxed);
+if self.outage.get().is_some_and(Outage::begins) {
+            tracing::warn!(domain = self.domain, server = %self.url, %error, "a server of the directory has failed");
         }
     }
 
@@ -220,7 +225,8 @@ impl Server {
         muster_directory_errors_total(domain.clone(), url.clone()).increment(0);
         muster_directory_queries_total(domain, url).increment(0);
         while let Some(server) = server.upgrade() {
-            // A panic counts as a failed probe. The server of a tenant must not end this task or the process.
+            server.outage.get_or_init(|| Outage::of("directory", format!("{} {}", server.domain, server.url)));
+// A panic counts as a failed probe. The server of a tenant must not end this task or the process.
             let probe = AssertUnwindSafe(server.attempt(server.probe())).catch_unwind();
             let is_up = matches!(probe.await, Ok(Ok(_)));
             gauge.set(u8::from(is_up));

@@ -297,7 +297,7 @@ pub(crate) async fn remove(
         Ok(table)
     };
     system.site().links.change_site_table(&mut change).await.map_err(describe)?;
-    tracing::warn!(site = name, accounts, rooms, "a site was removed");
+    tracing::info!(site = name, accounts, rooms, "a site was removed");
     Ok(RemovedSite { accounts, rooms, backlog_entries, rotate: super::exposure::of_site(domains) })
 }
 

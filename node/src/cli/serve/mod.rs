@@ -44,7 +44,8 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
                 () = &mut notification => continue,
                 () = &mut ended => return,
             };
-            tracing::info!(?command, "signal");
+            let action = if matches!(command, Command::Reload) { "reload its files" } else { "stop" };
+tracing::info!("a signal tells this node to {action}");
             // A node that has ended needs no command.
             let _ = commands.send(command);
         }

@@ -85,8 +85,11 @@ async fn receive(
         return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced type.\n"));
     }
     save(directory, &location, &slot, body).await.map_err(|error| {
-        tracing::warn!(%error, "an upload failed");
         match error.kind() {
+io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => tracing::debug!(%error, "a client did not finish an upload"),
+_ => tracing::warn!(%error, "an uploaded file could not be stored"),
+}
+match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 Refusal(StatusCode::INSUFFICIENT_STORAGE, "The server has no space left.\n")
             }

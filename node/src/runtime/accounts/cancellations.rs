@@ -33,12 +33,14 @@ pub(crate) fn start(system: &System) {
         active.map(|it| it.name.clone()).filter(|name| checked_source(system, name).is_some()).collect()
     };
     system.on_owner_of_each(TASK, domains, |system, domain| {
-        async move || {
+        let outage = muster_metrics::Outage::of("cancellations", &domain);
+async move || {
             let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
             // A pass asks about every customer, so a failure does not shorten the pause.
             if let Err(refusal) = check(&system.accounts(), &domain, &*source).await {
-                tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
-            }
+                if outage.begins() {
+tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
+            } } else if let Some(seconds) = outage.ends() { tracing::info!(domain, seconds, "the check for cancelled customers works again"); }
             Ok(Next::After(pause))
         }
     });

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http1::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use muster_metrics::Outage;
 use muster_proto::federation::Federation;
 use serde::de::DeserializeOwned;
 use url::form_urlencoded;
@@ -55,7 +56,7 @@ pub(super) struct WebClient {
     client: HttpClient,
     /// The label of the metric.
     source: &'static str,
-}
+outage: Outage, }
 
 impl WebClient {
     /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
@@ -67,7 +68,7 @@ impl WebClient {
         requests_max: usize,
     ) -> Self {
         let limits = Limits { time_max, body_bytes_max: RESPONSE_BYTES_MAX, requests_max };
-        Self { client: HttpClient::new(url, ca, limits), source }
+        Self { client: HttpClient::new(url, ca, limits), source, outage: Outage::of(source, url) }
     }
 
     /// See [`HttpClient::with_other_hosts`].
@@ -87,7 +88,10 @@ impl WebClient {
         let result = if response.is_ok() { "answered" } else { "failed" };
         muster_login_service_requests_total(self.source, result).increment(1);
         let address = request.url.split('?').next().unwrap_or_default();
-        response.map_err(|why| format!("the request to {address} failed ({why})"))
+        if let Err(error) = &response {
+if self.outage.begins() { tracing::warn!(source = self.source, address, error, "a login service does not answer"); }
+} else if let Some(seconds) = self.outage.ends() { tracing::info!(source = self.source, address, seconds, "a login service answers again"); }
+response.map_err(|why| format!("the request to {address} failed ({why})"))
     }
 
     /// Counts a response that the caller cannot use.

@@ -154,7 +154,9 @@ impl Certificates {
             let problems = self.problems();
             for Problem { is_error, what, fix } in problems.iter().filter(|new| !logged.contains(*new)) {
                 match is_error {
-                    true => tracing::error!("{what} {fix}"),
+                    // An order that fails is another problem.
+_ if fix == problems::FIRST_ORDER => tracing::info!("{what} {fix}"),
+true => tracing::error!("{what} {fix}"),
                     false => tracing::warn!("{what} {fix}"),
                 }
             }

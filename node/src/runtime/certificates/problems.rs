@@ -10,6 +10,9 @@ const WARN_SECONDS: u64 = 14 * DAY;
 /// The number of domains that were added at run time whose problems are listed.
 const STORED_DOMAINS_MAX: usize = 10;
 
+/// The fix of the problem that each first start with ACME has.
+pub(super) const FIRST_ORDER: &str = "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
+
 /// Something that an operator should repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
@@ -104,8 +107,7 @@ impl Certificates {
         if self.select(Some(name)).is_some_and(|certificate| certificate.source == Source::Temporary) {
             let what =
                 format!("{name} has no certificate yet. Clients refuse the temporary, self-signed one.");
-            let fix = "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
-            add(true, what, fix.to_owned());
+            add(true, what, FIRST_ORDER.to_owned());
         }
         if let Some(error) = &status.error {
             let what = format!("The order of a certificate for {name} has failed: {error}.");

@@ -186,10 +186,7 @@ impl StoredDomains {
         self.store.get_or_init(|| (storage, providers));
         // Domains can have been removed while the node was down.
         let _ = std::fs::remove_dir_all(self.directory(""));
-        while let Err(error) = self.refresh().await {
-            tracing::warn!(%error, "the domains cannot be read; the node waits for the store");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        muster_actors::storage::wait_for_store(|| self.refresh()).await;
         self.report();
     }
 

@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Next, Singleton};
+use muster_metrics::Outage;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
@@ -140,7 +141,7 @@ fn send_all(system: &System, receiver: Arc<Receiver>) {
     let names = move |_: &System| names.clone();
     system.on_owner_of_each(TASK, names, move |system, name| {
         let (receiver, queue) = (receiver.clone(), queues[&name].clone());
-        let (retries, mut positions) = (RetrySchedule::default(), Positions::new());
+        let (retries, mut positions) = (RetrySchedule::new(receiver.name()), Positions::new());
         async move || {
             let previous = std::mem::take(&mut positions);
             positions = send_round(&system, &receiver, &queue, previous, &retries).await?;
@@ -153,10 +154,12 @@ fn send_all(system: &System, receiver: Arc<Receiver>) {
 type Positions = HashMap<String, String>;
 
 /// The backoff of each address with a refused event: the number of attempts, and the time of the next attempt.
-#[derive(Default)]
-struct RetrySchedule(RefCell<HashMap<String, (u32, Instant)>>);
+struct RetrySchedule(RefCell<HashMap<String, (u32, Instant)>>, Outage);
 
 impl RetrySchedule {
+/// All queues of a receiver share one outage.
+fn new(receiver: &str) -> Self { Self(RefCell::default(), Outage::of("receiver", receiver)) }
+
     /// Whether an event of the address of this field waits for its next attempt. Later events must not pass it.
     fn has_refused(&self, field: &str) -> bool {
         parse_field(field).is_some_and(|(address, _)| self.0.borrow().contains_key(address))
@@ -281,15 +284,17 @@ async fn send(
             for event in &events {
                 retries.0.borrow_mut().remove(&event.address);
             }
-            &|_| true
+            if let Some(seconds) = retries.1.ends() { tracing::info!(receiver = name, seconds, "a receiver accepts events again"); }
+&|_| true
         }
         Err(error) => {
             muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
             let mut addresses: Vec<_> = events.iter().map(|event| &event.address).collect();
             addresses.dedup();
-            let seconds =
-                addresses.into_iter().map(|address| retries.record_failure(address).as_secs()).max();
-            tracing::warn!(receiver = name, error, seconds, "events were not accepted; trying again");
+            for address in addresses { retries.record_failure(address); }
+if retries.1.begins() {
+tracing::warn!(receiver = name, error, "a receiver does not accept events; they wait for up to a day");
+}
             let dropped = events.iter().filter(|event| event.is_expired).count();
             if dropped > 0 {
                 muster_events_dropped_total(name.to_owned()).increment(dropped as u64);
