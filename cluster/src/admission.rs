@@ -25,7 +25,12 @@ pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), S
     let outage = muster_metrics::Outage::of("start", "");
     loop {
         match try_admit(config, register).await {
-            Ok(true) => { if let Some(seconds) = outage.ends() { tracing::info!(seconds, "the store is available again"); } return Ok(()); }
+            Ok(true) => {
+                if let Some(seconds) = outage.ends() {
+                    tracing::info!(seconds, "the store is available again");
+                }
+                return Ok(());
+            }
             Ok(false) => {}
             Err(StartError::Register(error)) => {
                 if outage.begins() {

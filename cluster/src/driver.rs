@@ -90,7 +90,7 @@ pub(crate) struct MembershipDriver<'a> {
     leaving_since: Option<Instant>,
     /// Whether the lease held at the last check.
     had_lease: bool,
-lease_outage: muster_metrics::Outage,
+    lease_outage: muster_metrics::Outage,
     /// Number of ticks so far.
     ticks: u32,
     /// Number of ticks since the lease last held.
@@ -187,7 +187,7 @@ impl<'a> MembershipDriver<'a> {
             desired_state,
             leaving_since: None,
             had_lease: false,
-lease_outage: muster_metrics::Outage::of("lease", ""),
+            lease_outage: muster_metrics::Outage::of("lease", ""),
             ticks: 0,
             ticks_without_lease: 0,
         }

@@ -238,8 +238,8 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Err(error) => {
                 if !crate::storage::has_outage() {
-tracing::warn!(jid = %self.context.redacted(&self.address), %error, "{} could not be loaded from the store", M::NAME);
-}
+                    tracing::warn!(jid = %self.context.redacted(&self.address), %error, "{} could not be loaded from the store", M::NAME);
+                }
                 self.refuse_all(envelopes, Condition::ResourceConstraint);
             }
         }

@@ -196,9 +196,9 @@ impl<M: EntityKind> EntityActor<M> {
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
                 if accepted.failures == 1 && accepted.is_rejected && !crate::storage::has_outage() {
-let jid = self.context.redacted(&self.address);
-tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");
-}
+                    let jid = self.context.redacted(&self.address);
+                    tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");
+                }
             } else if let Some(write) = accepted.queue.pop_front() {
                 (accepted.failures, accepted.is_rejected) = (0, false);
                 self.written(write, ctx);

@@ -298,7 +298,10 @@ impl NodeContext {
             late
         };
         if !late.is_empty() {
-            tracing::warn!(count = late.len(), "another node has not confirmed messages in time; they are sent again");
+            tracing::warn!(
+                count = late.len(),
+                "another node has not confirmed messages in time; they are sent again"
+            );
         }
         late.into_iter().for_each(|in_flight| self.route_message(in_flight.routed, in_flight.delivery));
     }

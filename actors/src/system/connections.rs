@@ -60,20 +60,28 @@ impl System {
     /// The number of online accounts that this node owns, and a page of them. Only the accounts on the page are asked.
     pub async fn online_accounts(&self, range: &PageRange) -> (usize, BTreeMap<String, OnlineAccount>) {
         let (total, page) = self.context().diagnostics.online.page(range);
-        let (report, details) = collect(describe_session);
-        let inspect: Inspector =
-            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&report));
-        for address in page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()) {
-            let (slot, call) = (Slot::of(address.as_str().as_bytes()).0, Call::Inspect(inspect.clone()));
-            self.context().kinds.of::<Session>().call_if_running(slot, &address, call);
-        }
-        drop(inspect);
-        let mut details = details.await;
+        let mut details = self.sessions_of(page.iter().map(|(address, _)| address)).await;
         let detailed = |(address, sessions): (String, usize)| {
             let account = details.remove(&address);
             (address, account.unwrap_or(OnlineAccount { sessions, ..OnlineAccount::default() }))
         };
         (total, page.into_iter().map(detailed).collect())
+    }
+
+    /// The sessions of those of these accounts that run on this node.
+    pub async fn sessions_of(
+        &self,
+        accounts: impl Iterator<Item = &String>,
+    ) -> BTreeMap<String, OnlineAccount> {
+        let (report, details) = collect(describe_session);
+        let inspect: Inspector =
+            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&report));
+        for address in accounts.filter_map(|address| BareJid::stored(address).ok()) {
+            let (slot, call) = (Slot::of(address.as_str().as_bytes()).0, Call::Inspect(inspect.clone()));
+            self.context().kinds.of::<Session>().call_if_running(slot, &address, call);
+        }
+        drop(inspect);
+        details.await
     }
 
     /// A page of the other servers that this node owns or has had an error with.

@@ -44,7 +44,9 @@ impl System {
         // Dialback needs incoming connections, so this comes before the node refuses them.
         self.announce_shutdown().await;
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
-            tracing::info!("this node is draining: it hands over its sessions and rooms, and then closes its connections");
+            tracing::info!(
+                "this node is draining: it hands over its sessions and rooms, and then closes its connections"
+            );
         }
         let mut progress = Progress::new(stall_time_max);
         match tokio::time::timeout(stall_time_max, self.cluster.drain()).await {

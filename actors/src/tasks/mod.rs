@@ -146,7 +146,7 @@ impl Tasks {
                     None => backoff.min(BACKOFF_MAX),
                     Some(Err(error)) => {
                         instance.log_error(&error.to_string());
-instance.record_error(error.to_string());
+                        instance.record_error(error.to_string());
                         backoff.min(interval)
                     }
                     Some(Ok(next)) => {

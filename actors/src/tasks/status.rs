@@ -70,7 +70,7 @@ pub(super) struct Instance {
     record: Arc<Record>,
     /// The number of failures since the last success.
     pub(super) failures: u32,
-outage: Outage,
+    outage: Outage,
 }
 
 impl Instance {
@@ -102,15 +102,16 @@ impl Instance {
     }
 
     /// Logs an error if it persists, and no outage of the store explains it.
-pub(super) fn log_error(&self, error: &str) {
-let (task, persists) = (self.record.name, self.failures >= FAILURES_FOR_WARNING - 1);
-if persists && !crate::storage::has_outage() && self.outage.begins() {
-tracing::warn!(task, error, "a background task keeps failing");
-} else {
-tracing::debug!(task, error, "a background task has failed and will be repeated");
-}}
+    pub(super) fn log_error(&self, error: &str) {
+        let (task, persists) = (self.record.name, self.failures >= FAILURES_FOR_WARNING - 1);
+        if persists && !crate::storage::has_outage() && self.outage.begins() {
+            tracing::warn!(task, error, "a background task keeps failing");
+        } else {
+            tracing::debug!(task, error, "a background task has failed and will be repeated");
+        }
+    }
 
-pub(super) fn record_error(&mut self, error: String) {
+    pub(super) fn record_error(&mut self, error: String) {
         muster_task_errors_total(self.record.name).increment(1);
         self.record_failure(error);
     }
@@ -125,7 +126,9 @@ pub(super) fn record_error(&mut self, error: String) {
     }
 
     pub(super) fn record_success(&mut self) {
-if let Some(seconds) = self.outage.ends() { tracing::info!(task = self.record.name, seconds, "a background task works again"); }
+        if let Some(seconds) = self.outage.ends() {
+            tracing::info!(task = self.record.name, seconds, "a background task works again");
+        }
         self.record.status.lock().last_success_at = Some(now().0);
         self.record.last_success.set((now().0 / 1_000) as f64);
         self.clear_failures();

@@ -237,7 +237,7 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
         Kind::Postgres => Arc::new(postgres::open(config).await?),
     };
     let retrying = RetryingStorage::new(store, config.queue_bytes_max, config.queue_time())?;
-retrying.report_to(outage::observer(config));
+    retrying.report_to(outage::observer(config));
     Ok(Arc::new(MeteredStorage::new(Arc::new(retrying))))
 }
 
@@ -247,9 +247,10 @@ retrying.report_to(outage::observer(config));
 /// The error is permanent, so a retry cannot help.
 pub async fn open_when_reachable(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
     let outage = muster_metrics::Outage::of("start", "");
-loop {
-match open(config).await {
-Err(error) if error.is_temporary() => outage::pause_start(&outage, error).await,
-opened => return opened.inspect(|_| outage::record_success(&outage)),
-}}
+    loop {
+        match open(config).await {
+            Err(error) if error.is_temporary() => outage::pause_start(&outage, error).await,
+            opened => return opened.inspect(|_| outage::record_success(&outage)),
+        }
+    }
 }

@@ -47,7 +47,9 @@ pub async fn wait_for_store<T, E: Display, F: Future<Output = Result<T, E>>>(att
                 return value;
             }
             Err(error) => pause_start(&outage, error).await,
-}}}
+        }
+    }
+}
 
 /// Records the failure of a starting node, and waits for its next attempt.
 pub(crate) async fn pause_start(outage: &Outage, error: impl Display) {

@@ -1,13 +1,11 @@
 //! The record that `muster restore` leaves in a store. It keeps nodes from using incomplete data or an obsolete secret.
 
-
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 
 use super::{StartError, Storage};
 
 /// The owner of the record. No address has a space, so no lock has this owner.
 pub const OWNER: &str = "muster restore";
-
 
 /// The state of the last restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,7 +51,7 @@ impl RestoreMarker {
     /// A restore is incomplete, or has replaced this secret.
     pub async fn admit(storage: &dyn Storage, server_secret: &[u8]) -> Result<(), StartError> {
         let marker = crate::wait_for_store(|| Self::load(storage)).await;
-match marker {
+        match marker {
             Self { incomplete: Some(_), .. } => Err(StartError::IncompleteRestore),
             _ if marker.replaced_secret == Some(fingerprint(server_secret)) => {
                 Err(StartError::ReplacedSecret)

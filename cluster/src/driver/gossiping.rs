@@ -44,7 +44,9 @@ pub(super) fn gossip(
         };
         let gossip = match Gossip::start(setting).await {
             Ok(gossip) => gossip,
-            Err(error) => return tracing::error!(%error, "gossip cannot start, so this node cannot discover other nodes"),
+            Err(error) => {
+                return tracing::error!(%error, "gossip cannot start, so this node cannot discover other nodes");
+            }
         };
         let greet = |address| {
             if address != advertise {

@@ -35,13 +35,13 @@ impl MembershipDriver<'_> {
         let holds = self.resources.shared.holds_lease();
         self.ticks_without_lease = if holds { 0 } else { self.ticks_without_lease.saturating_add(1) };
         if std::mem::replace(&mut self.had_lease, holds) && !holds {
-metrics::muster_cluster_fenced_total().increment(1);
-if !self.membership.left() && self.lease_outage.begins() {
-tracing::warn!("this node has lost contact with the majority of nodes; its users wait");
-}
-} else if holds && let Some(seconds) = self.lease_outage.ends() {
-tracing::info!(seconds, "this node has contact with the majority of nodes again");
-}
+            metrics::muster_cluster_fenced_total().increment(1);
+            if !self.membership.left() && self.lease_outage.begins() {
+                tracing::warn!("this node has lost contact with the majority of nodes; its users wait");
+            }
+        } else if holds && let Some(seconds) = self.lease_outage.ends() {
+            tracing::info!(seconds, "this node has contact with the majority of nodes again");
+        }
         metrics::muster_cluster_lease_held().set(f64::from(u8::from(holds)));
     }
 
@@ -60,22 +60,28 @@ tracing::info!(seconds, "this node has contact with the majority of nodes again"
 
 /// Logs the changes of the other members. The first view of a process has none.
 pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
-for new in view.members.iter().filter(|new| before.epoch > 0 && new.node != *me) {
-let (old, member, epoch) = (before.member(&new.node), tracing::field::display(&new.node), view.epoch);
-let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
-let was = old.map_or(State::Down, |old| old.state);
-match was {
-_ if is_same_run && new.state != State::Down => {}
-State::Up => tracing::warn!(member, epoch, "a node has failed; the others take over its sessions and rooms"),
-State::Joining | State::Draining => tracing::info!(member, epoch, "a node has left"),
-State::Down => {}
+    for new in view.members.iter().filter(|new| before.epoch > 0 && new.node != *me) {
+        let (old, member, epoch) = (before.member(&new.node), tracing::field::display(&new.node), view.epoch);
+        let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
+        let was = old.map_or(State::Down, |old| old.state);
+        match was {
+            _ if is_same_run && new.state != State::Down => {}
+            State::Up => tracing::warn!(
+                member,
+                epoch,
+                "a node has failed; the others take over its sessions and rooms"
+            ),
+            State::Joining | State::Draining => tracing::info!(member, epoch, "a node has left"),
+            State::Down => {}
+        }
+        match new.state {
+            state if is_same_run && state == was => {}
+            State::Up => tracing::info!(member, epoch, "a node has joined"),
+            State::Draining => tracing::info!(member, epoch, "a node is draining"),
+            State::Joining | State::Down => {}
+        }
+    }
 }
-match new.state {
-state if is_same_run && state == was => {}
-State::Up => tracing::info!(member, epoch, "a node has joined"),
-State::Draining => tracing::info!(member, epoch, "a node is draining"),
-State::Joining | State::Down => {}
-}}}
 
 /// Sets the gauges of a new table.
 pub(super) fn report(table: &RoutingTable, me: Incarnation) {

@@ -104,7 +104,9 @@ pub(super) async fn run(
             LinkError::Frame(_) | LinkError::Codec(_) | LinkError::UnexpectedFrame => {
                 context.refused(error.label(), remote.address, &error);
             }
-            other => tracing::info!(peer = %remote.peer.node, reason = %other, "the link to a node has closed"),
+            other => {
+                tracing::info!(peer = %remote.peer.node, reason = %other, "the link to a node has closed")
+            }
         }
     }
 }

@@ -243,7 +243,9 @@ impl Remote {
         }
         match codec::control(control) {
             Ok(frame) => self.control_outbox.push_control(&frame),
-            Err(error) => tracing::error!(peer = %self.peer.node, %error, "a message about the membership cannot be sent to a node"),
+            Err(error) => {
+                tracing::error!(peer = %self.peer.node, %error, "a message about the membership cannot be sent to a node")
+            }
         }
     }
 }

@@ -188,7 +188,7 @@ impl Task {
     fn passes(task: Arc<Assignment<Self>>, system: System) -> impl AsyncFnMut() -> Outcome {
         let node = Responsible { task, host: system.accounts(), system };
         let (mut kept, mut last_full_pass) = (None, Instant::now());
-let outage = Outage::of("synchronisation", &node.task.work.domain);
+        let outage = Outage::of("synchronisation", &node.task.work.domain);
         async move || {
             let Assignment { work: task, is_revoked, .. } = &*node.task;
             // A panic drops the synchroniser, whose copy of the records may be wrong then.
@@ -206,9 +206,11 @@ let outage = Outage::of("synchronisation", &node.task.work.domain);
                 Err(error) => Err(error.clone()),
             };
             let is_unreachable = directory.is_ok() && reader.is_err();
-let report = synchroniser.pass(&node, reader).await.clone();
-// The probes of the servers log their outages.
-if !is_unreachable { task.log_outcome(&outage, &report); }
+            let report = synchroniser.pass(&node, reader).await.clone();
+            // The probes of the servers log their outages.
+            if !is_unreachable {
+                task.log_outcome(&outage, &report);
+            }
             let error = report.error.as_ref().map(|error| format!("{}: {error}", task.domain));
             let pause = task.finish_pass(report, requests, start.elapsed());
             kept = Some((synchroniser, directory.ok()));
@@ -217,16 +219,22 @@ if !is_unreachable { task.log_outcome(&outage, &report); }
     }
 
     /// Logs the second failed pass in a row, and the next successful one.
-fn log_outcome(&self, outage: &Outage, report: &Report) {
-let (domain, is_repeated) = (&self.domain, self.progress.lock().report.error.is_some());
-if let Some(error) = &report.error {
-if is_repeated && !muster_actors::storage::has_outage() && outage.begins() {
-tracing::warn!(domain, error, "the directory cannot be synchronised; see `muster directory status`");
-}
-} else if let Some(seconds) = outage.ends() { tracing::info!(domain, seconds, "the directory can be synchronised again"); }
-}
+    fn log_outcome(&self, outage: &Outage, report: &Report) {
+        let (domain, is_repeated) = (&self.domain, self.progress.lock().report.error.is_some());
+        if let Some(error) = &report.error {
+            if is_repeated && !muster_actors::storage::has_outage() && outage.begins() {
+                tracing::warn!(
+                    domain,
+                    error,
+                    "the directory cannot be synchronised; see `muster directory status`"
+                );
+            }
+        } else if let Some(seconds) = outage.ends() {
+            tracing::info!(domain, seconds, "the directory can be synchronised again");
+        }
+    }
 
-/// Publishes the report of a pass that began after so many requests. Returns the pause before the next pass.
+    /// Publishes the report of a pass that began after so many requests. Returns the pause before the next pass.
     fn finish_pass(&self, report: Report, requests: u64, duration: Duration) -> Duration {
         muster_directory_passes_total().increment(1);
         let (mut progress, domain) = (self.progress.lock(), self.domain.as_str());

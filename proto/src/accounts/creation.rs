@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::lock::Lock;
 use super::records;
-use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal};
+use super::{AccountEnvironment, AccountError, Change, Outcome, mirror, references, removal};
 use crate::groups::invited;
 use crate::imported::Imported;
 use crate::invitations::{GRACE, INVITATIONS, Invitation, Token};
@@ -31,7 +31,8 @@ pub(super) async fn create(
         let credentials = Credentials { generation, ..credentials.clone() };
         lock.check(host)?;
         // A slow write can outlast the lock. Then the provider decides.
-        let writes = records::creation_writes(address).into_iter().chain(more).collect();
+        let notice = mirror::change_notice(address, credentials.external.as_ref());
+        let writes = records::creation_writes(address).into_iter().chain(more).chain(notice).collect();
         host.change(address, Change::Create(&credentials), writes).await
     }
     .await;

@@ -1,6 +1,7 @@
 //! Accounts that another system manages. Each is a stored account without keys, whose credentials have an [`External`].
 //!
 //! So messages and rosters never wait for the other system. An account without that marker is local, and no source can change it.
+//! Only an administrator changes the source of an account: see [`set_source`].
 
 use jid::BareJid;
 
@@ -73,8 +74,10 @@ pub async fn apply(
             create(host, address, external).await?;
             continue;
         };
+        // An import does not know the source of its accounts, and marks them as those of a directory.
+        let is_imported = |known: &External| known.is_unclaimed() && known.source == Source::Ldap;
         let known =
-            found.external.as_ref().filter(|known| known.source == external.source || known.is_unclaimed());
+            found.external.as_ref().filter(|known| known.source == external.source || is_imported(known));
         let known = known.ok_or(AccountError::Exists)?;
         if known.is_unclaimed() {
             check_unreserved(host, address)?;
@@ -100,6 +103,26 @@ pub async fn apply(
         }
     }
     Err(AccountError::Busy)
+}
+
+/// Replaces the credentials `old` by those of another source or user. The data stays, and all sessions and tokens end.
+///
+/// # Errors
+/// [`AccountError::Busy`]: the account has changed meanwhile. After [`AccountError::Unconfirmed`] the sessions end later.
+pub async fn set_source(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    old: &Credentials,
+    new: &Credentials,
+) -> Outcome {
+    let revocation = Revocation::default();
+    let mut writes = revocation.writes(host, address).await?;
+    writes.extend(records::login_removals(address));
+    writes.extend([old, new].iter().find_map(|it| change_notice(address, it.external.as_ref())));
+    // The lock excludes a retirement and a removal.
+    super::with_lock(host, address.as_str(), host.change(address, Change::Mirror(new, Some(old)), writes))
+        .await??;
+    revocation.enforce(host, address).await
 }
 
 /// The stored account, without the provider and the cache.

@@ -189,7 +189,7 @@ pub enum AccountError {
     DisabledBySource,
     /// The name has a role, and its source may not create such an account.
     #[error(
-        "This name is in admins, viewers or contacts, so no directory or login service can give it to a user. Remove it there until the user has logged in once."
+        "This name is in admins, viewers or contacts, so no directory or login service can give it to a user. An administrator can, with `muster user add --source` or `muster user link`."
     )]
     HasRole,
     /// The account has as many device passwords as it can have.

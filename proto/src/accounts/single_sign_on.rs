@@ -70,7 +70,7 @@ pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Cr
         // The users of a directory do not choose their names, so their roles from groups allow a first binding.
         if host.options().has_role(&user.account) && (user.subject.is_none() || user.source != Source::Ldap) {
             return refuse(
-                "the account has a role, and is not bound to a subject; remove the role until the user has logged in with the claim sub",
+                "the account has a role, and is not bound to a subject; bind it with `muster user link --subject`",
             );
         }
         if user.subject.is_none() {

@@ -66,21 +66,26 @@ impl InboxTask {
     /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it, or if it keeps failing.
     async fn apply_notice(&self, handler: &NoticeHandler, name: &str, notice: &Value) -> io::Result<bool> {
         let mut failures = Failures::default();
-let site = self.local.logs.site_label(self.site);
-let outage = muster_metrics::Outage::of("site notices", &site);
+        let site = self.local.logs.site_label(self.site);
+        let outage = muster_metrics::Outage::of("site notices", &site);
         loop {
             let Ok(work) = (handler.apply)(self.local.clone(), self.site, self.partition, notice.clone())
             else {
                 return Ok(false);
             };
             let error = match AssertUnwindSafe(work).catch_unwind().await {
-                Ok(Ok(())) => { if let Some(seconds) = outage.ends() { tracing::info!(site, seconds, "changes from another site are applied again"); } return Ok(true); }
+                Ok(Ok(())) => {
+                    if let Some(seconds) = outage.ends() {
+                        tracing::info!(site, seconds, "changes from another site are applied again");
+                    }
+                    return Ok(true);
+                }
                 Ok(Err(error)) => error,
                 Err(_) => HomeError::Busy("The notice has caused a panic.".into()),
             };
             if !self.local.store_outage.is_ongoing() && outage.begins() {
-tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
-}
+                tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
+            }
             let is_node_healthy = !self.must_pause() && !self.local.store_outage.is_recent();
             let Some(pause) = failures.count(&error, is_node_healthy) else { return Ok(false) };
             sleep(pause).await;

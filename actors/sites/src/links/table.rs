@@ -102,7 +102,11 @@ impl Links {
         if self.table.borrow().as_deref() == Some(&table) {
             return;
         }
-        tracing::info!(site = table.name(table.me), version = table.version, "this node has read the list of sites");
+        tracing::info!(
+            site = table.name(table.me),
+            version = table.version,
+            "this node has read the list of sites"
+        );
         self.options.sites.set_table(table.clone());
         self.add_site_links(&table);
         self.table.send_replace(Some(Arc::new(table)));

@@ -21,7 +21,9 @@ const FORGET_MARKS: &str = "DELETE FROM marks WHERE at < now() - interval '1 hou
 pub(super) async fn repeat(server: Arc<Server>) {
     loop {
         time::sleep(INTERVAL).await;
-        if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server)).await && !crate::has_outage() {
+        if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server)).await
+            && !crate::has_outage()
+        {
             tracing::info!(error = errors::text(&error), "the maintenance of PostgreSQL is postponed");
         }
     }

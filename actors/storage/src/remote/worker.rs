@@ -134,10 +134,10 @@ async fn run<W: Worker>(
     timeout: Duration,
 ) {
     let record = |failure: Option<&String>| match failure {
-None => outage::record_success(&state.outage),
-Some(reason) => outage::record_failure(&state.outage, format_args!("{}: {reason}", W::SERVER)),
-};
-loop {
+        None => outage::record_success(&state.outage),
+        Some(reason) => outage::record_failure(&state.outage, format_args!("{}: {reason}", W::SERVER)),
+    };
+    loop {
         let Ok(first) = time::timeout(PROBE_TIME, queue.recv()).await else {
             record(worker.probe().await.as_ref().err());
             continue;

@@ -74,9 +74,11 @@ impl RetryingStorage {
     }
 
     /// Makes failed writes a part of the store's outage in the log.
-pub(crate) fn report_to(&self, outage: muster_metrics::Outage) { self.0.queue().report.outage = outage; }
+    pub(crate) fn report_to(&self, outage: muster_metrics::Outage) {
+        self.0.queue().report.outage = outage;
+    }
 
-/// Repeats the writes that are due, and ends the requests whose timeout has passed.
+    /// Repeats the writes that are due, and ends the requests whose timeout has passed.
     pub fn tick(&self) {
         self.0.tick();
     }

@@ -495,8 +495,10 @@ impl Queue {
     pub(super) fn report(&mut self) {
         if self.state() >= QueueState::Full {
             self.report.full(self.bytes, self.entries.len());
-        } else if self.state() == QueueState::Normal { self.report.has_room(); }
+        } else if self.state() == QueueState::Normal {
+            self.report.has_room();
+        }
         let oldest = self.entries.values().next().map(|entry| entry.queued_at.elapsed());
-        self.report.tick( self.bytes, oldest.unwrap_or_default(), self.backing_off);
+        self.report.tick(self.bytes, oldest.unwrap_or_default(), self.backing_off);
     }
 }

@@ -18,20 +18,24 @@ muster_metrics::declare! {
 
 /// The state of an outage.
 pub(super) struct OutageReporter {
-pub(super) outage: Outage,
-full_queue: Outage,
+    pub(super) outage: Outage,
+    full_queue: Outage,
     /// The last answered write succeeded.
     is_recovering: bool,
 }
 
-impl Default for OutageReporter { fn default() -> Self { Self { outage: Outage::default(), full_queue: Outage::of("store queue", ""), is_recovering: false } } }
+impl Default for OutageReporter {
+    fn default() -> Self {
+        Self { outage: Outage::default(), full_queue: Outage::of("store queue", ""), is_recovering: false }
+    }
+}
 
 impl OutageReporter {
     /// Records that a write has failed and waits for a retry.
     pub(super) fn record_retry(&mut self, reason: &str) {
         muster_storage_retries_total().increment(1);
         self.is_recovering = false;
-outage::record_failure(&self.outage, reason);
+        outage::record_failure(&self.outage, reason);
     }
 
     /// Records the final result of a write, perhaps after retries.
@@ -39,7 +43,7 @@ outage::record_failure(&self.outage, reason);
         let why = match outcome {
             Ok(()) => {
                 self.is_recovering = true;
-if repeated {
+                if repeated {
                     muster_storage_writes_late_total().increment(1);
                 }
                 return;
@@ -69,15 +73,23 @@ if repeated {
     }
 
     /// Logs that the queue is no longer full.
-pub(super) fn has_room(&self) { if let Some(seconds) = self.full_queue.ends() { tracing::info!(seconds, "the queue to the store has room again"); } }
+    pub(super) fn has_room(&self) {
+        if let Some(seconds) = self.full_queue.ends() {
+            tracing::info!(seconds, "the queue to the store has room again");
+        }
+    }
 
-/// Updates the gauges. Ends the outage when no write waits for a retry.
+    /// Updates the gauges. Ends the outage when no write waits for a retry.
     #[allow(clippy::cast_precision_loss)] // gauges are floating point
     pub(super) fn tick(&self, bytes: usize, oldest: Duration, backing_off: usize) {
         muster_storage_queue_bytes().set(bytes as f64);
         muster_storage_queue_oldest_seconds().set(oldest.as_secs_f64());
         // If all writes have expired, no further one may follow. The connections then report the end.
-if self.outage.is_failing() && backing_off == 0 && (self.is_recovering || self.outage.is_seen_by_others()) { outage::record_success(&self.outage);
+        if self.outage.is_failing()
+            && backing_off == 0
+            && (self.is_recovering || self.outage.is_seen_by_others())
+        {
+            outage::record_success(&self.outage);
         }
     }
 }

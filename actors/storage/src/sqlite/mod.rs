@@ -56,7 +56,8 @@ pub struct Sqlite {
 struct Shared {
     budget: Arc<Budget>,
     loads: ThreadLoads,
-    reads: Outage, writes: Outage,
+    reads: Outage,
+    writes: Outage,
     closed: AtomicBool,
 }
 
@@ -112,7 +113,8 @@ impl Sqlite {
         let shared = Arc::new(Shared {
             budget: Budget::new(config.queue_bytes_max),
             loads: ThreadLoads::default(),
-            reads: crate::outage::observer(config), writes: crate::outage::observer(config),
+            reads: crate::outage::observer(config),
+            writes: crate::outage::observer(config),
             closed: AtomicBool::new(false),
         });
         let known = Arc::clone(&shared);
@@ -154,7 +156,7 @@ impl Storage for Sqlite {
 
     fn is_reachable(&self) -> bool {
         let Shared { reads, writes, closed, .. } = &*self.shared;
-!(reads.is_failing() || writes.is_failing() || closed.load(Ordering::Relaxed))
+        !(reads.is_failing() || writes.is_failing() || closed.load(Ordering::Relaxed))
     }
 
     fn waiting(&self) -> usize {

@@ -95,8 +95,8 @@ pub(crate) struct Server {
     searches: Pool,
     binds: Pool,
     is_up: AtomicBool,
-/// Only a monitored server logs its outages, because only probes are sure to see their end.
-outage: OnceLock<Outage>,
+    /// Only a monitored server logs its outages, because only probes are sure to see their end.
+    outage: OnceLock<Outage>,
     /// Held during a DNS lookup. A timeout cannot end a lookup, so a slow name server could otherwise take all blocking threads.
     lookup: Arc<tokio::sync::Mutex<()>>,
 }
@@ -111,7 +111,8 @@ impl Server {
             tls,
             searches,
             binds,
-            is_up: AtomicBool::new(true), outage: OnceLock::new(),
+            is_up: AtomicBool::new(true),
+            outage: OnceLock::new(),
             lookup: Arc::default(),
         }
     }
@@ -188,7 +189,7 @@ impl Server {
                 muster_directory_query_seconds(self.domain.clone(), self.url.to_string())
                     .record(started.elapsed());
                 self.is_up.store(true, Ordering::Relaxed);
-if let Some(seconds) = self.outage.get().and_then(Outage::ends) {
+                if let Some(seconds) = self.outage.get().and_then(Outage::ends) {
                     tracing::info!(domain = self.domain, server = %self.url, seconds, "a server of the directory answers again");
                 }
             }
@@ -205,7 +206,7 @@ if let Some(seconds) = self.outage.get().and_then(Outage::ends) {
         self.searches.idle().clear();
         self.binds.idle().clear();
         self.is_up.store(false, Ordering::Relaxed);
-if self.outage.get().is_some_and(Outage::begins) {
+        if self.outage.get().is_some_and(Outage::begins) {
             tracing::warn!(domain = self.domain, server = %self.url, %error, "a server of the directory has failed");
         }
     }
@@ -225,8 +226,10 @@ if self.outage.get().is_some_and(Outage::begins) {
         muster_directory_errors_total(domain.clone(), url.clone()).increment(0);
         muster_directory_queries_total(domain, url).increment(0);
         while let Some(server) = server.upgrade() {
-            server.outage.get_or_init(|| Outage::of("directory", format!("{} {}", server.domain, server.url)));
-// A panic counts as a failed probe. The server of a tenant must not end this task or the process.
+            server
+                .outage
+                .get_or_init(|| Outage::of("directory", format!("{} {}", server.domain, server.url)));
+            // A panic counts as a failed probe. The server of a tenant must not end this task or the process.
             let probe = AssertUnwindSafe(server.attempt(server.probe())).catch_unwind();
             let is_up = matches!(probe.await, Ok(Ok(_)));
             gauge.set(u8::from(is_up));

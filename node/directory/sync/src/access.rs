@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use futures_util::future::{join_all, try_join_all};
 use jid::BareJid;
 use muster_proto::accounts::mirror::SYNC_CHANGES;
-use muster_proto::accounts::{AccountEnvironment, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
 use muster_proto::groups::{self, GroupError, GroupId, Member};
 use muster_proto::profile::USER_SEARCH;
 use muster_proto::sasl::{External, Source};
@@ -21,7 +21,7 @@ use crate::{Error, Node};
 const CONCURRENCY: usize = 32;
 
 impl<N: Node> Pass<'_, N> {
-    /// Updates the records of accounts that logins have created or changed, and that administrators have erased.
+    /// Updates the records of accounts that logins have created or changed, and that administrators have erased or linked.
     pub(crate) async fn read_changed_accounts(&mut self) -> Result<(), Error> {
         let (mut pages, domain) = (SYNC_CHANGES.pages(self.domain, PAGE_SIZE), self.domain);
         while let Some(mut addresses) = pages.next_names(self.host).await? {
@@ -109,7 +109,14 @@ impl<N: Node> Pass<'_, N> {
             for ((address, _), outcome) in batch.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(user) => changed.extend(user.map(|user| (address, self.record_for(address, &user)))),
-                    Err(error) => self.skip_account(address, error)?,
+                    Err(error) => {
+                        // An administrator can have given the account another source.
+                        if error == AccountError::Exists {
+                            let writes = Vec::from_iter(self.records.set_user(address, None));
+                            self.write(writes).await?;
+                        }
+                        self.skip_account(address, error)?;
+                    }
                 }
             }
             changed

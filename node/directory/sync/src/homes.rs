@@ -74,6 +74,8 @@ impl<N: Node> Pass<'_, N> {
     }
 
     /// Asks the homes whether their new accounts belong to the listed users. A user joins groups only afterwards.
+    ///
+    /// An account can get another source at its home. So each pass asks again about users with roles, and a full pass about all.
     async fn verify_foreign(&mut self, listing: &Listing) -> Result<(), Error> {
         let (host, deadline) = (self.host, self.deadline());
         let mut by_home = BTreeMap::<SiteId, Vec<(&Listed, u64)>>::new();
@@ -82,7 +84,12 @@ impl<N: Node> Pass<'_, N> {
                 continue;
             };
             let known = self.records.user(&listed.address).filter(|record| *record.id == listed.user.id);
-            if known.map_or(listed.user.is_active(), |record| record.home_version != home.version) {
+            let is_due = |record: &UserRecord| {
+                record.home_version != home.version
+                    || (listed.user.is_active()
+                        && (record.version == 0 || host.options().has_role(&listed.address)))
+            };
+            if known.map_or(listed.user.is_active(), is_due) {
                 by_home.entry(home.home).or_default().push((listed, home.version));
             }
         }
@@ -99,8 +106,17 @@ impl<N: Node> Pass<'_, N> {
                 };
                 let (found, mut writes) = (BTreeMap::from_iter(found), vec![]);
                 for (listed, version) in batch {
-                    let at_home = found.get(&listed.address).cloned();
-                    writes.extend(at_home.and_then(|at_home| self.adopt(listed, at_home, *version)));
+                    let was_confirmed =
+                        self.records.user(&listed.address).is_some_and(|it| it.home_version == *version);
+                    writes.extend(match found.get(&listed.address) {
+                        Some(at_home) => self.adopt(listed, at_home.clone(), *version),
+                        None if was_confirmed
+                            && host.options().location(&listed.address) == Location::At(home) =>
+                        {
+                            self.records.set_user(&listed.address, None)
+                        }
+                        None => None,
+                    });
                 }
                 self.write(writes).await?;
             }

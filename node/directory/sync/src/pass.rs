@@ -176,7 +176,7 @@ impl<N: Node> Pass<'_, N> {
             AccountError::Store(error) => return Err(error.into()),
             AccountError::Exists => self.report.skip(
                 entry,
-                "A local account, or an account from another source, has this name. Remove that account, or rename the user.",
+                "A local account, or an account from another source, has this name. If it is the same person, run `muster user link --to ldap`.",
             ),
             error => self.report.skip(entry, format_args!("{error} The next pass tries again.")),
         }

@@ -45,7 +45,7 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
                 () = &mut ended => return,
             };
             let action = if matches!(command, Command::Reload) { "reload its files" } else { "stop" };
-tracing::info!("a signal tells this node to {action}");
+            tracing::info!("a signal tells this node to {action}");
             // A node that has ended needs no command.
             let _ = commands.send(command);
         }

@@ -86,10 +86,12 @@ async fn receive(
     }
     save(directory, &location, &slot, body).await.map_err(|error| {
         match error.kind() {
-io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => tracing::debug!(%error, "a client did not finish an upload"),
-_ => tracing::warn!(%error, "an uploaded file could not be stored"),
-}
-match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
+                tracing::debug!(%error, "a client did not finish an upload")
+            }
+            _ => tracing::warn!(%error, "an uploaded file could not be stored"),
+        }
+        match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 Refusal(StatusCode::INSUFFICIENT_STORAGE, "The server has no space left.\n")
             }

@@ -56,7 +56,8 @@ pub(super) struct WebClient {
     client: HttpClient,
     /// The label of the metric.
     source: &'static str,
-outage: Outage, }
+    outage: Outage,
+}
 
 impl WebClient {
     /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
@@ -89,9 +90,13 @@ impl WebClient {
         muster_login_service_requests_total(self.source, result).increment(1);
         let address = request.url.split('?').next().unwrap_or_default();
         if let Err(error) = &response {
-if self.outage.begins() { tracing::warn!(source = self.source, address, error, "a login service does not answer"); }
-} else if let Some(seconds) = self.outage.ends() { tracing::info!(source = self.source, address, seconds, "a login service answers again"); }
-response.map_err(|why| format!("the request to {address} failed ({why})"))
+            if self.outage.begins() {
+                tracing::warn!(source = self.source, address, error, "a login service does not answer");
+            }
+        } else if let Some(seconds) = self.outage.ends() {
+            tracing::info!(source = self.source, address, seconds, "a login service answers again");
+        }
+        response.map_err(|why| format!("the request to {address} failed ({why})"))
     }
 
     /// Counts a response that the caller cannot use.

@@ -156,7 +156,13 @@ impl Renewal<'_> {
         self.status.next_attempt = self.status.next_attempt.max(now() + attempt.client.retry_after());
         let (domain, seconds) = (&self.domain.name, self.status.next_attempt.saturating_sub(now()));
         let refused = self.status.refused.keys().cloned().collect::<Vec<_>>().join(" ");
-        tracing::info!(domain, refused, error = self.status.error, seconds, "the order of a certificate is repeated later");
+        tracing::info!(
+            domain,
+            refused,
+            error = self.status.error,
+            seconds,
+            "the order of a certificate is repeated later"
+        );
     }
 
     fn parse(&self, chain: &str, key: &str) -> Result<Certificate, instant_acme::Error> {

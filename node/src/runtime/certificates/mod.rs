@@ -155,8 +155,8 @@ impl Certificates {
             for Problem { is_error, what, fix } in problems.iter().filter(|new| !logged.contains(*new)) {
                 match is_error {
                     // An order that fails is another problem.
-_ if fix == problems::FIRST_ORDER => tracing::info!("{what} {fix}"),
-true => tracing::error!("{what} {fix}"),
+                    _ if fix == problems::FIRST_ORDER => tracing::info!("{what} {fix}"),
+                    true => tracing::error!("{what} {fix}"),
                     false => tracing::warn!("{what} {fix}"),
                 }
             }

@@ -11,7 +11,8 @@ const WARN_SECONDS: u64 = 14 * DAY;
 const STORED_DOMAINS_MAX: usize = 10;
 
 /// The fix of the problem that each first start with ACME has.
-pub(super) const FIRST_ORDER: &str = "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
+pub(super) const FIRST_ORDER: &str =
+    "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
 
 /// Something that an operator should repair.
 #[derive(Clone, Debug, PartialEq, Eq)]

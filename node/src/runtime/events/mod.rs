@@ -157,8 +157,10 @@ type Positions = HashMap<String, String>;
 struct RetrySchedule(RefCell<HashMap<String, (u32, Instant)>>, Outage);
 
 impl RetrySchedule {
-/// All queues of a receiver share one outage.
-fn new(receiver: &str) -> Self { Self(RefCell::default(), Outage::of("receiver", receiver)) }
+    /// All queues of a receiver share one outage.
+    fn new(receiver: &str) -> Self {
+        Self(RefCell::default(), Outage::of("receiver", receiver))
+    }
 
     /// Whether an event of the address of this field waits for its next attempt. Later events must not pass it.
     fn has_refused(&self, field: &str) -> bool {
@@ -284,17 +286,25 @@ async fn send(
             for event in &events {
                 retries.0.borrow_mut().remove(&event.address);
             }
-            if let Some(seconds) = retries.1.ends() { tracing::info!(receiver = name, seconds, "a receiver accepts events again"); }
-&|_| true
+            if let Some(seconds) = retries.1.ends() {
+                tracing::info!(receiver = name, seconds, "a receiver accepts events again");
+            }
+            &|_| true
         }
         Err(error) => {
             muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
             let mut addresses: Vec<_> = events.iter().map(|event| &event.address).collect();
             addresses.dedup();
-            for address in addresses { retries.record_failure(address); }
-if retries.1.begins() {
-tracing::warn!(receiver = name, error, "a receiver does not accept events; they wait for up to a day");
-}
+            for address in addresses {
+                retries.record_failure(address);
+            }
+            if retries.1.begins() {
+                tracing::warn!(
+                    receiver = name,
+                    error,
+                    "a receiver does not accept events; they wait for up to a day"
+                );
+            }
             let dropped = events.iter().filter(|event| event.is_expired).count();
             if dropped > 0 {
                 muster_events_dropped_total(name.to_owned()).increment(dropped as u64);

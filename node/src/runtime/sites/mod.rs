@@ -116,11 +116,18 @@ impl SiteRuntime {
 
 async fn accept_all(listener: &TcpListener, system: &System) {
     let outage = muster_metrics::Outage::of("listener", "sites");
-loop {
+    loop {
         match listener.accept().await.and_then(|(tcp, from)| Ok((tcp.into_std()?, from))) {
-            Ok((tcp, from)) => { if let Some(seconds) = outage.ends() { tracing::info!(seconds, "connections of other sites are accepted again"); } system.site().links.accept_site(tcp, from.ip()); }
+            Ok((tcp, from)) => {
+                if let Some(seconds) = outage.ends() {
+                    tracing::info!(seconds, "connections of other sites are accepted again");
+                }
+                system.site().links.accept_site(tcp, from.ip());
+            }
             Err(error) => {
-                if outage.begins() { tracing::warn!(%error, "a connection of another site could not be accepted"); }
+                if outage.begins() {
+                    tracing::warn!(%error, "a connection of another site could not be accepted");
+                }
                 sleep(RETRY_INTERVAL).await;
             }
         }

@@ -31,6 +31,11 @@ pub struct LastLogout {
 }
 
 impl LastLogout {
+    /// The time of that client's login, or else of its logout, in seconds since 1970.
+    pub fn login_seconds(&self) -> u64 {
+        if self.log_in > 0 { self.log_in } else { self.at }
+    }
+
     /// The time of the logout, in seconds since 1970.
     pub(crate) fn seconds(&self) -> u64 {
         self.at
