@@ -64,7 +64,9 @@ const PAGES: &[Page] = pages![
     Operate "faults" "Fault tolerance" "docs/faults.md",
 
     Reference "settings" "Settings" "muster.toml",
+    Reference "commands" "Commands" "docs/commands.md",
     Reference "api" "HTTP API" "docs/api.md",
+    Reference "api-reference" "API reference" "docs/api-reference.md",
     Reference "events" "Webhooks and events" "docs/events.md",
     Reference "metrics" "Metrics" "docs/metrics.md",
     Reference "alerts" "Alert rules" "node/monitoring/alerts.yml",

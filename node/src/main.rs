@@ -4,8 +4,7 @@ mod embedded;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use muster::cli::{Cli, run};
+use muster::cli::{parser, run};
 
 /// Sessions consist of many small objects with a long life. jemalloc stores them more compactly than the allocator of
 /// the system, is faster, and returns free memory. `.cargo/config.toml` contains its options.
@@ -15,5 +14,6 @@ static MEMORY: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     embedded::ASSETS.install();
-    run(Cli::parse())
+    let arguments = parser().get_matches();
+    run(&arguments)
 }

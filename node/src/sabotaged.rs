@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use muster::cli::{Cli, run};
+use muster::cli::{parser, run};
 
 fn main() -> ExitCode {
-    run(Cli::parse())
+    let arguments = parser().get_matches();
+    run(&arguments)
 }

@@ -18,7 +18,7 @@ pub(crate) const MIGRATOR_FILE: &str = "migrator.cfg.lua";
 const NAMES_MAX: usize = 10;
 
 /// Counts accounts, and names the first ones.
-#[derive(Default)]
+#[derive(Default, serde::Serialize)]
 pub(crate) struct Sample {
     pub(crate) count: u64,
     pub(crate) names: Vec<String>,
@@ -32,7 +32,7 @@ impl Sample {
 }
 
 /// The accounts of an export.
-#[derive(Default)]
+#[derive(Default, serde::Serialize)]
 pub(crate) struct Report {
     pub(crate) accounts: u64,
     /// Their keys are left out, because the other server would let them log in.

@@ -4,9 +4,10 @@ use std::io::{BufWriter, Write};
 
 use clap::{Subcommand, ValueEnum};
 use muster_proto::{archive, datetime, uri};
+use serde_json::{Value, json};
 
 use super::remote::Remote;
-use super::{ConfigFile, Failure, to_failure, user};
+use super::{ConfigFile, Failure, output, to_failure, user};
 use crate::admin::archives::{ArchiveError, ArchiveSize, Archives};
 
 #[derive(Subcommand)]
@@ -50,30 +51,12 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Size { address: None, file } => {
             let sizes = with_archives(&file, async |archives| archives.all().await)?;
-            let say = |messages: u64, bytes: u64, removed: u64, address: &str| {
-                say!("{messages:>10} {bytes:>14} {removed:>10}  {address}");
-            };
-            say!("{:>10} {:>14} {:>10}", "messages", "bytes", "removed");
-            sizes
-                .iter()
-                .for_each(|size| say(size.stored.entries, size.stored.bytes, size.removed, &size.address));
-            let sum = |of: fn(&ArchiveSize) -> u64| sizes.iter().map(of).sum();
-            say(
-                sum(|size| size.stored.entries),
-                sum(|size| size.stored.bytes),
-                sum(|size| size.removed),
-                "all",
-            );
+            let all: Value = sizes.iter().map(to_json).collect();
+            output::print(&json!({ "archives": all }), || print_sizes(&sizes));
         }
         Command::Size { address: Some(address), file } => {
             let size = with_archives(&file, async |archives| archives.size(&address).await)?;
-            say!("messages  {}", size.stored.entries);
-            say!("bytes     {}", size.stored.bytes);
-            if size.stored.entries > 0 {
-                say!("first     {}", datetime::stamp(archive::time_of(size.stored.first)));
-                say!("last      {}", datetime::stamp(archive::time_of(size.stored.last)));
-            }
-            say!("removed   {} because of the limits in [archive]", size.removed);
+            output::print(&to_json(&size), || print_size(&size));
         }
         Command::Export { address, format, file } => with_archives(&file, async |archives| {
             let mut out = BufWriter::new(std::io::stdout());
@@ -96,10 +79,34 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                 }
                 None => with_archives(&file, async |archives| archives.erase(&address).await)?,
             }
-            say!("{address}: the archive is empty");
+            output::done(&format!("{address}: the archive is empty"));
         }
     }
     Ok(())
+}
+
+fn to_json(ArchiveSize { address, stored, removed, .. }: &ArchiveSize) -> Value {
+    json!({ "address": address, "messages": stored.entries, "bytes": stored.bytes, "removed": removed })
+}
+
+fn print_sizes(sizes: &[ArchiveSize]) {
+    let say = |messages: u64, bytes: u64, removed: u64, address: &str| {
+        say!("{messages:>10} {bytes:>14} {removed:>10}  {address}");
+    };
+    say!("{:>10} {:>14} {:>10}", "messages", "bytes", "removed");
+    sizes.iter().for_each(|size| say(size.stored.entries, size.stored.bytes, size.removed, &size.address));
+    let sum = |of: fn(&ArchiveSize) -> u64| sizes.iter().map(of).sum();
+    say(sum(|size| size.stored.entries), sum(|size| size.stored.bytes), sum(|size| size.removed), "all");
+}
+
+fn print_size(size: &ArchiveSize) {
+    say!("messages  {}", size.stored.entries);
+    say!("bytes     {}", size.stored.bytes);
+    if size.stored.entries > 0 {
+        say!("first     {}", datetime::stamp(archive::time_of(size.stored.first)));
+        say!("last      {}", datetime::stamp(archive::time_of(size.stored.last)));
+    }
+    say!("removed   {} because of the limits in [archive]", size.removed);
 }
 
 fn with_archives<T>(

@@ -16,7 +16,7 @@ use muster_proto::room::ROOM;
 use muster_proto::site::table::SITES;
 
 use super::owner::{as_owner, drop_privileges};
-use super::{ConfigFile, Failure, block_on, to_failure};
+use super::{ConfigFile, Failure, block_on, output, to_failure};
 use crate::admin::backup::{self, Choices, MAGIC, SecretOutcome, Summary};
 use crate::config::Config;
 
@@ -75,6 +75,7 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
         eprint!("{}", describe(&summary, false));
         return Ok(());
     }
+    print_json(&summary);
     say!(
         "{}{} is complete. It has password keys and messages, so keep it private.",
         describe(&summary, false),
@@ -170,7 +171,9 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
         return Err(unreadable(io::ErrorKind::IsADirectory.into()));
     }
     if options.verify {
-        say!("{}{name} is intact.", describe(&verify(&file)?, true));
+        let summary = verify(&file)?;
+        print_json(&summary);
+        say!("{}{name} is intact.", describe(&summary, true));
         return Ok(());
     }
     if options.print_secret {
@@ -197,6 +200,7 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
         storage.close().await;
         restored.map_err(to_failure)
     })??;
+    print_json(&summary);
     say!("{}", describe(&summary, false));
     advice(&config, &summary, &secret, choices).iter().for_each(|line| say!("{line}"));
     match summary.records.contains_key(SITES.name) {
@@ -216,6 +220,14 @@ fn progress(verb: &'static str, bytes: Option<u64>) -> ProgressBar {
     };
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     bar.with_style(style).with_message(verb).with_finish(ProgressFinish::AndClear)
+}
+
+fn print_json(Summary { header, records, files, file_bytes, secret, left_out, checksum, .. }: &Summary) {
+    output::json(&serde_json::json!({
+        "created": header.created, "version": header.program, "source": header.store, "domains": header.domains,
+        "records": records, "files": files, "file_bytes": file_bytes, "has_secret": secret.is_some(),
+        "left_out": left_out, "checksum": HEXLOWER.encode(checksum),
+    }));
 }
 
 /// The content of a backup as lines. `is_detailed` adds a line for each collection.

@@ -8,7 +8,7 @@ use muster_proto::machine::Timestamp;
 use serde_json::json;
 
 use super::remote::Remote;
-use super::{ConfigFile, Failure, to_failure};
+use super::{ConfigFile, Failure, output, to_failure};
 use crate::http::api::certificates::{AcceptedRenewal, CertificateList, DomainCertificate};
 
 /// The time for which the command waits for the result of a renewal.
@@ -35,7 +35,7 @@ pub(super) enum Command {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(file) => {
-            list(&Remote::must_find(&file)?)?.iter().for_each(show);
+            print(&list(&Remote::must_find(&file)?)?);
             Ok(())
         }
         Command::Renew { domain, force, file } => renew(&Remote::must_find(&file)?, domain, force),
@@ -55,7 +55,7 @@ fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failu
         let mut certificates = list(node)?;
         certificates.retain(|certificate| accepted.domains.contains(&certificate.domain));
         if certificates.iter().all(|certificate| certificate.handled_request == accepted.request) {
-            certificates.iter().for_each(show);
+            print(&certificates);
             return match certificates.iter().any(|certificate| certificate.failing) {
                 true => Err(to_failure("the renewal has failed; `muster doctor` checks DNS and port 80")),
                 false => Ok(()),
@@ -64,6 +64,10 @@ fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failu
         std::thread::sleep(POLL_INTERVAL);
     }
     Err(to_failure("the renewal has not ended yet; `muster certificate list` shows its result later"))
+}
+
+fn print(all: &[DomainCertificate]) {
+    output::print(&json!({ "certificates": all }), || all.iter().for_each(show));
 }
 
 fn show(certificate: &DomainCertificate) {

@@ -9,11 +9,11 @@ use muster_proto::uri;
 use serde_json::{Value, json};
 
 use super::first_node::{self, LinkOptions};
+use super::output::{self, elements, text};
 use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
-use crate::admin::join::MINUTES_DEFAULT;
 use crate::admin::rotation::{RotationOptions, RotationResult, SecretChange};
 use crate::config::Config;
 use crate::runtime::{data_dir, setup};
@@ -21,28 +21,7 @@ use crate::runtime::{data_dir, setup};
 #[derive(Subcommand)]
 pub(super) enum Command {
     /// Show the nodes with their state, slots and load
-    Status {
-        /// Print the full status as JSON
-        #[arg(long)]
-        json: bool,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
-    /// Show the slot of an account or a room, its owner, and the nodes that would take over
-    Ring {
-        /// The address of the account or the room
-        jid: String,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
-    /// Print a single-use token with which `muster join` adds a machine
-    Invite {
-        /// The lifetime of the token, 1 to 1440
-        #[arg(long, default_value_t = MINUTES_DEFAULT)]
-        minutes: u64,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
+    Status(ConfigFile),
     /// Make a stand-alone server the first node of a cluster: write its credentials, and add lines to its configuration
     Create {
         #[command(flatten)]
@@ -89,15 +68,10 @@ pub(super) struct Rotate {
 
 #[derive(Subcommand)]
 pub(super) enum NodeCommand {
-    /// Move all sessions and rooms to other nodes. The node keeps running, not ready, until it is stopped
+    /// Move all sessions and rooms to other nodes. The node keeps running, not ready, until it is stopped or resumed
     Drain {
-        #[command(flatten)]
-        file: ConfigFile,
-    },
-    /// Remove a stopped node from the cluster permanently. Run it on a node that is up
-    Remove {
-        /// The id of the stopped node
-        node: String,
+        /// Start the drain of this node, and do not wait. Default: drain this machine's node, and wait until it is empty
+        node: Option<String>,
         #[command(flatten)]
         file: ConfigFile,
     },
@@ -105,25 +79,10 @@ pub(super) enum NodeCommand {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Status { json, file } => {
+        Command::Status(file) => {
             let status = Remote::must_find(&file)?.get("/status")?.into_result()?;
-            match json {
-                true => say!("{}", serde_json::to_string_pretty(&status).map_err(to_failure)?),
-                false => {
-                    say!("{}", table(&status).trim_end());
-                    for node in nodes_down(&status) {
-                        say!("{}", restart_hint(&file.absolute(), &node));
-                        say!("If it is permanently gone: muster node remove {node}");
-                    }
-                    if status["missing_majority"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
-                        say!(
-                            "Most members do not answer. If they are permanently gone: muster cluster recover"
-                        );
-                    }
-                }
-            }
+            output::print(&status, || print_status(&status, &file));
         }
-        Command::Invite { minutes, file } => invite(&file, minutes)?,
         Command::Create { options, file } => first_node::create(&file, &options)?,
         Command::RotateKey(options) => rotate(&options, false, None)?,
         Command::RotateCertificates(options) => rotate(&options, true, None)?,
@@ -135,57 +94,51 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             rotate(&Rotate { force: false, file }, false, Some(SecretChange::Reseal))?
         }
         Command::Recover { copy, file } => recover(&file, copy)?,
-        Command::Ring { jid, file } => {
-            let path = format!("/ring?jid={}", uri::encode(&jid));
-            let ring = Remote::must_find(&file)?.get(&path)?.into_result()?;
-            say!("address     {}", text(&ring["jid"]));
-            say!("slot        {}", text(&ring["slot"]));
-            say!("owner       {}", text(&ring["owner"]));
-            let preference: Vec<_> = ring["preference"].as_array().into_iter().flatten().map(text).collect();
-            say!("preference  {}", preference.join(", "));
-        }
     }
     Ok(())
 }
 
-pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
-    match command {
-        NodeCommand::Drain { file } => {
-            Remote::must_find(&file)?.post("/drain", &Value::Null)?.into_result()?;
-            say!("drained: the node is empty and can be stopped");
-        }
-        NodeCommand::Remove { node, file } => {
-            let answer =
-                Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.into_result()?;
-            say!("{node} was removed from the cluster");
-            print_exposure(answer["rotate"].as_array().into_iter().flatten().map(text));
-        }
+pub(super) fn run_node(NodeCommand::Drain { node, file }: NodeCommand) -> Result<(), Failure> {
+    let (path, line) = match node {
+        Some(node) => (
+            format!("/nodes/{}/drain", uri::encode(&node)),
+            "draining: `muster node list` shows the progress",
+        ),
+        None => ("/drain".to_owned(), "drained: the node is empty and can be stopped"),
+    };
+    output::print(&Remote::must_find(&file)?.post(&path, &Value::Null)?.into_result()?, || say!("{line}"));
+    Ok(())
+}
+
+fn print_status(status: &Value, file: &ConfigFile) {
+    say!("{}", table(status));
+    for node in nodes_down(status) {
+        say!("{}", restart_hint(&file.absolute(), &node));
+        say!("If it is permanently gone: muster node remove {node}");
     }
-    Ok(())
+    if !elements(&status["missing_majority"]).is_empty() {
+        say!("Most members do not answer. If they are permanently gone: muster cluster recover");
+    }
 }
 
-/// Prints the secrets that a removed node or site still knows.
-pub(super) fn print_exposure(steps: impl IntoIterator<Item = String>) {
-    say!(
-        "It still knows secrets. Unless its disks are erased, rotate these in this order (docs/secrets.md):"
-    );
-    steps.into_iter().for_each(|step| say!("  - {step}"));
-}
-
-/// Prints the token alone on standard output, so that a script can take it.
-fn invite(file: &ConfigFile, minutes: u64) -> Result<(), Failure> {
-    let answer = Remote::must_find(file)?.post("/cluster/join-tokens", &json!({ "minutes": minutes }))?;
-    say!("{}", text(&answer.into_result()?["token"]));
-    eprintln!(
-        "\nOn the new machine, run: sudo muster join TOKEN\n\
-         The token works once, within {minutes} min. Keep it secret: it gives all keys and passwords of the cluster."
-    );
-    Ok(())
+/// Prints the last value of each metric, with a column for each node.
+pub(super) fn print_traffic(traffic: &Value) {
+    let nodes = || traffic["nodes"].as_object().into_iter().flatten();
+    let mut rows =
+        vec![Vec::from_iter(["METRIC".to_owned()].into_iter().chain(nodes().map(|it| it.0.clone())))];
+    for (metric, _) in nodes().find_map(|(_, node)| node["series"].as_object()).into_iter().flatten() {
+        let last = nodes().map(|(_, node)| elements(&node["series"][metric]).last().and_then(Value::as_f64));
+        let cells =
+            last.map(|value| value.map_or("-".to_owned(), |it| ((it * 1e3).round() / 1e3).to_string()));
+        rows.push([metric.clone()].into_iter().chain(cells).collect());
+    }
+    say!("{}", output::table(rows));
 }
 
 fn rotate(options: &Rotate, certificates: bool, secret: Option<SecretChange>) -> Result<(), Failure> {
     let request = RotationOptions { certificates, force: options.force, secret };
     let answer = Remote::must_find(&options.file)?.post("/cluster/rotation", &request)?.into_result()?;
+    output::json(&answer);
     let RotationResult { key, nodes, skipped } = serde_json::from_value(answer).map_err(to_failure)?;
     let what = match secret {
         Some(SecretChange::Reseal) => {
@@ -225,6 +178,7 @@ fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
     let removed = with_store(&config, async |storage| {
         admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(to_failure)
     })?;
+    output::json(&json!({ "removed_nodes": removed }));
     for node in removed {
         say!("{node} was removed from the cluster");
     }
@@ -286,27 +240,12 @@ fn table(status: &Value) -> String {
             text(&load["rooms"]),
         ]);
     }
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let widths: Vec<_> = (0..COLUMNS.len()).map(width).collect();
     let register =
         if status["register_reachable"] == Value::Bool(true) { "" } else { ", the store is unavailable" };
-    let mut out = format!("epoch {}, seen by {}{register}\n", text(&status["epoch"]), text(&status["me"]));
-    for row in &rows {
-        let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        out.push_str(cells.join("  ").trim_end());
-        out.push('\n');
-    }
-    out.push_str(
-        "CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\
-         OWNED, BACKED: slots of sessions + slots of rooms.\n",
-    );
-    out
-}
-
-fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
+    let (epoch, me, table) = (text(&status["epoch"]), text(&status["me"]), output::table(rows));
+    format!(
+        "epoch {epoch}, seen by {me}{register}\n{table}\n\
+         CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\
+         OWNED, BACKED: slots of sessions + slots of rooms."
+    )
 }

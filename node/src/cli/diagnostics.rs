@@ -10,11 +10,11 @@ use muster_proto::machine::Timestamp;
 use muster_proto::{datetime, uri};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::remote::{Remote, Response};
-use super::{ConfigFile, Failure, to_failure};
+use super::{ConfigFile, Failure, output, to_failure};
 use crate::admin::logins::Logins;
 use crate::admin::traces::TraceEvents;
 
@@ -28,9 +28,6 @@ pub(super) struct TraceCommand {
     /// The time after which the trace ends: 600 by default, 3600 at most
     #[arg(long)]
     seconds: Option<u64>,
-    /// Print one line of JSON for each event
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     file: ConfigFile,
 }
@@ -68,17 +65,14 @@ fn login_line(record: &LoginRecord) -> String {
 }
 
 /// Prints the login history of an account, oldest first.
-pub(super) fn logins(file: &ConfigFile, jid: &str) -> Result<(), Failure> {
-    let path = format!("/accounts/{}/logins", uri::encode(jid));
-    let Logins { logins, missing } = read(Remote::must_find(file)?.get(&path)?)?;
+pub(super) fn print_logins(answer: &Value) {
+    let Ok(Logins { logins, .. }) = serde_json::from_value(answer.clone()) else { return say!("{answer:#}") };
     logins.iter().rev().for_each(|record| say!("{}", login_line(record)));
     if logins.is_empty() {
         eprintln!(
-            "No recent login has named {jid}. See \"No attempt is listed\" in the manual's Troubleshooting."
+            "No recent login has named this account. See \"No attempt is listed\" in the manual's Troubleshooting."
         );
     }
-    missing.iter().for_each(|node| eprintln!("{node} has not answered, so its records may be missing."));
-    Ok(())
 }
 
 fn event_line(event: &TraceEvent) -> String {
@@ -110,8 +104,9 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
         for node in page.missing.into_iter().filter(|node| missing.insert(node.clone())) {
             eprintln!("{node} has not answered, so its events may be late or missing.");
         }
-        let line =
-            |event: &TraceEvent| if command.json { json!(event).to_string() } else { event_line(event) };
+        let line = |event: &TraceEvent| {
+            if output::options().json { json!(event).to_string() } else { event_line(event) }
+        };
         let is_read = page.events.iter().all(|event| writeln!(std::io::stdout(), "{}", line(event)).is_ok());
         if !is_read {
             return node.delete(&path)?.into_result().map(drop);

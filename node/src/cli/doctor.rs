@@ -5,7 +5,7 @@ use muster_dev::shell;
 use serde_json::json;
 
 use super::remote::{Remote, Response};
-use super::{ConfigFile, Failure, to_failure};
+use super::{ConfigFile, Failure, output, to_failure};
 use crate::admin::doctor::{self, Report};
 use crate::admin::health::{Check, Finding, Severity};
 use crate::config::{Config, ConfigError};
@@ -21,9 +21,6 @@ pub(super) struct Doctor {
     /// Also ping the server of this domain by federation
     #[arg(long, value_name = "DOMAIN")]
     remote: Option<String>,
-    /// Print the findings as JSON
-    #[arg(long)]
-    json: bool,
     /// Exit with status 1 after warnings, too, and not only after errors
     #[arg(long)]
     strict: bool,
@@ -59,16 +56,13 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
         let what = format!("{}: {}. The node cannot start again.", issue.location, issue.message);
         Check::Certificates.finding(Severity::Error, what, issue.fix)
     }));
-    match options.json {
-        true => say!("{}", serde_json::to_string_pretty(&report).map_err(to_failure)?),
-        false => show(&report),
-    }
+    output::print(&report, || show(&report));
     let (errors, warnings) = (report.count(Severity::Error), report.count(Severity::Warning));
     let summary = format!("errors: {errors}, warnings: {warnings}");
     if errors > 0 || options.strict && warnings > 0 {
         return Err(to_failure(summary));
     }
-    if !options.json {
+    if !output::options().json {
         say!("{summary}");
     }
     Ok(())

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::remote::{Remote, Response};
 use super::user::with_users;
-use super::{ConfigFile, Failure, to_failure};
+use super::{ConfigFile, Failure, output, to_failure};
 use crate::admin::domains::normal_name;
 use crate::config::FILE_SUFFIX;
 use crate::http::api::domains::{DomainDetails, DomainPage, Usage};
@@ -43,14 +43,8 @@ pub(super) enum Command {
     Suspend(Named),
     /// End a suspension
     Resume(Named),
-    /// Erase a domain with all its accounts, rooms and files. This cannot be undone
-    Remove {
-        #[command(flatten)]
-        domain: Named,
-        /// Do not ask for a confirmation
-        #[arg(long)]
-        yes: bool,
-    },
+    /// Erase a domain with all its accounts, rooms and files. This cannot be undone, so a script needs --yes
+    Remove(Named),
 }
 
 #[derive(Args)]
@@ -124,22 +118,25 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Suspend(domain) => {
             act(&domain, "suspend", DomainState::Suspended)?;
-            say!("{} is suspended. Its data stays; `muster domain resume` ends the suspension.", domain.name);
+            output::done(&format!(
+                "{} is suspended. Its data stays; `muster domain resume` ends the suspension.",
+                domain.name
+            ));
         }
         Command::Resume(domain) => {
             act(&domain, "resume", DomainState::Active)?;
-            say!("{} is active.", domain.name);
+            output::done(&format!("{} is active.", domain.name));
         }
-        Command::Remove { domain: Named { name, file }, yes } => {
+        Command::Remove(Named { name, file }) => {
             let node = Remote::must_find(&file)?;
             node.get(&path(&name))?.into_result()?;
-            if !yes {
+            if !output::options().yes {
                 confirm(&name)?;
             }
             node.delete(&format!("{}?confirm={}", path(&name), encode(&name)))?.into_result()?;
-            say!(
+            output::done(&format!(
                 "{name} is closed, and its data is being erased. `muster domain list` shows it until that is done."
-            );
+            ));
         }
     }
     Ok(())
@@ -161,6 +158,9 @@ fn add(names: &[String], settings: &Settings) -> Result<(), Failure> {
             _ => response.into_result().map(|_| say!("{name}"))?,
         }
     }
+    if names.len() > 1 {
+        output::json(&json!({ "added": names }));
+    }
     Ok(())
 }
 
@@ -175,21 +175,24 @@ fn confirm(name: &str) -> Result<(), Failure> {
 }
 
 fn list(node: &Remote) -> Result<(), Failure> {
-    let mut after = Some(String::new());
-    while let Some(name) = after {
-        let page = node.get(&format!("/domains?limit=1000&after={}", encode(&name)))?.into_result()?;
-        let page: DomainPage = serde_json::from_value(page).map_err(to_failure)?;
-        for domain in page.domains {
+    let page: DomainPage =
+        serde_json::from_value(node.get_all("/domains", "domains", None)?).map_err(to_failure)?;
+    output::print(&page, || {
+        for domain in &page.domains {
             let note = if domain.source == "file" { "(configuration file)" } else { &domain.title };
             say!("{}", format!("{:32} {:10} {note}", domain.name, domain.state).trim_end());
         }
-        after = page.next;
-    }
+    });
     Ok(())
 }
 
 fn show(response: Response) -> Result<(), Failure> {
     let domain: DomainDetails = serde_json::from_value(response.into_result()?).map_err(to_failure)?;
+    output::print(&json!(domain), || print(domain));
+    Ok(())
+}
+
+fn print(domain: DomainDetails) {
     let usage = |Usage { used, max }: &Usage| match (used, max) {
         (Some(used), Some(max)) => format!("{used} of {max}"),
         (used, _) => used.map(|used| format!("{used}, no quota")).unwrap_or_default(),
@@ -222,7 +225,6 @@ fn show(response: Response) -> Result<(), Failure> {
     rows.iter()
         .filter(|(_, text)| !text.is_empty())
         .for_each(|(label, text)| say!("  {label:14}{}", escape::line(text)));
-    Ok(())
 }
 
 fn read(file: &Path) -> Result<String, Failure> {

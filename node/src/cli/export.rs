@@ -13,7 +13,7 @@ use muster_proto::export::KeyEncoding;
 use super::backup::{parent, require_store, write_atomically};
 use super::owner::as_owner;
 use super::user::open_store;
-use super::{ConfigFile, Failure, block_on, to_failure};
+use super::{ConfigFile, Failure, block_on, output, to_failure};
 use crate::admin::archives::{ArchiveError, Archives};
 use crate::admin::export::{self, MIGRATOR_FILE, Report};
 
@@ -94,7 +94,9 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
     block_on(archives.storage.close())?;
     match describe(&export.report) {
         text if is_output => eprint!("{text}"),
-        text => say!("{text}{next}\nIt has password keys and messages, so keep it private."),
+        text => output::print(&export.report, || {
+            say!("{text}{next}\nIt has password keys and messages, so keep it private.")
+        }),
     }
     Ok(())
 }

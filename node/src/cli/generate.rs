@@ -1,12 +1,12 @@
-//! `muster generate`: shell completions and man pages, from the definition of the command line.
+//! `muster generate`: shell completions, man pages and the OpenAPI document.
 
 use std::io::Write;
 use std::path::PathBuf;
 
-use clap::{CommandFactory, Subcommand};
+use clap::Subcommand;
 use clap_complete::Shell;
 
-use super::{Cli, Failure, to_failure};
+use super::{Failure, derived, parser, to_failure};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -20,6 +20,8 @@ pub(super) enum Command {
         /// An existing directory for the pages
         directory: PathBuf,
     },
+    /// Print the OpenAPI document, from which tools generate clients
+    Openapi,
 }
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
@@ -27,10 +29,11 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Completions { shell } => {
             // The generator panics if it cannot write, for example to a closed pipe.
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "muster", &mut script);
+            clap_complete::generate(shell, &mut parser(), "muster", &mut script);
             std::io::stdout().write_all(&script).map_err(to_failure)
         }
-        Command::Man { directory } => clap_mangen::generate_to(Cli::command(), &directory)
+        Command::Openapi => writeln!(std::io::stdout(), "{:#}", *derived::DOCUMENT).map_err(to_failure),
+        Command::Man { directory } => clap_mangen::generate_to(parser(), &directory)
             .map_err(|error| to_failure(format!("{} cannot be written: {error}", directory.display()))),
     }
 }

@@ -21,12 +21,15 @@ use muster_proto::sasl::Hash;
 use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{CLUSTER, Store};
+use serde_json::json;
 use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
 use super::serve::is_store_missing;
 use super::user::{open_store, with_users};
-use super::{ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, to_failure};
+use super::{
+    ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure,
+};
 use crate::admin::backup::files::FileStore;
 use crate::admin::users::UserError;
 use crate::config::{Config, Kind, Service};
@@ -207,16 +210,16 @@ fn show(bar: &ProgressBar, step: &'static str, Progress { done, total }: Progres
     bar.set_position(done);
 }
 
-/// Standard output, written while the progress bar is hidden.
+/// The text of the command, written while the progress bar is hidden.
 struct AboveBar(ProgressBar);
 
 impl Write for AboveBar {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.suspend(|| io::stdout().write(bytes))
+        self.0.suspend(|| output::text_stream().write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stdout().flush()
+        output::text_stream().flush()
     }
 }
 
@@ -234,6 +237,7 @@ fn create_report(path: &Path) -> Result<Box<dyn Write>, Failure> {
 fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(), Failure> {
     let (counts, summary, lines) = (report.counts(), report.summary(), report.lines());
     let has_only_unknown_hosts = report.has_only_unknown_hosts();
+    output::json(&report.to_json());
     let closed = report.close(&format!("\n{counts}"));
     if let Some(path) = path {
         if lines > 0 {
@@ -329,10 +333,13 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
         Ok(Ok(totals))
     })?;
     let totals = totals.map_err(|refusal| Failure::Exit(EXIT_CONFIG, refusal.into()))?;
+    let mut all = Vec::new();
     for (hash, count) in Hash::ALL.into_iter().zip(totals.with_keys) {
         let is_offered = totals.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
         let state = if is_offered { "offered" } else { "not offered" };
         say!("{:<14} {state:<12} {count} of {} accounts have keys", mechanisms::name(hash), totals.accounts);
+        all.push(json!({ "name": mechanisms::name(hash), "offered": is_offered, "with_keys": count }));
     }
+    output::json(&json!({ "accounts": totals.accounts, "mechanisms": all }));
     Ok(())
 }

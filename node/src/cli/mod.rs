@@ -4,8 +4,7 @@
 /// Control characters are escaped, because the line can contain text of users and of other programs.
 macro_rules! say {
     ($($words:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stdout(), "{}", $crate::runtime::escape::lines(&format!($($words)*)));
+        let _ = writeln!($crate::cli::output::text_stream(), "{}", $crate::runtime::escape::lines(&format!($($words)*)));
     }};
 }
 
@@ -13,6 +12,8 @@ mod archive;
 mod backup;
 mod certificate;
 mod cluster;
+mod commands;
+mod derived;
 mod diagnostics;
 mod directory;
 mod doctor;
@@ -28,6 +29,7 @@ mod output;
 mod owner;
 mod password;
 mod remote;
+mod room;
 pub(crate) mod serve;
 mod site;
 mod up;
@@ -36,12 +38,14 @@ mod user;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::Config;
 use crate::runtime::error::StartError;
 use crate::runtime::escape;
 
+/// The arguments are wrong. The parser exits with the same code.
+const EXIT_USAGE: u8 = 2;
 /// The configuration is wrong (EX_USAGE of sysexits.h).
 pub const EXIT_CONFIG: u8 = 64;
 /// A port, a file, the store or the cluster cannot be used (EX_UNAVAILABLE).
@@ -59,18 +63,19 @@ const DESCRIPTION: &str = "An XMPP server in which many nodes act as one domain.
 The configuration is /etc/muster/muster.toml, and data is in /var/lib/muster. A running server shows its manual at /manual.
 
 Exit codes: 64 for an error in the configuration, 69 for an unavailable port, file or store, \
-75 if another process has taken the name of the node, and 1 for other errors.";
+75 if another process has taken the name of the node, 2 for wrong arguments, and 1 for other errors and for a partial result.";
 
 /// An XMPP server in which many nodes act as one domain.
 #[derive(Parser)]
 #[command(name = "muster", version, about, long_about = DESCRIPTION, max_term_width = 100)]
-pub struct Cli {
+struct Cli {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
     options: output::GlobalOptions,
 }
 
+// The handwritten commands. `commands` lists them too, with the derived ones.
 #[derive(Subcommand)]
 enum Command {
     /// Write the configuration and the secrets of a new server, and create its first administrator
@@ -83,21 +88,16 @@ enum Command {
     Check(ConfigFile),
     /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and directories, and say what to do
     Doctor(doctor::Doctor),
-    /// Accounts: add, invite, remove, password, reset-link, logins, list, import, mechanisms
     #[command(subcommand)]
     User(user::Command),
-    /// The LDAP directory of a domain
     #[command(subcommand)]
     Directory(directory::Command),
-    /// Hosted domains: add, list, show, set, suspend, resume, remove
     #[command(subcommand)]
     Domain(Box<domain::Command>),
-    /// Shared groups: list, show, add, set, remove, add-member, remove-member
     #[command(subcommand)]
     Group(group::Command),
     /// Follow the stanzas of one address on all nodes: their ids and outcomes, never their content
     Trace(diagnostics::TraceCommand),
-    /// Message archives: sizes, export of a user's data, removal
     #[command(subcommand)]
     Archive(archive::Command),
     /// Write all data, the secret and the uploaded files to one file; the nodes may be running
@@ -108,16 +108,12 @@ enum Command {
     Import(import::Import),
     /// Write all accounts as XEP-0227, which Prosody and ejabberd import
     Export(export::Export),
-    /// Certificates of the domains: list, renew
     #[command(subcommand)]
     Certificate(certificate::Command),
-    /// The cluster: its status, tokens for further machines, rotation of its credentials, and recovery
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Sites, which are distant clusters of the same domains: init, add, join, status, move, recover, remove
     #[command(subcommand)]
     Site(site::Command),
-    /// Drain this machine's node, or remove a node from the cluster
     #[command(subcommand)]
     Node(cluster::NodeCommand),
     /// Start a cluster for development on this machine, with certificates and accounts of its own
@@ -127,7 +123,6 @@ enum Command {
     /// Carry the links between the sites of `muster up --sites`, which starts this command
     #[command(name = muster_dev::processes::NETWORK_COMMAND, hide = true)]
     Network,
-    /// Print the completions for a shell, or write the man pages
     #[command(subcommand)]
     Generate(generate::Command),
     /// Print the version
@@ -156,10 +151,26 @@ enum Failure {
     Exit(u8, String),
 }
 
-/// Runs the command, and returns its exit code.
-pub fn run(cli: Cli) -> ExitCode {
-    cli.options.install();
-    let done = match cli.command {
+/// The parser of the command line.
+pub fn parser() -> clap::Command {
+    derived::extend(Cli::command())
+}
+
+fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
+    output::GlobalOptions::from_arg_matches(matches).map_err(to_failure)?.install();
+    if let Some((definition, arguments)) = derived::find(matches) {
+        if definition.text_only && output::options().json {
+            return Err(Failure::Exit(
+                EXIT_USAGE,
+                format!("`muster {}` has no result for --json", definition.name()),
+            ));
+        }
+        derived::confirm(definition, arguments)?;
+        if !definition.call.is_empty() {
+            return derived::run(definition, arguments);
+        }
+    }
+    match Cli::from_arg_matches(matches).map_err(to_failure)?.command {
         Command::Init(init) => init::run(&init),
         Command::Join(options) => join::run(&options),
         Command::Serve(file) => serve::serve(&file),
@@ -184,11 +195,16 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Network => muster_dev::proxy::run().map_err(to_failure),
         Command::Generate(command) => generate::run(command),
         Command::Version => {
-            say!("muster {}", env!("CARGO_PKG_VERSION"));
+            let version = env!("CARGO_PKG_VERSION");
+            output::print(&serde_json::json!({ "version": version }), || say!("muster {version}"));
             Ok(())
         }
-    };
-    match done {
+    }
+}
+
+/// Runs the command that [`parser`] has read, and returns its exit code.
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    match dispatch(matches) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("muster: {}", escape::lines(&failure.to_string()));

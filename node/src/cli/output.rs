@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use clap::Args;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Failure, to_failure};
 use crate::runtime::escape;
@@ -46,6 +46,16 @@ pub(super) fn print(result: &impl Serialize, print_text: impl FnOnce()) {
     }
 }
 
+/// Prints a result only with `--json`. The advice of the command then goes to standard error.
+pub(super) fn json(result: &impl Serialize) {
+    print(result, || ());
+}
+
+/// Prints a line about a change that has no result. JSON has an empty object, as in the API.
+pub(super) fn done(line: &str) {
+    print(&json!({}), || say!("{line}"));
+}
+
 /// Asks a user at a terminal, and fails unless the user agrees. Scripts are not asked.
 pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     if options().yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
@@ -74,4 +84,18 @@ pub(super) fn table<Row: AsRef<[String]>>(rows: impl IntoIterator<Item = Row>) -
         cells.collect::<String>().trim_end().to_owned()
     };
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// The elements of an array. Other values have none.
+pub(super) fn elements(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A value without quotes.
+pub(super) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
 }

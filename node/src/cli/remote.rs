@@ -1,6 +1,5 @@
 //! The command line's client for the admin API of a running node.
 
-use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -9,9 +8,9 @@ use std::time::Duration;
 use muster_dev::shell;
 use muster_proto::uri;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::output::{elements, text};
 use super::{ConfigFile, Failure, to_failure};
 use crate::config::Config;
 use crate::http::api::{PATH, Refusal};
@@ -23,6 +22,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// The number of pages of a list. Another site can invent entries without end.
 const PAGES_MAX: usize = 20_000;
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The members of a response that name the nodes or sites that have not answered.
+const UNANSWERED: [&str; 3] = ["unanswered", "unanswered_sites", "missing"];
 pub(super) const JSON: &str = "application/json";
 
 /// A running node.
@@ -63,12 +64,14 @@ impl Remote {
     /// The node of this configuration file.
     pub(super) fn must_find(file: &ConfigFile) -> Result<Self, Failure> {
         let config = file.load()?;
-        if let Some(node) = Self::find(&config)? {
-            return Ok(node);
-        }
+        Self::find(&config)?.ok_or_else(|| Self::absence(&config, file))
+    }
+
+    /// The failure of a command that has found no node.
+    pub(super) fn absence(config: &Config, file: &ConfigFile) -> Failure {
         let listener = config.admin_listener().map(|listener| listener.address.to_string());
         let socket = config.admin.socket.as_ref().map(|path| path.display().to_string());
-        Err(match listener.or(socket) {
+        match listener.or(socket) {
             Some(place) => to_failure(format!(
                 "no node answers on {place}. Start it with:\n  {}",
                 shell::serve(&file.absolute())
@@ -76,7 +79,7 @@ impl Remote {
             None => {
                 to_failure("the admin API needs an http listener on a loopback address, or [admin] socket")
             }
-        })
+        }
     }
 
     pub(super) fn over_tcp(address: SocketAddr, token_file: PathBuf) -> Result<Self, Failure> {
@@ -112,24 +115,40 @@ impl Remote {
         self.send("GET", path, None)
     }
 
-    /// Reads all pages of a list. `field` names the list in each page.
-    pub(super) fn get_all<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>, Failure> {
-        let (mut all, mut after, mut missing) = (Vec::new(), String::new(), BTreeSet::new());
+    /// Reads the pages of a list, and joins them to one page with at most `limit` entries. `list` names the entries in a page.
+    pub(super) fn get_all(&self, path: &str, list: &str, limit: Option<u64>) -> Result<Value, Failure> {
+        let (mut all, mut after) = (Value::Null, String::new());
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let wanted =
+            |all: &Value| limit.unwrap_or(u64::MAX).saturating_sub(elements(&all[list]).len() as u64);
         for _ in 0..PAGES_MAX {
-            let mut page =
-                self.get(&format!("{path}?limit=1000&after={}", uri::encode(&after)))?.into_result()?;
-            all.extend(serde_json::from_value::<Vec<T>>(page[field].take()).map_err(to_failure)?);
-            for site in page["unanswered_sites"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-                if missing.insert(site.to_owned()) {
-                    eprintln!("warning: the site {site} did not answer, so its entries are missing");
+            let mut page = self
+                .get(&format!("{path}{separator}limit={}{after}", wanted(&all).min(1000)))?
+                .into_result()?;
+            for (name, value) in page.as_object_mut().into_iter().flatten() {
+                match (&mut all[name], value.take()) {
+                    (Value::Array(old), Value::Array(new)) if name == list => old.extend(new),
+                    (Value::Array(old), Value::Array(mut new)) => {
+                        new.retain(|one| !old.contains(one));
+                        old.extend(new);
+                    }
+                    (old, new) => *old = new,
                 }
             }
-            match page["next"].as_str() {
-                Some(next) => after = next.to_owned(),
-                None => return Ok(all),
+            if page.get("next").is_none() || all["next"].is_null() || wanted(&all) == 0 {
+                return Ok(all);
             }
+            after = format!("&after={}", uri::encode(&text(&all["next"])));
         }
         Err(to_failure(format!("the list has more than {PAGES_MAX} pages")))
+    }
+
+    /// The name of the domain, for a command that names none.
+    pub(super) fn only_domain(&self) -> Result<String, Failure> {
+        match elements(&self.get("/session")?.into_result()?["domains"]) {
+            [only] => Ok(text(only)),
+            _ => Err(to_failure("there are several domains: name one with --domain")),
+        }
     }
 
     pub(super) fn delete(&self, path: &str) -> Result<Response, Failure> {
@@ -182,6 +201,26 @@ impl Response {
         match self {
             Self::Success(value) => Ok(value),
             Self::Error(_, why) => Err(to_failure(why)),
+        }
+    }
+}
+
+/// Fails if a response lacks the part of a node or a site, or if a change has not reached all nodes.
+pub(super) fn require_complete(response: &Value) -> Result<(), Failure> {
+    if let failed @ [_, ..] = elements(&response["failed"]) {
+        let reasons: Vec<_> = failed.iter().map(text).collect();
+        return Err(to_failure(format!(
+            "the change is stored, but not in use everywhere: {}",
+            reasons.join("; ")
+        )));
+    }
+    let mut silent: Vec<_> = UNANSWERED.iter().flat_map(|name| elements(&response[name])).map(text).collect();
+    let by_node = response["nodes"].as_object().into_iter().flatten();
+    silent.extend(by_node.filter(|(_, part)| part.is_null()).map(|(node, _)| node.clone()));
+    match silent.is_empty() {
+        true => Ok(()),
+        false => {
+            Err(to_failure(format!("the result is incomplete, because {} did not answer", silent.join(", "))))
         }
     }
 }

@@ -5,6 +5,7 @@
 mod account_services;
 mod backup;
 mod counters;
+mod derived;
 mod directory;
 mod domains;
 #[path = "../../src/embedded.rs"]
@@ -14,6 +15,7 @@ mod join;
 mod login_attacks;
 mod manual;
 mod membership;
+mod references;
 mod secrets;
 
 use std::io::Write;

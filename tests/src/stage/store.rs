@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::Parser;
-use muster::cli::{self, Cli};
+use muster::cli;
 use muster_actors::System;
 use muster_actors::storage::{self, Storage};
 use muster_kit::poll_until;
@@ -56,8 +55,9 @@ impl Nodes {
         for (command, nodes) in [("backup", self), ("restore", &copy)] {
             let (file, config) = (path(&copy, "backup"), path(nodes, "backup.toml"));
             std::fs::write(&config, CONFIG).expect("the folder is writable");
-            let arguments = Cli::try_parse_from(["muster", command, &file, "--config", &config]);
-            assert_eq!(cli::run(arguments.expect("valid arguments")), ExitCode::SUCCESS, "{command}");
+            let arguments =
+                cli::parser().try_get_matches_from(["muster", command, &file, "--config", &config]);
+            assert_eq!(cli::run(&arguments.expect("valid arguments")), ExitCode::SUCCESS, "{command}");
         }
         copy
     }

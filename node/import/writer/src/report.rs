@@ -181,6 +181,19 @@ impl Report {
         state.warnings.iter().fold(text, |text, warning| format!("{text}\nwarning: {warning}\n"))
     }
 
+    /// The counts, the warnings and the reasons, for programs.
+    pub fn to_json(&self) -> serde_json::Value {
+        let state = self.0.borrow();
+        let named = |counts: [u64; 5]| {
+            BTreeMap::from_iter(
+                ["new", "changed", "unchanged", "removed", "left_out"].into_iter().zip(counts),
+            )
+        };
+        let counts = BTreeMap::from_iter(state.counts.iter().map(|(kind, counts)| (kind, named(*counts))));
+        let reasons = BTreeMap::from_iter(state.reasons.iter().map(|(reason, (count, _))| (reason, count)));
+        serde_json::json!({ "counts": counts, "warnings": state.warnings, "left_out": state.lines, "reasons": reasons })
+    }
+
     /// The reasons for which something was left out, with examples.
     pub fn summary(&self) -> String {
         let (state, mut text) = (self.0.borrow(), String::new());

@@ -4,10 +4,11 @@ use clap::Args;
 use jid::BareJid;
 use muster_ldap::{Diagnosis, Directory, Settings, Step};
 use muster_proto::uri;
+use serde_json::{Value, json};
 
 use crate::cli::password::PasswordSource;
 use crate::cli::remote::{Remote, Response};
-use crate::cli::{ConfigFile, Failure, to_failure};
+use crate::cli::{ConfigFile, Failure, output, to_failure};
 use crate::config::Config;
 use crate::runtime::accounts::ldap;
 use crate::runtime::escape;
@@ -37,31 +38,35 @@ pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
     // A lookup of a host name can outlast its timeout.
     runtime.shutdown_background();
 
-    let mut failures = 0;
+    let mut steps = Vec::new();
     for server in &servers {
-        failures +=
-            show(&server.url, server.steps.iter().cloned().chain(scram(server, directory.settings())));
+        steps.extend(show(
+            &server.url,
+            server.steps.iter().cloned().chain(scram(server, directory.settings())),
+        ));
     }
-    failures += show(address.as_str(), [account(node.as_ref(), &address)]);
+    steps.extend(show(address.as_str(), [account(node.as_ref(), &address)]));
+    output::json(&json!({ "steps": steps }));
     if password.is_none() {
         say!("No password was checked. Add --password to enter one.");
     }
-    match failures {
+    match steps.iter().filter(|step| step["ok"] == false).count() {
         0 => Ok(()),
         count => Err(to_failure(format!("failed steps: {count}"))),
     }
 }
 
-/// Prints steps, and returns the number of failures.
-fn show(title: &str, steps: impl IntoIterator<Item = Step>) -> usize {
+/// Prints steps, and returns them as JSON.
+fn show(title: &str, steps: impl IntoIterator<Item = Step>) -> Vec<Value> {
     say!("{title}");
-    let mut failures = 0;
+    let mut all = Vec::new();
     for Step { name, result } in steps {
-        failures += usize::from(result.is_err());
+        let is_ok = result.is_ok();
         let (label, text) = result.map_or_else(|why| ("FAILED", why), |found| ("ok", found));
         say!("  {label:6}  {name:15}  {}", escape::line(&text));
+        all.push(json!({ "subject": title, "step": name, "ok": is_ok, "text": text }));
     }
-    failures
+    all
 }
 
 fn address(config: &Config, name: &str) -> Result<BareJid, Failure> {

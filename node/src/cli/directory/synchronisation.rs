@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::admin::directories::DirectoryStatus;
 use crate::cli::remote::{Remote, Response};
-use crate::cli::{ConfigFile, Failure, to_failure};
+use crate::cli::{ConfigFile, Failure, output, to_failure};
 use crate::http::api::directories::{AcceptedPass, DirectoryList};
 use crate::runtime::escape;
 
@@ -78,6 +78,7 @@ pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure>
         [] => return Err(to_failure("no mass removal waits")),
         _ => return Err(to_failure("mass removals wait in several domains; name one")),
     };
+    output::confirm(&format!("Carry out the mass removal in {domain}: {hold}?"))?;
     node.post(&format!("{}/confirm", path(domain)), &json!({ "id": id.unwrap_or(hold.id) }))?
         .into_result()?;
     say!("Confirmed for {domain}: {hold}. Their data stays.");
@@ -111,7 +112,7 @@ fn run_pass(node: &Remote, domain: &str, is_full: bool) -> Result<DirectoryStatu
 
 /// Prints the states. Fails if any needs an administrator.
 fn conclude(all: &[DirectoryStatus]) -> Result<(), Failure> {
-    all.iter().for_each(show);
+    output::print(&json!({ "directories": all }), || all.iter().for_each(show));
     if all.iter().any(|status| status.report.hold.is_some()) {
         return Err(to_failure(
             "a mass removal waits; repair the directory, or run `muster directory confirm`",

@@ -8,59 +8,22 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
-use muster_proto::uri;
-use serde_json::json;
+use clap::Subcommand;
+use serde_json::{Value, json};
 
-use super::cluster::{prepare_recovery, print_exposure};
-use super::remote::Remote;
+use super::cluster::prepare_recovery;
 use super::user::with_store;
-use super::{ConfigFile, Failure, to_failure};
-use crate::admin::sites::{self, MINUTES_DEFAULT, RemovedSite, SiteDescription};
+use super::{ConfigFile, Failure, output, to_failure};
+use crate::admin::sites;
 use crate::runtime::setup;
+pub(super) use status::print_status;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Make this running cluster the primary site, or change the addresses of the primary site
-    Init {
-        #[command(flatten)]
-        site: SiteArguments,
-        /// Replace the certificate authority of the sites. Each other site then needs `add` and `join` again
-        #[arg(long)]
-        new_authority: bool,
-    },
-    /// At the primary site: print a single-use token for a new site, or change the addresses of an existing one
-    Add {
-        #[command(flatten)]
-        site: SiteArguments,
-        /// The lifetime of the token, 1 to 1440
-        #[arg(long, default_value_t = MINUTES_DEFAULT)]
-        minutes: u64,
-    },
-    /// Make this running, empty cluster a site. At an existing site: replace its certificate
-    Join {
-        /// The output of `muster site add`; - reads it from standard input
-        token: String,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
     /// Write the secret of this cluster to a new file. All sites need it in auth.secret_file
     Secret {
         /// The new file
         output: PathBuf,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
-    /// At the primary site: replace the certificate authority and the keys of all sites while they run
-    RotateCertificates {
-        #[command(flatten)]
-        file: ConfigFile,
-    },
-    /// Show the sites with their links, backlogs and numbers of addresses
-    Status {
-        /// Print the full status as JSON
-        #[arg(long)]
-        json: bool,
         #[command(flatten)]
         file: ConfigFile,
     },
@@ -77,100 +40,21 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// At the primary site: remove another site permanently. Its nodes stop
-    Remove {
-        /// The name of the site
-        name: String,
-        /// Give up the accounts and rooms whose home it is, and the files that moved accounts have left there
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
-}
-
-#[derive(Args)]
-pub(super) struct SiteArguments {
-    /// The name of the site, such as tokyo
-    name: String,
-    /// An address at which other sites reach its nodes (sites.listen, port 7300 by default); may be repeated
-    #[arg(long = "address", value_name = "HOST:PORT", num_args = 1..)]
-    addresses: Vec<String>,
-    /// The start of the names that the site can create during a cut. It never changes. Default: NAME-
-    #[arg(long)]
-    prefix: Option<String>,
-    #[command(flatten)]
-    file: ConfigFile,
-}
-
-impl SiteArguments {
-    fn post(
-        self,
-        path: &str,
-        minutes: Option<u64>,
-        new_authority: bool,
-    ) -> Result<serde_json::Value, Failure> {
-        let Self { name, addresses, prefix, file } = self;
-        let description = SiteDescription { name, addresses, prefix, minutes, new_authority };
-        Remote::must_find(&file)?.post(path, &description)?.into_result()
-    }
 }
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Init { site, new_authority } => {
-            let name = site.name.clone();
-            site.post("/sites/init", None, new_authority)?;
-            say!(
-                "This cluster is the primary site {name}. To add a site: muster site add NAME --address HOST:7300"
-            );
-        }
-        Command::Add { site, minutes } => {
-            let answer = site.post("/sites/tokens", Some(minutes), false)?;
-            eprintln!(
-                "On a node of that site, run: muster site join TOKEN\n\
-                 It needs the same domains, and the same secret: see `muster site secret`.\n\
-                 The token works once, within {minutes} min. An existing site has its new addresses without it.\n"
-            );
-            say!("{}", answer["token"].as_str().unwrap_or_default());
-        }
-        Command::Join { token, file } => join(&file, token)?,
-        Command::Secret { output, file } => write_secret(&file, &output)?,
-        Command::RotateCertificates { file } => {
-            Remote::must_find(&file)?.post("/sites/rotation", &json!({}))?.into_result()?;
-            say!("rotated: all sites have new keys and a new certificate authority");
-        }
-        Command::Status { json, file } => status::show(&Remote::must_find(&file)?, json)?,
-        Command::Move(arguments) => moves::run(arguments)?,
-        Command::Recover { addresses, force, file } => recover(&file, &addresses, force)?,
-        Command::Remove { name, force, file } => {
-            let path = format!("/sites/members/{}?force={force}", uri::encode(&name));
-            let answer = Remote::must_find(&file)?.delete(&path)?.into_result()?;
-            let RemovedSite { accounts, rooms, backlog_entries, rotate } =
-                serde_json::from_value(answer).map_err(to_failure)?;
-            say!("{name} was removed. Its nodes stop when they reach another site.");
-            if accounts + rooms + backlog_entries > 0 {
-                say!(
-                    "Lost: {accounts} accounts and {rooms} rooms. {backlog_entries} waiting entries are not delivered."
-                );
-            }
-            say!("Its certificate is revoked. Files that were uploaded there are no longer served.");
-            print_exposure(rotate);
-        }
+        Command::Secret { output, file } => write_secret(&file, &output),
+        Command::Move(arguments) => moves::run(arguments),
+        Command::Recover { addresses, force, file } => recover(&file, &addresses, force),
     }
-    Ok(())
 }
 
-fn join(file: &ConfigFile, token: String) -> Result<(), Failure> {
-    let token =
-        if token == "-" { std::io::read_to_string(std::io::stdin()).map_err(to_failure)? } else { token };
-    let answer = Remote::must_find(file)?.post("/sites/join", &json!({ "token": token }))?.into_result()?;
-    for account in answer["removed_accounts"].as_array().into_iter().flatten().filter_map(|it| it.as_str()) {
-        say!(
-            "The unused local account {account} was removed. The account of that name at the primary site is valid here."
-        );
+/// Replaces the token `-` with standard input.
+pub(super) fn read_token(input: &mut Value) -> Result<(), Failure> {
+    if input["token"] == "-" {
+        input["token"] = std::io::read_to_string(std::io::stdin()).map_err(to_failure)?.into();
     }
-    say!("This cluster has joined. `muster site status` shows its links.");
     Ok(())
 }
 
@@ -193,6 +77,7 @@ fn recover(file: &ConfigFile, addresses: &[String], is_forced: bool) -> Result<(
     let (site, removed) = with_store(&config, async |storage| {
         sites::recover(&cluster, &*storage, addresses, is_forced).await.map_err(to_failure)
     })?;
+    output::json(&json!({ "site": site.name, "generation": site.generation, "removed_nodes": removed }));
     for node in removed {
         say!("{node} was removed from the cluster");
     }

@@ -7,7 +7,7 @@ use muster_proto::uri;
 use serde_json::{Value, json};
 
 use crate::cli::remote::Remote;
-use crate::cli::{ConfigFile, Failure, to_failure};
+use crate::cli::{ConfigFile, Failure, output, to_failure};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The time without a status after which the command ends. A node can restart within this time.
@@ -65,9 +65,11 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
             shown = line;
         }
         if no_wait || site.is_none() && !cancel {
+            output::json(&status);
             return Ok(());
         }
         if status["to"].is_null() {
+            output::json(&status);
             return match site.filter(|site| !cancel && status["home"] != **site) {
                 Some(site) => {
                     Err(to_failure(format!("the move to {site} was cancelled: see the log of the home")))

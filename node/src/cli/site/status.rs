@@ -1,8 +1,7 @@
 //! `muster site status`.
 
 use crate::admin::sites::status::{SiteStatus, SitesStatus};
-use crate::cli::remote::Remote;
-use crate::cli::{Failure, to_failure};
+use crate::cli::output;
 
 const COLUMNS: [&str; 10] = [
     "SITE",
@@ -17,25 +16,15 @@ const COLUMNS: [&str; 10] = [
     "ADDRESSES",
 ];
 
-pub(super) fn show(node: &Remote, is_json: bool) -> Result<(), Failure> {
-    let status = node.get("/sites")?.into_result()?;
-    if is_json {
-        say!("{status:#}");
-        return Ok(());
-    }
-    let status: SitesStatus = serde_json::from_value(status).map_err(to_failure)?;
+pub(in crate::cli) fn print_status(answer: &serde_json::Value) {
+    let Ok(status) = serde_json::from_value::<SitesStatus>(answer.clone()) else { return say!("{answer:#}") };
     if status.me.is_none() {
         say!(
             "This cluster is no site. `muster site init` makes it the first one, and `muster site join` a further one."
         );
-        return Ok(());
+        return;
     }
-    let rows = Vec::from_iter([COLUMNS.map(str::to_owned)].into_iter().chain(status.sites.iter().map(row)));
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    for row in &rows {
-        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}", width(column)));
-        say!("{}", Vec::from_iter(cells).join("  ").trim_end());
-    }
+    say!("{}", output::table([COLUMNS.map(str::to_owned)].into_iter().chain(status.sites.iter().map(row))));
     for site in &status.sites {
         site.reason.as_ref().inspect(|reason| say!("{}: {reason}", site.name));
     }
@@ -43,7 +32,6 @@ pub(super) fn show(node: &Remote, is_json: bool) -> Result<(), Failure> {
         Some(lag) => say!("The standby of this site is {lag:.1} s behind."),
         None => say!("No PostgreSQL standby of this site is known."),
     }
-    Ok(())
 }
 
 fn row(site: &SiteStatus) -> [String; COLUMNS.len()] {

@@ -40,7 +40,9 @@ const KEYS_MAX: usize = 10_000;
 pub(super) struct Message {
     /// An account, one of its clients, or a room.
     to: String,
+    /// The text.
     body: String,
+    /// The subject.
     subject: Option<String>,
     /// An account of this server; by default the server itself. In a room: a name that no occupant has; by default the
     /// room itself.

@@ -51,6 +51,7 @@ pub use accounts::NewAccount;
 pub(super) use error::ApiError;
 pub use error::Refusal;
 pub(crate) use messages::SentMessages;
+pub(crate) use openapi::document;
 pub(super) use sessions::{authenticate, begin_session, end_session, log_in_here, session_cookie};
 
 /// The path of the API.

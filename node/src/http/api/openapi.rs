@@ -155,7 +155,7 @@ fn describe(operation: &Operation, components: &mut Components) -> path::Operati
     description.operation
 }
 
-pub(super) fn document() -> utoipa::openapi::OpenApi {
+pub(crate) fn document() -> utoipa::openapi::OpenApi {
     let (mut document, mut components) = (Header::openapi(), Components::new());
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
     let token = token.description(Some("A token of [admin] tokens_file")).build();

@@ -80,6 +80,7 @@ pub(super) enum Role {
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AffiliationEntry {
+    /// The address of a user, or a domain.
     jid: String,
     affiliation: Affiliation,
     /// The room stores the reason, and shows it to its occupants.
@@ -106,6 +107,7 @@ pub(super) struct AffiliationPage {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RoleChange {
+    /// The nickname of the occupant.
     nick: String,
     role: Role,
     /// The room shows the reason to its occupants.

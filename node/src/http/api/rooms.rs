@@ -23,11 +23,16 @@ use crate::http::state::Shared;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewRoom {
+    /// The address of the room.
     jid: String,
+    /// The name that clients show.
     #[serde(default)]
     name: String,
+    /// The account that owns the room.
     owner: Option<String>,
+    /// Whether the list of public rooms has the room.
     public: Option<bool>,
+    /// Whether only members can join.
     members_only: Option<bool>,
     /// The home site. Default: the site that is asked.
     site: Option<String>,

@@ -18,7 +18,9 @@ use crate::http::state::Shared;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Contact {
+    /// The name in the contact list.
     name: Option<String>,
+    /// The groups in the contact list.
     #[serde(default)]
     groups: Vec<String>,
     subscription: Option<Subscription>,

@@ -25,6 +25,7 @@ pub(super) struct IssuedSiteToken {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SiteJoin {
+    /// The output of `muster site add`.
     token: String,
 }
 
