@@ -3,13 +3,14 @@
 import { correct } from "./corrections.js";
 import { ADDRESS, installSocket } from "./socket.js";
 import { ssoLinks, ssoLogin, watchSso } from "./sso.js";
+import { markWaitingMessages } from "./waiting.js";
 
 const settings = await (await fetch(`/chat/settings.json${location.search}`)).json();
 const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? ssoLogin() ?? {};
 const links = await ssoLinks();
-const title = settings.title || "Chat";
+const title = settings.title || settings.domains[0];
 document.title = title;
-if (settings.title) document.querySelector("#top .brand").textContent = title;
+document.querySelector("#top .brand").textContent = title;
 // Browsers offer cryptography only to pages with TLS, and to pages of this machine.
 const hasOmemo = settings.omemo && isSecureContext;
 
@@ -68,6 +69,10 @@ converse.plugins.add("muster", {
     });
     correct(this._converse, hasOmemo);
     watchSso(this._converse);
+    if (settings.sites) markWaitingMessages(this._converse, [...settings.domains, settings.rooms]);
+    for (const button of document.querySelectorAll("#first-steps button")) {
+      button.onclick = (event) => api.modal.show(button.dataset.modal, { model: new converse.env.Model() }, event);
+    }
     const showAddress = (address) => {
       document.getElementById("address").textContent = address;
       document.title = address || title;
