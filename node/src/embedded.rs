@@ -96,7 +96,7 @@ const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "domains.js" "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "logins.js" "trace.js"
-    "groups.js" "sites.js"
+    "groups.js" "sites.js" "history.js" "integrations.js"
 );
 
 #[cfg(test)]

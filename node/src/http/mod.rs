@@ -108,7 +108,8 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener) {
     if listener.serves(Service::Metrics) {
         app.route("/metrics", web::get().to(health::metrics));
     }
-    if listener.serves(Service::Manual) {
+    // The pages of the dashboard link to the manual.
+    if listener.serves(Service::Manual) || listener.serves(Service::Dashboard) {
         app.route("/manual", page::route().to(manual::contents))
             .route("/manual/{page}", page::route().to(manual::page));
     }

@@ -1,6 +1,6 @@
 // Requests to the API of the node that served the page; and another node, if that one is gone.
 
-export const session = { name: null, scopes: [], cluster: false, site: null, csrf: null, domains: [], development: false, others: [] };
+export const session = { name: null, scopes: [], cluster: false, site: null, sites: [], csrf: null, domains: [], development: false, others: [] };
 
 /** Whether the logged-in administrator has a scope. */
 export const may = (scope) => session.scopes.includes(scope);

@@ -37,7 +37,7 @@ function all(main) {
       title: "Add a domain", text: "All nodes serve the domain at once. Its DNS records must lead to this server.", button: "Add", done: "The domain was added.",
       fields: [
         { label: "Name", name: "name", required: true, placeholder: "example.org" },
-        { label: "Title of the web chat", name: "title" },
+        { label: "Name of the organisation", name: "title" },
         { label: "Administrators", name: "admins", placeholder: "admin@example.org", hint: "Optional. Create their accounts on the page Users." },
         ...quotaFields(),
       ],
@@ -57,7 +57,7 @@ const dialogs = (one) => ({
   settings: {
     title: "Change the settings",
     fields: [
-      { label: "Title of the web chat", name: "title", value: one.title, maxlength: 100 },
+      { label: "Name of the organisation", name: "title", value: one.title, maxlength: 100 },
       { label: "Administrators", name: "admins", value: (one.settings.admins ?? []).join(", ") },
       { label: "Registration", name: "registration", value: String(one.settings.registration ?? false), options: { false: "Only by invitation", true: "Open to everybody" } },
       may("nodes") && { label: "Web address", name: "web_url", type: "url", value: one.web_url, placeholder: `https://${one.name}`, hint: "Invitations and password links lead to it." },
@@ -122,10 +122,11 @@ function domain(main, name) {
         one.state === "active" ? action("nodes", "Suspend", suspend, "danger") : action("nodes", "Resume", resume, "main"),
         action("nodes", "Remove", remove, "danger"))),
       one.problem && h("p", { class: "error", role: "alert" }, `This domain cannot be loaded: ${one.problem}.`),
-      one.source === "file" && h("p", { class: "soft" }, "This domain is in the configuration file. Only that file changes it."),
+      one.source === "file" && h("p", { class: "soft" }, "The nodes have this domain in their files. ",
+        session.cluster ? ["Change it on the page ", h("a", { href: "#/settings" }, "Settings"), "."] : "Administrators of the cluster can change it."),
       facts(
         ["State", STATES[one.state]],
-        one.title && ["Title", one.title],
+        one.title && ["Organisation", one.title],
         one.web_url && ["Web address", one.web_url],
         ["Administrators", one.admins.join(", ") || "none"],
         ["Providers", ["local", ...one.providers].join(", ")],

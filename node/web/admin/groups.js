@@ -3,7 +3,7 @@
 import { call, get, session } from "./api.js";
 import { h, update } from "./dom.js";
 import { list } from "./list.js";
-import { action, ask, confirm, facts } from "./parts.js";
+import { action, ask, chooser, confirm, facts, heading } from "./parts.js";
 import { count, items, plural } from "./words.js";
 
 const ROLES = { none: "none", viewer: "viewer of the cluster", "domain-admin": "administrator of the domain", "cluster-admin": "administrator of the cluster" };
@@ -45,9 +45,7 @@ function all(main, domain) {
       { label: "Id", name: "id", required: true, placeholder: "sales", hint: "Commands and invitations name the group by its id." });
     if (made) location.hash = `#${at(domain, made.id)}`;
   };
-  const domains = session.domains.length > 1 && h("select", { "aria-label": "Domain", onchange: ({ target }) => (location.hash = `#${at(target.value)}`) },
-    [...new Set([domain, ...session.domains])].sort().map((name) => h("option", { selected: name === domain }, name)));
-  update(main, h("div", { class: "title" }, h("h1", null, "Groups"), h("div", { class: "buttons" }, domains, action("accounts", "Create a group", add, "main"))));
+  update(main, heading("Groups", chooser("Domain", session.domains, domain, "groups"), action("accounts", "Create a group", add, "main")));
   main.append(shown.search, shown.body);
   return {};
 }

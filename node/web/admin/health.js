@@ -2,13 +2,10 @@
 
 import { call, get } from "./api.js";
 import { h, update } from "./dom.js";
-import { action, attempt, table, views } from "./parts.js";
-import { settings } from "./settings.js";
+import { action, attempt, table } from "./parts.js";
 import { ago, plural } from "./words.js";
 
 const expiry = (days) => (days < 0 ? `expired ${plural(-days, "day")} ago` : `in ${plural(days, "day")}`);
-
-const head = (view) => views("Health", `#/health${view}`, ["#/health", "Status"], ["#/health/settings", "Settings"]);
 
 const CHECKS = { dns: "DNS", certificates: "Certificates", ports: "Ports", federation: "Federation", turn: "TURN", clocks: "Clocks", store: "Store", uploads: "Uploads", directory: "Directory", sites: "Sites" };
 const RESULTS = { error: "Error", warning: "Warning", ok: "Passed", skipped: "Not checked" };
@@ -41,8 +38,7 @@ function tasks(nodes) {
         h("td", { class: "wide" }, task.last_error && `${ago(task.last_error_at / 1000)}: ${task.last_error}`)))));
 }
 
-export function health(main, entry) {
-  if (entry === "settings") return settings(main, [h("h1", null, "Settings"), head("/settings")]);
+export function health(main) {
   let status, report, failure, isChecking = false;
 
   /** The probes can take some seconds, so the page does not wait for them. */
@@ -72,7 +68,6 @@ export function health(main, entry) {
     const errors = warnings.filter(({ level }) => level === "error").length;
     update(main,
       h("div", { role: "status" }, h("h1", null, errors ? plural(errors, "error") : warnings.length ? plural(warnings.length, "warning") : "The cluster is healthy")),
-      head(""),
       !warnings.length && h("p", { class: "soft" }, "All nodes and the store are available, and no certificate expires soon."),
       h("ul", { class: "warnings" }, warnings.map(({ level, what, fix }) =>
         h("li", { "data-key": what, class: level }, h("b", null, what), fix && h("p", null, fix)))),

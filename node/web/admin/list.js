@@ -10,9 +10,9 @@ const PAGE_MAX = 1000;
 /**
  * `path`, `query` and `key` name the request and its list; `row` draws an entry; `empty` is shown if there is none, and `noMatch` if a search finds none.
  * With `columns` the list is a table called `label`, and `row` gives the cells. `summary` makes a text from the last response.
- * A `live` list is first read by `look`, which the page calls again and again.
+ * `filter` is the parameter of the search. A `live` list is first read by `look`, which the page calls again and again.
  */
-export function list({ path, query: more = {}, key, id = "jid", row, empty, noMatch, placeholder, columns, label, summary, live }) {
+export function list({ path, query: more = {}, filter = "prefix", key, id = "jid", row, empty, noMatch, placeholder, columns, label, summary, live }) {
   const state = { prefix: "", entries: null, page: null };
   const body = h("div", { class: "list" });
   let asked = 0, pending = 0;
@@ -21,7 +21,7 @@ export function list({ path, query: more = {}, key, id = "jid", row, empty, noMa
   async function load(after) {
     const mine = ++asked;
     const limit = Math.min(PAGE_MAX, Math.max(50, after ? 0 : state.entries?.length ?? 0));
-    const query = new URLSearchParams({ ...more, limit, ...(state.prefix && { prefix: state.prefix }), ...(after && { after }) });
+    const query = new URLSearchParams({ ...more, limit, ...(state.prefix && { [filter]: state.prefix }), ...(after && { after }) });
     pending += 1;
     const page = await get(`${path}?${query}`).finally(() => (pending -= 1));
     if (mine !== asked) return;
@@ -40,7 +40,7 @@ export function list({ path, query: more = {}, key, id = "jid", row, empty, noMa
       page.unanswered?.length > 0 && h("p", { class: "error", "data-key": "unanswered" }, `The list is incomplete: no answer from ${page.unanswered.join(", ")}.`),
       page.unanswered_sites?.length > 0 && h("p", { class: "error", "data-key": "sites" }, `The list is incomplete: no answer from the site ${page.unanswered_sites.join(", ")}.`),
       summary && entries.length > 0 && h("p", { class: "soft", "data-key": "summary" }, summary(page)),
-      entries.length ? all() : h("p", { class: "soft" }, prefix ? noMatch ?? `No address begins with “${prefix}”.` : empty),
+      entries.length ? all() : h("p", { class: "empty" }, page.next ? "Nothing was found so far." : prefix ? noMatch ?? `No address begins with “${prefix}”.` : empty),
       page.next && h("button", { type: "button", onclick: () => read(page.next) }, "Show more"));
   }
 

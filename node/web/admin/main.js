@@ -1,32 +1,54 @@
 // Login, navigation, and the page that is shown.
 
-import { logIn, logOut, moveOn, session, whoAmI } from "./api.js";
+import { logIn, logOut, may, moveOn, session, whoAmI } from "./api.js";
 import { cluster } from "./cluster.js";
 import { directory } from "./directory.js";
 import { h, update } from "./dom.js";
 import { domains } from "./domains.js";
 import { groups } from "./groups.js";
 import { health } from "./health.js";
-import { attempt } from "./parts.js";
+import { audit, backups, reports } from "./history.js";
+import { tokens, webhooks } from "./integrations.js";
+import { attempt, manual } from "./parts.js";
 import { rooms } from "./rooms.js";
 import { servers } from "./servers.js";
+import { settings } from "./settings.js";
 import { sites } from "./sites.js";
 import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
 import { users } from "./users.js";
 
-const PAGES = { cluster: ["Cluster", cluster], sites: ["Sites", sites], users: ["Users", users], groups: ["Groups", groups], rooms: ["Rooms", rooms], domains: ["Domains", domains], directory: ["Directory", directory], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health], trace: ["Troubleshooting", trace] };
+/** The administrator of a domain does not see the pages about the cluster. */
+const forCluster = () => session.cluster;
+/** `help` is a page of the manual. */
+const PAGES = {
+  cluster: { group: "Status", title: "Cluster", page: cluster, help: "operations", isShown: forCluster },
+  sites: { group: "Status", title: "Sites", page: sites, help: "sites", isShown: () => session.cluster && session.site },
+  health: { group: "Status", title: "Health", page: health, help: "doctor", isShown: forCluster },
+  traffic: { group: "Status", title: "Traffic", page: traffic, help: "monitoring", isShown: forCluster },
+  servers: { group: "Status", title: "Servers", page: servers, help: "federation", isShown: forCluster },
+  users: { group: "People", title: "Users", page: users, help: "accounts" },
+  groups: { group: "People", title: "Groups", page: groups, help: "groups" },
+  rooms: { group: "People", title: "Rooms", page: rooms, help: "rooms" },
+  directory: { group: "People", title: "Directory", page: directory, help: "directory" },
+  reports: { group: "People", title: "Abuse reports", page: reports, help: "dashboard#abuse-reports", isShown: () => may("accounts") },
+  trace: { group: "People", title: "Troubleshooting", page: trace, help: "troubleshooting" },
+  settings: { group: "Server", title: "Settings", page: settings, help: "configuration", isShown: forCluster },
+  domains: { group: "Server", title: "Domains", page: domains, help: "domains" },
+  tokens: { group: "Server", title: "API tokens", page: tokens, help: "api", isShown: forCluster },
+  webhooks: { group: "Server", title: "Webhooks", page: webhooks, help: "events", isShown: forCluster },
+  backups: { group: "Server", title: "Backups", page: backups, help: "backup", isShown: forCluster },
+  audit: { group: "Server", title: "Audit log", page: audit, help: "dashboard#the-audit-log", isShown: forCluster },
+};
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
-const { sites: _, ...WITHOUT_SITES } = PAGES;
-/** The administrator of a domain does not see the pages about the cluster. */
-const pages = () => (session.cluster ? (session.site ? PAGES : WITHOUT_SITES) : { users: PAGES.users, groups: PAGES.groups, rooms: PAGES.rooms, domains: PAGES.domains, directory: PAGES.directory, trace: PAGES.trace });
+const pages = () => Object.keys(PAGES).filter((name) => !PAGES[name].isShown || PAGES[name].isShown());
 
 function place() {
   const [, name, entry, view] = location.hash.split("/");
-  return Object.hasOwn(pages(), name) ? [name, entry && decodeURIComponent(entry), view] : [Object.keys(pages())[0]];
+  return pages().includes(name) ? [name, entry && decodeURIComponent(entry), view] : [pages()[0]];
 }
 
 /** Puts a page in place of the one before. If the focus was there, it moves to the new one. */
@@ -35,12 +57,16 @@ function put(page) {
   if (document.activeElement === document.body) main.focus({ preventScroll: true });
 }
 
-function navigation(current) {
+/** A narrow window shows the links only while its menu is open. */
+function navigation(current, isOpen = false) {
+  const link = (name) => h("a", { href: `#/${name}`, "aria-current": name === current && "page", onclick: () => navigation(name) }, PAGES[name].title);
   update(top,
     h("a", { class: "brand", href: "/" }, "Muster"),
-    h("nav", { "aria-label": "Pages" }, Object.entries(pages()).map(([name, [title]]) =>
-      h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title))),
-    h("button", { type: "button", class: "quiet", title: `${session.name}: log out`, onclick: () => attempt(logOut).then(begin) }, "Log out"));
+    manual(PAGES[current].help, "Help"),
+    h("button", { type: "button", class: "quiet", title: `${session.name}: log out`, onclick: () => attempt(logOut).then(begin) }, "Log out"),
+    h("button", { type: "button", class: "menu", "aria-expanded": String(isOpen), onclick: () => navigation(current, !isOpen) }, "Menu"),
+    h("nav", { "aria-label": "Pages" }, [...Map.groupBy(pages(), (name) => PAGES[name].group)].map(([group, names]) =>
+      h("div", null, h("b", null, group), names.map(link)))));
 }
 
 /** Shows the page that the address names, and looks again while it is seen. */
@@ -48,7 +74,7 @@ function show() {
   clearTimeout(timer);
   const mine = ++shown;
   const [name, entry, view] = place();
-  const [title, page] = PAGES[name];
+  const { title, page } = PAGES[name];
   document.title = `${entry ?? title} · Muster`;
   navigation(name);
   const fresh = h("div", { class: "page" });
@@ -134,6 +160,11 @@ async function begin() {
   }
 }
 
+// The address names the page, so this link must not change it.
+document.querySelector("a.skip").onclick = (event) => {
+  event.preventDefault();
+  main.focus();
+};
 window.addEventListener("hashchange", () => session.name && show());
 document.addEventListener("visibilitychange", () => !document.hidden && session.name && show());
 begin();

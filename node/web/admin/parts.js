@@ -31,10 +31,19 @@ export async function attempt(work, done) {
 export const action = (scope, text, onclick, kind = "", of = null) =>
   may(scope) && h("button", { type: "button", class: kind, "aria-label": of && `${text} ${of}`, onclick }, text);
 
-/** An input, or a choice if the field has `options`: texts by value. */
-const control = ({ options, ...field }) => (options
-  ? h("select", { name: field.name }, Object.entries(options).map(([value, text]) => h("option", { value, selected: value === field.value }, text)))
-  : h("input", { autocomplete: "off", ...field }));
+/** An input. A field with `rows` has several lines, and one with `options` is a choice among texts by value. */
+function control({ options, ...field }) {
+  if (!options) return h(field.rows ? "textarea" : "input", { autocomplete: "off", ...field });
+  return h("select", { name: field.name, onchange: field.onchange },
+    Object.entries(options).map(([value, text]) => h("option", { value, selected: value === field.value }, text)));
+}
+
+/** A field with its label. A field with `choices` has a checkbox for each, and its value is a list. */
+function labelled({ label, hint, choices, ...field }) {
+  const box = ([value, text]) => h("label", { class: "check" }, h("input", { type: "checkbox", name: field.name, value, checked: field.value.includes(value) }), text);
+  const note = hint && h("small", null, hint);
+  return choices ? h("fieldset", null, h("legend", null, label), Object.entries(choices).map(box), note) : h("label", null, label, control(field), note);
+}
 
 /** Asks with a form. `work` gets the values; the dialog stays open while it is refused. */
 export function ask({ title, text, fields = [], button, kind = "main", work, done }) {
@@ -46,7 +55,9 @@ export function ask({ title, text, fields = [], button, kind = "main", work, don
         event.preventDefault();
         submit.disabled = true;
         try {
-          const result = await work(Object.fromEntries(new FormData(form)));
+          const data = new FormData(form);
+          const lists = fields.filter(({ choices }) => choices).map(({ name }) => [name, data.getAll(name)]);
+          const result = await work(Object.fromEntries([...data, ...lists]));
           dialog.close();
           if (done) say(done);
           resolve(result ?? true);
@@ -58,30 +69,42 @@ export function ask({ title, text, fields = [], button, kind = "main", work, don
     },
     h("h2", { id: "dialog-title" }, title),
     text && h("p", null, text),
-    fields.map(({ label, hint, ...field }) => h("label", null, label, control(field), hint && h("small", null, hint))),
+    fields.map(labelled),
     error,
     h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), submit));
     dialog.replaceChildren(form);
     dialog.setAttribute("aria-labelledby", "dialog-title");
-    dialog.onclose = () => resolve(null);
+    // The event of the previous dialog can arrive after this one has opened.
+    dialog.onclose = () => dialog.open || resolve(null);
     dialog.showModal();
-    (form.querySelector("input, select") ?? submit).focus();
+    (form.querySelector("input, select, textarea") ?? submit).focus();
   });
 }
 
 /** Copies a link to the clipboard. Only encrypted pages and those of this machine may use it. */
 export const copy = async (link) => navigator.clipboard.writeText(link);
 
-/** Shows a link, with a button that copies it. */
-export const showLink = (title, text, link) => ask({
-  title, text, fields: [{ label: "Link", name: "link", value: link, readonly: true, onfocus: (event) => event.target.select() }],
-  button: "Copy", done: "The link is in the clipboard.",
-  work: () => copy(link).catch(() => Promise.reject(new Error("The browser does not allow this. Please copy the link by hand."))),
+/** Shows a link or a secret, with a button that copies it. */
+export const showLink = (title, text, link, label = "Link") => ask({
+  title, text, fields: [{ label, name: "link", value: link, readonly: true, onfocus: (event) => event.target.select() }],
+  button: "Copy", done: `The ${label.toLowerCase()} is in the clipboard.`,
+  work: () => copy(link).catch(() => Promise.reject(new Error("The browser does not allow this. Please copy it by hand."))),
 });
 
 /** Asks before something that cannot be undone. */
 export const confirm = (title, text, button, method, path, done) =>
   ask({ title, text, button, kind: "danger", work: () => call(method, path), done });
+
+/** The title of a page, with its buttons. */
+export const heading = (title, ...buttons) => h("div", { class: "title" }, h("h1", null, title), h("div", { class: "buttons" }, buttons));
+
+/** A link to the manual. It has its own tab, so the page stays as it is. */
+export const manual = (page, text) => h("a", { href: `/manual/${page}`, target: "manual" }, text);
+
+/** A choice that opens `#/page/name`, if there are several names. */
+export const chooser = (label, names, current, page) => names.length > 1
+  && h("select", { "aria-label": label, onchange: ({ target }) => (location.hash = `#/${page}/${encodeURIComponent(target.value)}`) },
+    [...new Set([current, ...names])].sort().map((name) => h("option", { selected: name === current }, name)));
 
 /** Links to the views of one page. `current` is the address of the one that is shown. */
 export const views = (label, current, ...all) =>
@@ -101,8 +124,8 @@ export function table(label, head, rows) {
       if (head[index]) cell.setAttribute("data-label", head[index]);
     });
   }
-  return h("div", { class: "card" },
+  return h("div", { class: "card", tabindex: 0 },
     h("table", { role: "table", "aria-label": label },
-      h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, head.map((name) => h("th", { role: "columnheader", scope: "col" }, name)))),
+      h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, head.map((name) => h("th", { role: "columnheader", scope: "col" }, name || h("span", { class: "skip" }, "Actions"))))),
       h("tbody", { role: "rowgroup" }, rows)));
 }

@@ -6,8 +6,9 @@ const FULL = 2 * Math.PI;
 
 function arc(radius, from, to) {
   const point = (angle) => `${(radius * Math.sin(angle)).toFixed(2)} ${(-radius * Math.cos(angle)).toFixed(2)}`;
-  const end = Math.min(to, from + FULL - 0.0001);
-  return `M ${point(from)} A ${radius} ${radius} 0 ${end - from > Math.PI ? 1 : 0} 1 ${point(end)}`;
+  // An arc that ends at its start is not drawn, so a full circle needs two halves.
+  const half = (end) => `A ${radius} ${radius} 0 0 1 ${point(end)}`;
+  return `M ${point(from)} ${half((from + to) / 2)} ${half(to)}`;
 }
 
 export function ring({ ring, nodes }) {

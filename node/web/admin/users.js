@@ -6,10 +6,24 @@ import { groupLink } from "./groups.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
 import { withLogins } from "./logins.js";
-import { action, ask, attempt, confirm, facts, showLink, table, views } from "./parts.js";
+import { action, ask, attempt, confirm, facts, heading, showLink, table, views } from "./parts.js";
 import { ago, count, date, plural } from "./words.js";
 
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
+
+const SOURCES = { local: "Local", ldap: "LDAP", oidc: "OpenID", jwt: "JWT", http: "Login service" };
+const STATES = { active: "active", pending: "awaits first login", disabled: "disabled", disabled_in_source: "disabled in source", removed_from_source: "removed from source" };
+const SUBJECT = { label: "Id of the user in the source", name: "subject", spellcheck: "false" };
+
+const sourceOf = ({ source }) => SOURCES[source ?? "local"] ?? source;
+const stateOf = ({ state, enabled }) => h("span", { class: `state ${!enabled ? "down" : state === "pending" ? "unknown" : ""}` }, STATES[state] ?? state);
+const lastLogin = ({ last_login: time }) => (time ? h("span", { title: date(time) }, ago(time)) : h("span", { class: "soft" }, "none recorded"));
+
+/** Only a local account has a password, and only another one has an id in its source. */
+function showFieldsOfSource({ target: { form, value } }) {
+  form.elements.password.disabled = value !== "local";
+  form.elements.subject.disabled = value === "local";
+}
 
 /** An entry with an @ is an account; the others are views of many. */
 export function users(main, entry) {
@@ -21,7 +35,7 @@ export function users(main, entry) {
 }
 
 const head = (view, ...buttons) => [
-  h("div", { class: "title" }, h("h1", null, "Users"), h("div", { class: "buttons" }, buttons)),
+  heading("Users", buttons),
   views("Users", `#/users${view}`,
     ["#/users", "All"], ["#/users/online", "Online"], ["#/users/disabled", "Disabled"], ["#/users/waiting", "Queued messages"],
     may("accounts") && ["#/users/invitations", "Invitations"]),
@@ -31,23 +45,32 @@ function all(main, onlyDisabled) {
   const accounts = list({
     path: "/accounts", query: onlyDisabled ? { enabled: false } : {}, key: "accounts", placeholder: "Search by address",
     empty: onlyDisabled ? "No account is disabled." : "There is no account yet.",
-    row: ({ jid, enabled, site }) => h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid,
-      (site || !enabled) && h("small", null, [!enabled && "disabled", site].filter(Boolean).join(", "))),
+    label: "Accounts", columns: ["Address", "State", "Source", "Last login"],
+    row: (one) => [
+      h("th", { scope: "row", class: "name address" }, h("a", { href: `#/users/${encodeURIComponent(one.jid)}` }, one.jid), one.site && h("small", null, one.site)),
+      h("td", { class: "state-cell" }, stateOf(one)),
+      h("td", { class: "half" }, sourceOf(one)),
+      h("td", { class: "half" }, lastLogin(one)),
+    ],
   });
   const add = async () => {
     const made = await ask({
       title: "Create an account", button: "Create",
       fields: [
         { label: "Address", name: "jid", required: true, placeholder: `juliet@${session.domains[0]}` },
+        { label: "Source", name: "source", options: SOURCES, onchange: showFieldsOfSource, hint: "The system that checks the logins of this user." },
         { label: "Password", name: "password", type: "password", required: true, autocomplete: "new-password" },
+        { ...SUBJECT, disabled: true, hint: "Optional. Without it, the user of this name gets the account." },
         ...(session.site ? [{ label: "Home site", name: "site", required: true, value: session.site }] : []),
       ],
-      work: ({ jid, ...more }) => call("POST", "/accounts", { jid: jid.includes("@") ? jid : `${jid}@${session.domains[0]}`, ...more }),
+      work: ({ jid, source, subject, ...more }) => call("POST", "/accounts", {
+        jid: jid.includes("@") ? jid : `${jid}@${session.domains[0]}`, ...(source !== "local" && { source }), ...(subject && { subject }), ...more,
+      }),
       done: "The account was created.",
     });
     if (made) accounts.refresh();
   };
-  update(main, head(onlyDisabled ? "/disabled" : "", action("accounts", "Create an account", add, "main")));
+  update(main, head(onlyDisabled ? "/disabled" : "", action("accounts", "Invite a user", invite), action("accounts", "Create an account", add, "main")));
   main.append(accounts.search, accounts.body);
   return {};
 }
@@ -108,6 +131,28 @@ function invited(main) {
   return {};
 }
 
+/** Links an account to another source, after a dry run. */
+async function changeSource(jid, current) {
+  async function link(body) {
+    const { accounts: [{ result, note }] } = await call("POST", "/accounts/link", body);
+    if (result !== "linked") throw new Error(`The account cannot be linked: ${note ?? "it has this source already"}`);
+    return { body, note };
+  }
+  const { [current ?? "local"]: _, ...options } = SOURCES;
+  const choices = { by_name: "Without an id, give the account to the user of the same name", with_roles: "Link the account even if it is an administrator" };
+  const checked = await ask({
+    title: `Change the source of ${jid}`, text: "The account keeps its contacts and messages. The next step only checks the change.", button: "Check",
+    fields: [{ label: "New source", name: "source", options }, { ...SUBJECT, hint: "LDAP and local accounts need none." }, { label: "Options", name: "flags", choices, value: [] }],
+    work: ({ source, subject, flags }) =>
+      link({ source, accounts: [{ jid, ...(subject && { subject }) }], dry_run: true, ...Object.fromEntries(flags.map((flag) => [flag, true])) }),
+  });
+  if (!checked) return;
+  await ask({
+    title: `Change the source to ${sourceOf(checked.body)}?`, text: `The present login of ${jid} stops working.${checked.note ? ` Note: ${checked.note}` : ""}`,
+    button: "Change", work: () => link({ ...checked.body, dry_run: false }), done: "The source was changed.",
+  });
+}
+
 const SHOWS = { away: "away", xa: "extended away", dnd: "do not disturb", chat: "free to chat" };
 
 function user(main, jid) {
@@ -160,8 +205,9 @@ function user(main, jid) {
       h("div", { class: "title" },
         h("h1", null, jid),
         may("accounts") && h("div", { class: "buttons" },
-          action("accounts", "Password", password),
-          account.enabled && action("accounts", "Reset link", passwordLink),
+          action("accounts", "Change source", () => changeSource(jid, account.source).then(look)),
+          !account.source && action("accounts", "Password", password),
+          !account.source && account.enabled && action("accounts", "Reset link", passwordLink),
           clients.length > 0 && action("accounts", "Disconnect", () => disconnect(jid).then(look)),
           account.enabled
             ? action("accounts", "Disable", () => change({ enabled: false }, "The account was disabled."))
@@ -169,6 +215,9 @@ function user(main, jid) {
           action("accounts", "Delete", remove, "danger"))),
       !account.enabled && h("p", { class: "error" }, "This account is disabled. Logins are refused."),
       facts(
+        ["source", sourceOf(account)],
+        ["state", stateOf(account)],
+        ["last login", lastLogin(account)],
         account.site && ["home site", account.site],
         ["last active", account.last_active ? ago(account.last_active) : "unknown"],
         ["offline messages", count(account.waiting)],

@@ -31,6 +31,7 @@ export const ago = (at) => {
 };
 
 export const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+export const day = (ms) => new Date(ms).toLocaleDateString([], { dateStyle: "medium" });
 export const date = (seconds) => new Date(seconds * 1000).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
 
 /** The items of a list that is separated by commas. */

@@ -98,6 +98,8 @@ pub(super) struct Session {
     development: bool,
     /// The name of this site, if the cluster is one.
     site: Option<String>,
+    /// The names of all sites.
+    sites: Vec<String>,
 }
 
 pub(super) async fn log_in(
@@ -252,6 +254,13 @@ fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -
         others: listener.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
         site: shared.options().sites.table().map(|table| table.name(table.me).to_owned()),
+        sites: shared
+            .options()
+            .sites
+            .table()
+            .iter()
+            .flat_map(|table| table.iter().map(|(id, _)| table.name(id).to_owned()))
+            .collect(),
     }
 }
 

@@ -1,0 +1,66 @@
+// API tokens and webhooks. The API shows the secret of each only once.
+
+import { call } from "./api.js";
+import { h, update } from "./dom.js";
+import { list } from "./list.js";
+import { action, ask, confirm, heading, showLink } from "./parts.js";
+import { report } from "./settings.js";
+import { date, items } from "./words.js";
+
+const SCOPES = {
+  read: "read: see everything except secrets and messages", accounts: "accounts: manage users and groups", rooms: "rooms: manage rooms",
+  messages: "messages: send messages", nodes: "nodes: drain and remove nodes",
+};
+const EVENTS = ["message", "room_message", "connected", "disconnected", "available", "unavailable", "subscription", "push_needed"];
+
+/** The page for one kind. `body` makes the request from the form, and `usage` says what to do with the secret. */
+function page(main, { kind, title, intro, columns, cells, fields, body, usage, removal: [verb, effect] }) {
+  const path = `/${kind}s`;
+  async function remove(name) {
+    const outcome = await confirm(`${verb} the ${kind} ${name}?`, effect, verb, "DELETE", `${path}/${encodeURIComponent(name)}`);
+    if (outcome) report(outcome, `The ${kind} was removed.`);
+    shown.refresh();
+  }
+  async function add() {
+    const made = await ask({
+      title: `Create a ${kind}`, button: "Create", work: (values) => call("POST", path, body(values)),
+      fields: [{ label: "Name", name: "name", required: true, placeholder: "helpdesk", autocapitalize: "none" }, ...fields],
+    });
+    if (!made) return;
+    report(made, `The ${kind} was created.`);
+    shown.refresh();
+    await showLink(`The secret of ${made.name}`, `Copy it now, because it cannot be shown again. ${usage}`, made.secret, "Secret");
+  }
+  const shown = list({
+    path, key: `${kind}s`, id: "name", label: title, columns: ["Name", ...columns, ""], empty: `There is no ${kind} yet.`,
+    row: (one) => [
+      h("th", { scope: "row", class: "long" }, one.name),
+      cells(one).map((text) => h("td", { class: "long name" }, text)),
+      h("td", { class: "actions" }, action("nodes", verb, () => remove(one.name), "danger", one.name)),
+    ],
+  });
+  update(main, heading(title, action("nodes", `Create a ${kind}`, add, "main")), h("p", { class: "soft" }, intro), shown.body);
+  return {};
+}
+
+export const tokens = (main) => page(main, {
+  kind: "token", title: "API tokens", intro: "A program needs a token to use the API. Give each program its own, with only the scopes that it needs.",
+  columns: ["Scopes", "Created"], cells: (one) => [one.scopes.join(", "), `${date(one.created / 1000)} by ${one.author}`],
+  fields: [{ label: "Scopes", name: "scopes", choices: SCOPES, value: ["read"], hint: "Only the command line creates a token with all scopes." }],
+  body: (values) => values,
+  usage: "The program sends it in the header Authorization: Bearer.",
+  removal: ["Revoke", "Programs that use it are refused at once."],
+});
+
+export const webhooks = (main) => page(main, {
+  kind: "webhook", title: "Webhooks", intro: "A webhook sends events, such as messages and logins, to your own service. The page Settings changes an existing one.",
+  columns: ["URL", "Events", "Addresses"], cells: (one) => [one.url, one.events.join(", "), one.addresses.join(", ")],
+  fields: [
+    { label: "URL", name: "url", type: "url", required: true, placeholder: "https://helpdesk.example.org/events" },
+    { label: "Events", name: "events", choices: Object.fromEntries(EVENTS.map((name) => [name, name])), value: [] },
+    { label: "Addresses", name: "addresses", required: true, hint: "Accounts, rooms or domains, separated by commas. * means all." },
+  ],
+  body: (values) => ({ ...values, addresses: items(values.addresses) }),
+  usage: "Your service checks the signature of each request with it.",
+  removal: ["Remove", "Your service gets no further events."],
+});
