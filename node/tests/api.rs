@@ -209,7 +209,10 @@ fn every_answer_is_as_described() {
     api.does("PATCH", "/accounts/{jid}", juliet, json!({ "enabled": false }));
     assert_eq!(api.does("GET", "/accounts/{jid}", juliet, Value::Null)["enabled"], false);
     let disabled = api.does("GET", "/accounts", "/accounts?enabled=false", Value::Null);
-    assert_eq!(disabled["accounts"], json!([{ "jid": "juliet@capulet.lit", "enabled": false }]));
+    let listed = json!({
+"jid": "juliet@capulet.lit", "enabled": false, "source": null, "state": "disabled", "last_login": null,
+});
+assert_eq!(disabled["accounts"], json!([listed]));
     api.does("PATCH", "/accounts/{jid}", juliet, json!({ "enabled": true }));
     let contact = format!("{juliet}/roster/romeo@capulet.lit");
     let item = json!({ "name": "Romeo", "groups": ["Verona"], "subscription": "both" });
@@ -227,7 +230,8 @@ fn every_answer_is_as_described() {
     assert_eq!(first["id"], again["id"]);
     assert_eq!(api.does("GET", "/accounts/{jid}", juliet, Value::Null)["waiting"], 1);
     let waiting = api.does("GET", "/accounts", "/accounts?waiting=true", Value::Null);
-    assert_eq!(waiting["accounts"], json!([{ "jid": "juliet@capulet.lit", "enabled": true, "messages": 1 }]));
+    let first = &waiting["accounts"][0];
+assert_eq!(json!([first["jid"], first["messages"], waiting["accounts"][1]]), json!(["juliet@capulet.lit", 1, null]));
 
     let new =
         json!({ "jid": "hall@conference.capulet.lit", "name": "The hall", "owner": "juliet@capulet.lit" });

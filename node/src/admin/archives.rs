@@ -12,13 +12,14 @@ use muster_proto::accounts::AccountEnvironment;
 use muster_proto::archive::{ARCHIVE, ARCHIVE_SIZE, HISTORY};
 use muster_proto::domains::Domains;
 use muster_proto::groups::{self, Affected};
+use muster_proto::hooks::FEATURES;
 use muster_proto::invitations::INVITATIONS;
 use muster_proto::options::{HostKind, Options};
-use muster_proto::pubsub::PUBSUB_USAGE;
+use muster_proto::pubsub::{PUBSUB, PUBSUB_USAGE};
 use muster_proto::room::{PERSISTENT_ROOMS, ROOMS};
 use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::session::offline::OFFLINE;
-use muster_proto::session::roster;
+use muster_proto::session::roster::{self, Item, ROSTER};
 use muster_proto::store::catalogue::{self, Removal, Shape, Table};
 use muster_proto::store::{Page, Size, StoreError};
 use muster_proto::{archive, datetime, export};
@@ -126,13 +127,17 @@ impl Archives {
         Ok(self.storage.write(Batch::unfenced(writes)).await?)
     }
 
-    /// Writes all stored data of an account except its password keys, as one line of JSON for each record.
+    /// Writes the personal data of an account, as one line of JSON for each record. Secrets and internal state are left out.
     ///
     /// # Errors
     /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
-        for table in catalogue::all().filter(|table| is_exported(table)) {
+        let contacts = ROSTER.all(&account).read(&*self.storage).await?;
+for (contact, item) in self.with_shared_contacts(&account, contacts).await? {
+writeln!(out, "{}", json!({"kind": ROSTER.name, "name": contact, "value": item}))?;
+}
+for table in catalogue::all().filter(|table| is_exported(table)) {
             let (kind, store) = (table.name, &*self.storage);
             let fields = match table.shape {
                 Shape::Map => table.map().all(&account).read(store).await?,
@@ -152,7 +157,7 @@ impl Archives {
                 }
             };
             for (field, content) in fields {
-                writeln!(out, "{}", json!({"kind": kind, "name": field, "value": to_json(&content)}))?;
+                if let Some(record) = exported(kind, &field, to_json(&content)) { writeln!(out, "{record}")?; }
             }
         }
         Ok(())
@@ -181,10 +186,7 @@ impl Archives {
         let mut stored = export::Stored::read(&*self.providers, account).await?;
         // Another server would keep shared contacts as personal ones for ever.
         if matches!(receiver, Receiver::User) {
-            let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
-            groups::reload_all(&host, &mut Affected::default()).await?;
-            let lists = host.options().groups.visible(account, host.options());
-            stored.roster = roster::with_shared_contacts(stored.roster, account, lists);
+            stored.roster = self.with_shared_contacts(account, stored.roster).await?;
         }
         let [begin, user_end] = export::user(account);
         out.write_all(&[&begin, keys, &contents(stored, receiver, muster_actors::now())].concat())?;
@@ -205,7 +207,14 @@ impl Archives {
         Ok(out.write_all(&user_end)?)
     }
 
-    /// Calls a function for each entry of a log, oldest first.
+    /// The roster as the user's clients show it.
+async fn with_shared_contacts(&self, account: &BareJid, personal: Vec<(BareJid, Item)>) -> Result<Vec<(BareJid, Item)>, StoreError> {
+let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
+groups::reload_all(&host, &mut Affected::default()).await?;
+Ok(roster::with_shared_contacts(personal, account, host.options().groups.visible(account, host.options())))
+}
+
+/// Calls a function for each entry of a log, oldest first.
     async fn for_each_entry(
         &self,
         log: &'static Table,
@@ -255,8 +264,31 @@ fn invalid_address(address: &str) -> ArchiveError {
 
 /// An export has the data that a retired account keeps, and some lists. The other tables can hold keys.
 fn is_exported(table: &Table) -> bool {
-    table.removal == Removal::Retire && table.name != ARCHIVE_SIZE.name
+    table.removal == Removal::Retire && ![ARCHIVE_SIZE.name, ROSTER.name].contains(&table.name)
         || [TOKENS.name, INVITATIONS.name, PERSISTENT_ROOMS.name, PUBSUB_USAGE.name].contains(&table.name)
+}
+
+/// The record for a stored field, without the keys of the store and without secrets. `None`: the field is internal state.
+fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
+let only = |value: &Value, names: &[&str]| Value::from_iter(names.iter().map(|name| (*name, value[*name].clone())));
+let (kind, name, value) = match field.splitn(3, '\n').collect::<Vec<_>>()[..] {
+_ if table == TOKENS.name => ("device", "", only(&value, &["software", "device", "since"])),
+_ if table == INVITATIONS.name => (table, "", value),
+[node, ..] if table == PUBSUB.name => (table, node, json!({"id": field.get(node.len() + 1..), "payload": value})),
+_ if table != FEATURES.name => (table, field, value),
+["archive"] => ("archive-preferences", "", value),
+["blocking"] => ("blocked", "", value),
+["last"] => ("last-activity", "", value),
+["push"] => ("push", "", value.as_array()?.iter().map(|it| only(it, &["service", "resource", "seen", "filters"])).collect()),
+["pubsub", node, part] => match part.split_at_checked(1)? {
+("c", _) => ("pubsub-configuration", node, value),
+("m", jid) => ("pubsub-affiliation", node, json!({"jid": jid, "affiliation": value})),
+("s", jid) => ("pubsub-subscription", node, json!({"jid": jid, "subscription": value})),
+_ => return None,
+},
+_ => return None,
+};
+Some(json!({"kind": kind, "name": name, "value": value}))
 }
 
 /// Parses stored JSON. Other content, such as XML, becomes a string.
@@ -270,7 +302,7 @@ mod tests {
     use muster_actors::storage::Memory;
     use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
     use muster_proto::profile::VCARD;
-    use muster_proto::session::roster::ROSTER;
+    
 
     use super::*;
 

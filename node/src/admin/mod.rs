@@ -10,6 +10,7 @@ pub(crate) mod exposure;
 pub(crate) mod health;
 pub(crate) mod invitations;
 pub(crate) mod join;
+pub(crate) mod link;
 pub(crate) mod logins;
 pub(crate) mod member_events;
 pub(crate) mod password_links;

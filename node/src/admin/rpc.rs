@@ -100,6 +100,9 @@ requests! {
         Ok(())
     };
     "logins": Logins(account: String) -> Vec<LoginRecord> = |node| Ok(node.system.logins().of(&account));
+    /// The last login of each account that the node knows of, in seconds since 1970.
+    "last-logins": LastLogins(accounts: Vec<String>) -> Vec<Option<u64>> =
+        |node| Ok(super::logins::last_on_node(&node.system, &accounts).await);
     /// The events of a trace after the reader's position in each buffer.
     "trace": ReadTrace(id: String, positions: HashMap<u32, u64>) -> Option<TracePage> =
         |node| Ok(node.system.trace_page(&id, &positions));

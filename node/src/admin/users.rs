@@ -54,7 +54,13 @@ pub enum UserError {
         "{0} cannot be changed here: the account is managed in another system, such as the company directory"
     )]
     ReadOnly(BareJid),
-    /// The domain cannot have another account.
+    /// The source of the account, present or requested, does not permit the change.
+#[error("{0}: {1}")]
+Source(BareJid, &'static str),
+/// The source of the account does not answer.
+#[error("{0}")]
+SourceUnavailable(String),
+/// The domain cannot have another account.
     #[error("{0} cannot be created: {1}")]
     Quota(BareJid, String),
     /// The account exists already.
@@ -253,14 +259,15 @@ impl Users {
         Ok(self.host.options().foreign_home(jid).is_some() || self.host.exists(jid).await?.is_some())
     }
 
-    async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
+    pub(super) async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
         match operation.run(&self.host, &jid).await {
             Ok(()) => Ok(jid),
             Err(AccountError::Exists | AccountError::Elsewhere(_)) => {
                 Err(UserError::taken(self.host.options(), jid))
             }
             Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
-            Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
+            Err(AccountError::DisabledBySource) => Err(UserError::Source(jid, "the user is disabled or removed in the system that manages the account; enable the user there")),
+Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
             Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),
             Err(AccountError::Store(error)) => Err(error.into()),
             Err(error) => Err(UserError::Unavailable(jid, error)),
@@ -291,7 +298,7 @@ impl Users {
         key_derivation::offload(domain, work).await.map_err(|error| StoreError::Failed(error.to_string()))
     }
 
-    fn account(&self, text: &str) -> Result<BareJid, UserError> {
+    pub(super) fn account(&self, text: &str) -> Result<BareJid, UserError> {
         let jid =
             BareJid::strict(text).map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
         if jid.node().is_none() {

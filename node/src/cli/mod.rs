@@ -25,6 +25,7 @@ mod group;
 mod import;
 mod init;
 mod join;
+mod link;
 mod output;
 mod owner;
 mod password;

@@ -45,11 +45,12 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 14] = [
+const CHANGES: [&str; 15] = [
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
-    "DELETE /accounts/{jid}",
+    r#"POST /accounts/link {"source":"local","accounts":[{"jid":"{jid}"}]}"#,
+"DELETE /accounts/{jid}",
     "POST /accounts/{jid}/password-link",
     "DELETE /accounts/{jid}/archive",
     "DELETE /accounts/{jid}/totp",

@@ -1,5 +1,6 @@
 //! Logins at a node whose domain has two replicated OpenLDAP servers, and the commands that examine them.
 
+mod link;
 mod synchronisation;
 
 use std::time::Duration;

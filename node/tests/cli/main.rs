@@ -12,6 +12,7 @@ mod domains;
 mod embedded;
 mod init;
 mod join;
+mod log_levels;
 mod login_attacks;
 mod manual;
 mod membership;

@@ -33,7 +33,7 @@ impl Scene {
 }
 
 /// Nodes of one cluster, each with its own store.
-fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
+pub(super) fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
     let issued = rcgen::generate_simple_self_signed(["muster".to_owned()]).unwrap();
     ids.map(|id| {
         let link = free_address();

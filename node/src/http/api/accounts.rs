@@ -15,6 +15,7 @@ use muster_proto::archive::ARCHIVE;
 use muster_proto::machine::{Order, Read};
 use muster_proto::ns;
 use muster_proto::sasl::tokens::{ClientTokens, TOKENS};
+use muster_proto::sasl::{Credentials, ExternalState, Source};
 use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::FieldRange;
@@ -29,6 +30,8 @@ use super::connections::{Cursor, DomainFilter};
 use super::error::{ApiError, check_stanza, malformed};
 use super::placement::{find_site, named_site};
 use super::{ApiResult, Created, Done, IMPORT_BYTES_MAX, WithStatus};
+use crate::admin::link::{LinkEntry, LinkRequest, Linker, SourceName};
+use crate::admin::logins;
 use crate::admin::password_links::{self, PasswordLink};
 use crate::admin::site_calls::{Call, own_name};
 use crate::admin::users::{self, UserError, Users};
@@ -45,15 +48,19 @@ const TENANT_IMPORT_BYTES_MAX: usize = 1024 * 1024;
 const TENANT_IMPORT_LINES_MAX: usize = 10_000;
 
 /// A new account.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct NewAccount {
-    /// The address.
-    pub jid: String,
-    /// The password in clear text.
-    pub password: String,
-    /// The home site. Default: the site that is asked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub site: Option<String>,
+#[derive(Deserialize, ToSchema)]
+pub(super) struct NewAccount {
+/// The address.
+jid: String,
+/// The password of a local account, in clear text.
+password: Option<String>,
+/// The system that checks the user's logins. Default: `local`.
+#[serde(default)]
+source: SourceName,
+/// The claim `sub` that the user's tokens must have. By default the first login sets it.
+subject: Option<String>,
+/// The home site. Default: the site that is asked.
+site: Option<String>,
 }
 
 /// The filter of a list of accounts.
@@ -98,10 +105,32 @@ struct ListedAccount {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
     enabled: bool,
-    /// The number of stored messages; only with `waiting`.
+    /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
+#[schema(value_type = Option<String>)]
+source: Option<Source>,
+/// Whether the user can log in, or why not.
+state: AccountState,
+/// The last known login, in seconds since 1970.
+last_login: Option<u64>,
+/// The number of stored messages; only with `waiting`.
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<u64>,
 }
+
+/// `pending`: the first user whom the source gives this name gets the account. `disabled`: by an administrator.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum AccountState { Active, Pending, Disabled, DisabledInSource, RemovedFromSource }
+
+impl AccountState {
+fn of(account: &Credentials) -> Self {
+match &account.external {
+Some(user) if user.state == ExternalState::Disabled => Self::DisabledInSource,
+Some(user) if user.state == ExternalState::Removed => Self::RemovedFromSource,
+_ if account.disabled => Self::Disabled,
+Some(user) if user.is_unclaimed() => Self::Pending,
+_ => Self::Active,
+}}}
 
 /// The address of a new account or room.
 #[derive(Serialize, ToSchema)]
@@ -124,6 +153,10 @@ pub(super) struct Account {
     enabled: bool,
     /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
     source: Option<String>,
+/// Whether the user can log in, or why not.
+state: AccountState,
+/// The last known login, in seconds since 1970.
+last_login: Option<u64>,
     contacts: u64,
     /// The number of stored messages that wait for the account.
     waiting: u64,
@@ -205,23 +238,21 @@ pub(super) async fn list(
         _ => return Err(ApiError::bad_request("either enabled=false or waiting=true can be given")),
     };
     let (found, next) = read_page(&system, query, &cursor, domain.select(caller.domains())).await?;
-    let is_disabled = async |jid: &String| match BareJid::stored(jid) {
-        Ok(address) => system.providers().is_disabled(&address).await,
-        Err(_) => Ok(false),
-    };
-    let disabled = try_join_all(found.iter().map(is_disabled)).await?;
-    let messages = async |jid: &String| match filter.waiting {
-        Some(_) => OFFLINE.count(jid).read(&*system.storage()).await.map(Some),
-        None => Ok(None),
-    };
-    let messages = try_join_all(found.iter().map(&messages)).await?;
-    let listed = |((jid, disabled), messages): ((_, bool), _)| ListedAccount {
-        jid,
-        site: own_name(system.options()),
-        enabled: !disabled,
-        messages,
-    };
-    let accounts = found.into_iter().zip(disabled).zip(messages).map(listed);
+    let listed = async |(jid, last_login): (String, Option<u64>)| {
+let account = match BareJid::stored(&jid) {
+Ok(address) => system.providers().uncached(&address).await?.unwrap_or_default(),
+Err(_) => Credentials::default(),
+};
+let messages = match filter.waiting {
+Some(_) => Some(OFFLINE.count(&jid).read(&*system.storage()).await?),
+None => None,
+};
+let (site, enabled, state) = (own_name(system.options()), !account.disabled, AccountState::of(&account));
+let source = account.external.map(|user| user.source);
+Ok::<_, ApiError>(ListedAccount { jid, site, enabled, source, state, last_login, messages })
+};
+let last_logins = logins::last(&system, &found).await;
+let accounts = try_join_all(found.into_iter().zip(last_logins).map(&listed)).await?.into_iter();
     // An entry can be older than the last message that was fetched or removed.
     let accounts = accounts.filter(|account| account.messages != Some(0)).collect();
     Ok(Json(AccountPage { accounts, next, unanswered_sites: vec![] }))
@@ -234,7 +265,16 @@ pub(super) async fn create(
 ) -> Created<Address> {
     caller.authorize_new(&account.jid)?;
     account.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
-    let jid = users(&shared)?.1.add(&account.jid, &account.password).await?;
+    let (NewAccount { jid, password, source, subject, .. }, (_, users)) = (account.0, users(&shared)?);
+let jid = match (source == SourceName::Local, password) {
+(true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
+(false, None) => {
+caller.record_change(json!({ "source": source, "subject": subject }).to_string());
+let request = &LinkRequest { source, ..LinkRequest::default() };
+Linker { users: &users, principal: caller.principal(), request }.create(&LinkEntry { jid, subject }).await?
+}
+_ => return Err(ApiError::bad_request("give either a password, or a source other than local")),
+};
     Ok(WithStatus(Address { jid: jid.to_string() }))
 }
 
@@ -307,9 +347,11 @@ pub(super) async fn show(
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
     account["site"] = own_name(system.options()).into();
-    account["enabled"] = (!system.providers().is_disabled(&jid).await?).into();
-    let external = system.providers().exists(&jid).await?.and_then(|found| found.external);
-    account["source"] = json!(external.map(|external| external.source));
+    let found = system.providers().uncached(&jid).await?.unwrap_or_default();
+account["enabled"] = (!found.disabled).into();
+account["state"] = json!(AccountState::of(&found));
+account["source"] = json!(found.external.map(|external| external.source));
+account["last_login"] = logins::last(&system, &[jid.to_string()]).await.pop().flatten().into();
     if details.archive.unwrap_or(true) {
         account["archived"] = ARCHIVE.count(&jid).read(&*system.storage()).await?.into();
     }
@@ -342,13 +384,16 @@ fn name_nodes(system: &System, clients: &mut Value) {
     }
 }
 
-pub(super) async fn change(
+pub(super) async fn change( caller: ReqData<Caller>,
     shared: Data<Shared>,
     jid: Path<String>,
     change: Json<AccountChange>,
 ) -> ApiResult {
     let (_, users) = users(&shared)?;
-    if let Some(password) = &change.password {
+    let state = change.enabled.map(|enabled| if enabled { "enable" } else { "disable" });
+let parts = [change.password.as_ref().map(|_| "set password"), state];
+caller.record_change(Vec::from_iter(parts.into_iter().flatten()).join(", "));
+if let Some(password) = &change.password {
         users.set_password(&jid, password).await?;
     }
     if let Some(enabled) = change.enabled {

@@ -19,6 +19,7 @@ mod error;
 pub(crate) mod groups;
 mod history;
 mod invitations;
+mod link;
 mod messages;
 mod moves;
 mod network;
@@ -47,7 +48,6 @@ use utoipa::ToSchema;
 
 use crate::http::state::Shared;
 pub(crate) use access::Access;
-pub use accounts::NewAccount;
 pub(super) use error::ApiError;
 pub use error::Refusal;
 pub(crate) use messages::SentMessages;
@@ -222,10 +222,12 @@ static OPERATIONS: &[Operation] = operations! {
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.
     get "/accounts" by_handler(Scope::Read) => accounts::list;
-    /// Creates an account.
+    /// Creates an account: a local one with a password, or one for a user of another source.
     post "/accounts" by_handler(Scope::Accounts) => accounts::create;
     /// Creates accounts from text with an address, a space and a password on each line. Existing accounts get the password.
     post "/accounts/import" by_handler(Scope::Accounts) => accounts::import;
+    /// Gives accounts another source. They keep their data, and lose their sessions, tokens and passwords.
+    post "/accounts/link" by_handler(Scope::Accounts) => link::link;
     /// One account with its clients and devices.
     get "/accounts/{jid}" by_path(Scope::Read) => accounts::show;
     /// Sets the password of an account, disables it or enables it. A new password or disabling ends its sessions.

@@ -68,7 +68,7 @@ impl Placement {
             ("post", "/invitations") => Self::Home("from"),
             ("get", "/invitations") => Self::Home("owner"),
             ("post", "/accounts" | "/rooms") => Self::Chosen,
-            ("post", "/accounts/import") => Self::Divided,
+            ("post", "/accounts/import" | "/accounts/link") => Self::Divided,
             ("get", "/accounts" | "/online") => Self::List("accounts"),
             ("get", "/rooms") => Self::List("rooms"),
             (_, "/traces/{id}" | "/invitations/{token}") => Self::Holder,

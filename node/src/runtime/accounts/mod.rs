@@ -15,7 +15,9 @@ use muster_proto::federation::Federation;
 use crate::config::AccountSources;
 
 /// The id of all users of a source that has no ids. An empty id would let any source claim the account.
-const NO_ID: &str = "-";
+pub(crate) const NO_ID: &str = "-";
+/// The length of the claim `sub` (OpenID Connect Core §2).
+pub(crate) const SUBJECT_BYTES_MAX: usize = 255;
 
 /// A source of accounts cannot be prepared.
 #[derive(Debug, thiserror::Error)]

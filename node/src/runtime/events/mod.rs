@@ -171,11 +171,10 @@ impl RetrySchedule {
         self.0.borrow().get(address).is_some_and(|(_, until)| *until > now)
     }
 
-    fn record_failure(&self, address: &str) -> Duration {
+    fn record_failure(&self, address: &str) {
         let attempts = self.0.borrow().get(address).map_or(0, |(attempts, _)| *attempts);
         let wait = Duration::from_secs(1 << attempts.min(9)).min(RETRY_TIME_MAX);
         self.0.borrow_mut().insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
-        wait
     }
 }
 

@@ -1,6 +1,6 @@
 //! Two sites that read the same directory.
 
-use muster_proto::accounts::Operation;
+use muster_proto::accounts::{Operation, mirror};
 use muster_proto::site::homes::{HomeRecord, HomeState};
 use muster_proto::site::{Site, SiteTable};
 
@@ -120,4 +120,17 @@ fn the_primary_site_does_not_create_an_account_that_its_home_has_erased() {
     offices.change("romeo", |user| user.is_disabled = true);
     offices.pass(VERONA);
     assert_eq!(offices.sites[VERONA].account("romeo"), None);
+}
+
+#[test]
+fn an_account_that_becomes_local_at_another_site_leaves_the_groups_of_the_directory() {
+    let mut offices = Offices::new();
+    offices.settle();
+    let (old, romeo) = (offices.sites[MANTUA].account("romeo").unwrap(), address("romeo"));
+    finish(mirror::set_source(&offices.sites[MANTUA].world.host(), &romeo, &old, &Default::default())).unwrap();
+    offices.pass(MANTUA);
+    offices.sites[VERONA].synchroniser.request_full_pass();
+    offices.settle();
+    assert_eq!(offices.sites[VERONA].members("verona"), "juliet");
+    assert_eq!(offices.sites[MANTUA].account("romeo").unwrap().external, None);
 }

@@ -7,11 +7,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::invalid;
+use crate::runtime::accounts::SUBJECT_BYTES_MAX;
 
 /// The scope that permits a chat session (XEP-0493 §4).
 const CLIENT_SCOPE: &str = "xmpp:client:normal";
-/// The length of the claim `sub` (OpenID Connect Core §2).
-const SUBJECT_BYTES_MAX: usize = 255;
+
 
 /// The claims of a token, of an introspection response (RFC 7662) or of a UserInfo response.
 #[derive(Deserialize)]

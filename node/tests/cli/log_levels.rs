@@ -1,0 +1,100 @@
+//! The log of a node through a first start, a join, a death, and outages of a webhook, a directory and the store.
+
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+
+use muster_dev::child::Process;
+use muster_dev::redis::Redis;
+use muster_dev::slapd::{self, Ports, Slapd};
+use muster_kit::client::Client;
+use muster_kit::eventually;
+use rustix::process::Signal;
+
+use super::membership::members;
+use super::*;
+
+impl Scene {
+    fn serve(&self) -> Process {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
+        command.args(["serve", "--config"]).arg(&self.config);
+        let process = Process::start(command, &self.file("log", "")).unwrap();
+        self.await_line("INFO", "this node is a member");
+        process
+    }
+
+    fn log_lines(&self, level: &str, text: &str) -> Vec<String> {
+        let log = std::fs::read_to_string(self.folder.path().join("log")).unwrap();
+        log.lines().filter(|line| line.contains(level) && line.contains(text)).map(Into::into).collect()
+    }
+
+    fn await_line(&self, level: &str, text: &str) {
+        eventually(|| self.log_lines(level, text).pop().ok_or_else(|| self.log_lines("", "").join("\n")));
+    }
+}
+
+/// A webhook that refuses its first two requests. Returns its URL.
+fn start_webhook() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for (number, mut tcp) in listener.incoming().flatten().enumerate() {
+            let status = if number < 2 { 503 } else { 200 };
+            _ = tcp.read_exact(&mut [0]);
+            _ = write!(tcp, "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+            _ = tcp.read_to_end(&mut vec![]);
+        }
+    });
+    url
+}
+
+#[test]
+fn each_outage_gives_one_warning_and_one_line_at_its_end() {
+    let [a, b] = members(["node-a", "node-b"]);
+    let mut redis = Redis::temporary("appendonly yes\nappendfsync always").unwrap();
+    redis.start().unwrap();
+    let romeo = slapd::user("romeo", "Romeo Montague", "rosaline");
+    let slapd = Slapd::create(&a.folder.path().join("ldap"), Ports::free(1).unwrap(), &romeo).unwrap();
+    let (mut ldap, url, xmpp) = (slapd.start(0).unwrap(), start_webhook(), free_address());
+    let secret = a.file("secret", &"A".repeat(32));
+    std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).unwrap();
+    for scene in [&a, &b] {
+        scene.edit("path = \"db\"", &format!("kind = \"redis\"\naddresses = [\"{}\"]", redis.address));
+        let webhook = format!("name = 'shop'\nurl = '{url}'\nsecret_file = {secret:?}\nevents = ['connected']\naddresses = ['*']");
+        scene.edit("lit\"\n", &format!("lit\"\n{}\n[[webhook]]\n{webhook}\n", slapd.table()));
+    }
+    a.edit("[cluster]", &format!("[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n[cluster]"));
+    let log_in = || {
+        let mut client = Client::connect(xmpp);
+        client.features("to='capulet.lit'");
+        client.sasl2("PLAIN", b"\0romeo\0rosaline", "<bind xmlns='urn:xmpp:bind:0'/>").contains("<success")
+    };
+
+    let mut node = a.serve();
+    wait_until(log_in);
+    a.await_line("INFO", "a receiver accepts events again");
+    ldap.kill().unwrap();
+    assert!(!log_in() && !log_in());
+    a.refuses(&["directory", "sync"], "");
+    let _ldap = slapd.start(0).unwrap();
+    a.await_line("INFO", "a server of the directory answers again");
+    redis.kill();
+    a.await_line("WARN", "the store is unavailable");
+    a.refuses(&["user", "list"], "");
+    redis.start().unwrap();
+    a.await_line("INFO", "the store is available again");
+    let mut other = b.serve();
+    a.await_line("INFO", "a node has joined member=node-b");
+    other.kill().unwrap();
+    a.await_line("WARN", "a node has failed");
+    node.stop(Signal::TERM, Duration::from_secs(60)).unwrap();
+
+    let mut warnings = [&a, &b].map(|it| [it.log_lines("WARN", ""), it.log_lines("ERROR", "")].concat()).concat();
+    // One of two nodes is no majority, and a slow machine can delay the renewal of a lease.
+    warnings.retain(|line| !line.contains("lost contact with the majority"));
+    let expected = ["does not accept events", "directory has failed", "store is unavailable", "node has failed"];
+    assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
+    assert!(warnings.iter().zip(expected).all(|(line, text)| line.contains(text)), "{warnings:#?}");
+    for end in ["events again", "answers again", "available again"] {
+        assert_eq!(a.log_lines("INFO", end).len(), 1, "{end}");
+    }
+}
