@@ -10,6 +10,8 @@ mod diagnostics;
 mod domains;
 #[path = "api/groups.rs"]
 mod groups;
+#[path = "api/link.rs"]
+mod link;
 #[path = "api/live.rs"]
 mod live;
 #[path = "api/password_links.rs"]
@@ -210,9 +212,9 @@ fn every_answer_is_as_described() {
     assert_eq!(api.does("GET", "/accounts/{jid}", juliet, Value::Null)["enabled"], false);
     let disabled = api.does("GET", "/accounts", "/accounts?enabled=false", Value::Null);
     let listed = json!({
-"jid": "juliet@capulet.lit", "enabled": false, "source": null, "state": "disabled", "last_login": null,
-});
-assert_eq!(disabled["accounts"], json!([listed]));
+    "jid": "juliet@capulet.lit", "enabled": false, "source": null, "state": "disabled", "last_login": null,
+    });
+    assert_eq!(disabled["accounts"], json!([listed]));
     api.does("PATCH", "/accounts/{jid}", juliet, json!({ "enabled": true }));
     let contact = format!("{juliet}/roster/romeo@capulet.lit");
     let item = json!({ "name": "Romeo", "groups": ["Verona"], "subscription": "both" });
@@ -231,7 +233,10 @@ assert_eq!(disabled["accounts"], json!([listed]));
     assert_eq!(api.does("GET", "/accounts/{jid}", juliet, Value::Null)["waiting"], 1);
     let waiting = api.does("GET", "/accounts", "/accounts?waiting=true", Value::Null);
     let first = &waiting["accounts"][0];
-assert_eq!(json!([first["jid"], first["messages"], waiting["accounts"][1]]), json!(["juliet@capulet.lit", 1, null]));
+    assert_eq!(
+        json!([first["jid"], first["messages"], waiting["accounts"][1]]),
+        json!(["juliet@capulet.lit", 1, null])
+    );
 
     let new =
         json!({ "jid": "hall@conference.capulet.lit", "name": "The hall", "owner": "juliet@capulet.lit" });

@@ -116,13 +116,13 @@ impl AccountProviders {
     }
 
     /// As [`AccountProviders::exists`]. This bypasses the cache, so that long lists do not displace active accounts.
-pub async fn uncached(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-self.provider_of(address.domain().as_str()).exists(address).await
-}
+    pub async fn uncached(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        self.provider_of(address.domain().as_str()).exists(address).await
+    }
 
-/// Whether the account is disabled, without the cache.
-pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
-Ok(self.uncached(address).await?.is_some_and(|found| found.disabled))
+    /// Whether the account is disabled, without the cache.
+    pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
+        Ok(self.uncached(address).await?.is_some_and(|found| found.disabled))
     }
 
     /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it (RFC 4513 §5.1.2).

@@ -134,10 +134,10 @@ impl Archives {
     pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
         let contacts = ROSTER.all(&account).read(&*self.storage).await?;
-for (contact, item) in self.with_shared_contacts(&account, contacts).await? {
-writeln!(out, "{}", json!({"kind": ROSTER.name, "name": contact, "value": item}))?;
-}
-for table in catalogue::all().filter(|table| is_exported(table)) {
+        for (contact, item) in self.with_shared_contacts(&account, contacts).await? {
+            writeln!(out, "{}", json!({"kind": ROSTER.name, "name": contact, "value": item}))?;
+        }
+        for table in catalogue::all().filter(|table| is_exported(table)) {
             let (kind, store) = (table.name, &*self.storage);
             let fields = match table.shape {
                 Shape::Map => table.map().all(&account).read(store).await?,
@@ -157,7 +157,9 @@ for table in catalogue::all().filter(|table| is_exported(table)) {
                 }
             };
             for (field, content) in fields {
-                if let Some(record) = exported(kind, &field, to_json(&content)) { writeln!(out, "{record}")?; }
+                if let Some(record) = exported(kind, &field, to_json(&content)) {
+                    writeln!(out, "{record}")?;
+                }
             }
         }
         Ok(())
@@ -208,13 +210,21 @@ for table in catalogue::all().filter(|table| is_exported(table)) {
     }
 
     /// The roster as the user's clients show it.
-async fn with_shared_contacts(&self, account: &BareJid, personal: Vec<(BareJid, Item)>) -> Result<Vec<(BareJid, Item)>, StoreError> {
-let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
-groups::reload_all(&host, &mut Affected::default()).await?;
-Ok(roster::with_shared_contacts(personal, account, host.options().groups.visible(account, host.options())))
-}
+    async fn with_shared_contacts(
+        &self,
+        account: &BareJid,
+        personal: Vec<(BareJid, Item)>,
+    ) -> Result<Vec<(BareJid, Item)>, StoreError> {
+        let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
+        groups::reload_all(&host, &mut Affected::default()).await?;
+        Ok(roster::with_shared_contacts(
+            personal,
+            account,
+            host.options().groups.visible(account, host.options()),
+        ))
+    }
 
-/// Calls a function for each entry of a log, oldest first.
+    /// Calls a function for each entry of a log, oldest first.
     async fn for_each_entry(
         &self,
         log: &'static Table,
@@ -270,25 +280,37 @@ fn is_exported(table: &Table) -> bool {
 
 /// The record for a stored field, without the keys of the store and without secrets. `None`: the field is internal state.
 fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
-let only = |value: &Value, names: &[&str]| Value::from_iter(names.iter().map(|name| (*name, value[*name].clone())));
-let (kind, name, value) = match field.splitn(3, '\n').collect::<Vec<_>>()[..] {
-_ if table == TOKENS.name => ("device", "", only(&value, &["software", "device", "since"])),
-_ if table == INVITATIONS.name => (table, "", value),
-[node, ..] if table == PUBSUB.name => (table, node, json!({"id": field.get(node.len() + 1..), "payload": value})),
-_ if table != FEATURES.name => (table, field, value),
-["archive"] => ("archive-preferences", "", value),
-["blocking"] => ("blocked", "", value),
-["last"] => ("last-activity", "", value),
-["push"] => ("push", "", value.as_array()?.iter().map(|it| only(it, &["service", "resource", "seen", "filters"])).collect()),
-["pubsub", node, part] => match part.split_at_checked(1)? {
-("c", _) => ("pubsub-configuration", node, value),
-("m", jid) => ("pubsub-affiliation", node, json!({"jid": jid, "affiliation": value})),
-("s", jid) => ("pubsub-subscription", node, json!({"jid": jid, "subscription": value})),
-_ => return None,
-},
-_ => return None,
-};
-Some(json!({"kind": kind, "name": name, "value": value}))
+    let only = |value: &Value, names: &[&str]| {
+        Value::from_iter(names.iter().map(|name| (*name, value[*name].clone())))
+    };
+    let (kind, name, value) = match field.splitn(3, '\n').collect::<Vec<_>>()[..] {
+        _ if table == TOKENS.name => ("device", "", only(&value, &["software", "device", "since"])),
+        _ if table == INVITATIONS.name => (table, "", value),
+        [node, ..] if table == PUBSUB.name => {
+            (table, node, json!({"id": field.get(node.len() + 1..), "payload": value}))
+        }
+        _ if table != FEATURES.name => (table, field, value),
+        ["archive"] => ("archive-preferences", "", value),
+        ["blocking"] => ("blocked", "", value),
+        ["last"] => ("last-activity", "", value),
+        ["push"] => (
+            "push",
+            "",
+            value
+                .as_array()?
+                .iter()
+                .map(|it| only(it, &["service", "resource", "seen", "filters"]))
+                .collect(),
+        ),
+        ["pubsub", node, part] => match part.split_at_checked(1)? {
+            ("c", _) => ("pubsub-configuration", node, value),
+            ("m", jid) => ("pubsub-affiliation", node, json!({"jid": jid, "affiliation": value})),
+            ("s", jid) => ("pubsub-subscription", node, json!({"jid": jid, "subscription": value})),
+            _ => return None,
+        },
+        _ => return None,
+    };
+    Some(json!({"kind": kind, "name": name, "value": value}))
 }
 
 /// Parses stored JSON. Other content, such as XML, becomes a string.
@@ -302,7 +324,6 @@ mod tests {
     use muster_actors::storage::Memory;
     use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
     use muster_proto::profile::VCARD;
-    
 
     use super::*;
 

@@ -141,17 +141,25 @@ impl Linker<'_> {
         }
         // Other administrators cannot set the password of such an account, and so cannot read its messages.
         if old.external.is_some() && !self.administers_cluster() {
-            return Err(refusal(&jid, "only an administrator of the cluster can take an account from its source"));
+            return Err(refusal(
+                &jid,
+                "only an administrator of the cluster can take an account from its source",
+            ));
         }
         if new.external.as_ref().is_some_and(External::is_unclaimed) && !self.request.by_name {
-            return Err(refusal(&jid, "give the user's subject, or link by name if users cannot choose their names at the provider"));
+            return Err(refusal(
+                &jid,
+                "give the user's subject, or link by name if users cannot choose their names at the provider",
+            ));
         }
         self.check_roles(&jid, &new)?;
         if !self.request.dry_run {
             let outcome = mirror::set_source(host, &jid, &old, &new).await;
             audit(&old, &new, outcome.is_ok());
             match outcome {
-                Err(AccountError::Unconfirmed) => return Ok((LinkResult::Linked, Some("its sessions end as soon as their node answers"))),
+                Err(AccountError::Unconfirmed) => {
+                    return Ok((LinkResult::Linked, Some("its sessions end as soon as their node answers")));
+                }
                 outcome => outcome.map_err(|error| UserError::Unavailable(jid, error))?,
             }
         }
@@ -169,7 +177,12 @@ impl Linker<'_> {
     }
 
     /// The credentials for the new source. They have no keys and no device passwords.
-    async fn credentials(&self, jid: &BareJid, entry: &LinkEntry, old: &Credentials) -> Result<Credentials, UserError> {
+    async fn credentials(
+        &self,
+        jid: &BareJid,
+        entry: &LinkEntry,
+        old: &Credentials,
+    ) -> Result<Credentials, UserError> {
         let mut subject = entry.subject.clone();
         if subject.as_ref().is_some_and(|it| !(1..=SUBJECT_BYTES_MAX).contains(&it.len())) {
             return Err(refusal(jid, "the subject is empty or too long"));
@@ -178,13 +191,19 @@ impl Linker<'_> {
         let (sources, bearer) = (providers.sources(domain), providers.capabilities(domain).bearer);
         let find = |kind| sources.iter().find(|source| source.kind() == kind);
         let absent = || refusal(jid, "the domain does not have that source; add it to the settings first");
-        let kept = Credentials { disabled: old.disabled, generation: old.generation, ..Credentials::default() };
+        let kept =
+            Credentials { disabled: old.disabled, generation: old.generation, ..Credentials::default() };
         let user = match self.request.source {
-            SourceName::Local if subject.is_some() => return Err(refusal(jid, "a local account has no subject")),
+            SourceName::Local if subject.is_some() => {
+                return Err(refusal(jid, "a local account has no subject"));
+            }
             SourceName::Local => return Ok(kept),
             // The directory can give this user a role later, which the holder of the subject would get.
             SourceName::Ldap | SourceName::Http if subject.is_some() && !self.administers_cluster() => {
-                return Err(refusal(jid, "only an administrator of the cluster can set the subject of this user"));
+                return Err(refusal(
+                    jid,
+                    "only an administrator of the cluster can set the subject of this user",
+                ));
             }
             name @ (SourceName::Ldap | SourceName::Http) => {
                 let source = find(if name == SourceName::Ldap { Source::Ldap } else { Source::Http });
@@ -193,9 +212,14 @@ impl Linker<'_> {
                 found.ok_or_else(|| refusal(jid, "that source has no user of this name, or several"))?.0
             }
             _ if find(Source::Ldap).or(find(Source::Http)).is_some() => {
-                return Err(refusal(jid, "in this domain, tokens identify the users of ldap or http; choose that source"));
+                return Err(refusal(
+                    jid,
+                    "in this domain, tokens identify the users of ldap or http; choose that source",
+                ));
             }
-            SourceName::Oidc if find(Source::Oidc).is_some() => External::new(Source::Oidc, subject.take().unwrap_or_default()),
+            SourceName::Oidc if find(Source::Oidc).is_some() => {
+                External::new(Source::Oidc, subject.take().unwrap_or_default())
+            }
             SourceName::Jwt if bearer == BearerSupport::AlsoAsPassword => External::new(Source::Jwt, NO_ID),
             SourceName::Oidc | SourceName::Jwt => return Err(absent()),
         };
@@ -211,7 +235,10 @@ impl Linker<'_> {
             || options.role_allows(Principal::Account(jid, SiteId::PRIMARY), Scope::Read, Target::Cluster)
             || options.administered_by(jid).iter().any(|other| other.name != domain);
         if has_outside_role && options.domain(domain).is_some_and(|domain| domain.is_stored) {
-            return Err(refusal(jid, "the account has a role outside its hosted domain, so it must stay local"));
+            return Err(refusal(
+                jid,
+                "the account has a role outside its hosted domain, so it must stay local",
+            ));
         }
         if user.is_unclaimed() || (user.source == Source::Jwt && new.subject.is_none()) {
             return Err(refusal(jid, "the account has a role, so it needs the user's subject"));

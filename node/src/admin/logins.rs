@@ -42,26 +42,27 @@ pub(crate) async fn of_account(system: &System, account: &BareJid) -> Logins {
 
 /// The last known login of each account, in seconds since 1970. A login writes nothing, so the store knows only ended sessions.
 pub(crate) async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
-let (storage, request) = (&*system.storage(), rpc::LastLogins(accounts.to_vec()));
-let stored = accounts.iter().map(|account| async move {
-let logout = FEATURES.with(Codec::<LastLogout>::JSON).get(account, LastLogout::NAME).read(storage).await;
-Some(logout.ok()??.login_seconds())
-});
-let (mut times, nodes) = join(join_all(stored), query_all(system, &request)).await;
-for answer in nodes.into_values().flatten() {
-times.iter_mut().zip(answer).for_each(|(time, other)| *time = other.max(*time));
-}
-times
+    let (storage, request) = (&*system.storage(), rpc::LastLogins(accounts.to_vec()));
+    let stored = accounts.iter().map(|account| async move {
+        let logout =
+            FEATURES.with(Codec::<LastLogout>::JSON).get(account, LastLogout::NAME).read(storage).await;
+        Some(logout.ok()??.login_seconds())
+    });
+    let (mut times, nodes) = join(join_all(stored), query_all(system, &request)).await;
+    for answer in nodes.into_values().flatten() {
+        times.iter_mut().zip(answer).for_each(|(time, other)| *time = other.max(*time));
+    }
+    times
 }
 
 /// The part of [`last`] that this node knows from its history and its sessions.
 pub(super) async fn last_on_node(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
-let online = system.sessions_of(accounts.iter()).await;
-let last = |account: &String| {
-let successes = system.logins().of(account).into_iter().filter(|record| record.failure.is_none());
-successes.map(|record| record.at / 1_000).chain(online.get(account).and_then(|it| it.since)).max()
-};
-accounts.iter().map(last).collect()
+    let online = system.sessions_of(accounts.iter()).await;
+    let last = |account: &String| {
+        let successes = system.logins().of(account).into_iter().filter(|record| record.failure.is_none());
+        successes.map(|record| record.at / 1_000).chain(online.get(account).and_then(|it| it.since)).max()
+    };
+    accounts.iter().map(last).collect()
 }
 
 /// A member of a cluster has no file, because other nodes can remove accounts while it is stopped.

@@ -55,12 +55,12 @@ pub enum UserError {
     )]
     ReadOnly(BareJid),
     /// The source of the account, present or requested, does not permit the change.
-#[error("{0}: {1}")]
-Source(BareJid, &'static str),
-/// The source of the account does not answer.
-#[error("{0}")]
-SourceUnavailable(String),
-/// The domain cannot have another account.
+    #[error("{0}: {1}")]
+    Source(BareJid, &'static str),
+    /// The source of the account does not answer.
+    #[error("{0}")]
+    SourceUnavailable(String),
+    /// The domain cannot have another account.
     #[error("{0} cannot be created: {1}")]
     Quota(BareJid, String),
     /// The account exists already.
@@ -266,8 +266,11 @@ impl Users {
                 Err(UserError::taken(self.host.options(), jid))
             }
             Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
-            Err(AccountError::DisabledBySource) => Err(UserError::Source(jid, "the user is disabled or removed in the system that manages the account; enable the user there")),
-Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
+            Err(AccountError::DisabledBySource) => Err(UserError::Source(
+                jid,
+                "the user is disabled or removed in the system that manages the account; enable the user there",
+            )),
+            Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
             Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),
             Err(AccountError::Store(error)) => Err(error.into()),
             Err(error) => Err(UserError::Unavailable(jid, error)),

@@ -104,7 +104,10 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
         call: "GET /accounts", list: "accounts", piped: "{jid}", offline: Some(user::list);
     /// Show an account with its clients and devices
     "user show JID" ["juliet@example.org"] call: "GET /accounts/{jid}";
-    "user add" ["juliet@example.org", "bot@example.org --password-file bot.txt"] uses: "POST /accounts";
+    "user add" ["juliet@example.org", "bot@example.org --password-file bot.txt", "romeo@example.org --source ldap"]
+        uses: "POST /accounts";
+    "user link" ["--to ldap --all --dry-run", "--to oidc --file subjects.txt", "--to local juliet@example.org"]
+        uses: "POST /accounts/link";
     /// Create an invitation link for one new user, like `muster invitation add`
     "user invite" [""]
         call: "POST /invitations", rename: "groups=group", defaults: "days=7", offline: Some(user::invite),

@@ -51,19 +51,31 @@ struct ListedAccount {
 impl Link {
     pub(super) fn run(&self) -> Result<(), Failure> {
         // A command of root gives up its rights when it finds the node.
-let listed = self.list.as_deref().map(read_entries).transpose()?;
-let node = Remote::must_find(&self.file)?; let entries = match listed { Some(entries) => entries,
+        let listed = self.list.as_deref().map(read_entries).transpose()?;
+        let node = Remote::must_find(&self.file)?;
+        let entries = match listed {
+            Some(entries) => entries,
             None if self.all => self.all_entries(&node)?,
-            None if self.subject.is_some() && self.jid.len() > 1 => return Err(to_failure("--subject is for one account; use --file for several")),
-            None => self.jid.iter().map(|jid| LinkEntry { jid: jid.clone(), subject: self.subject.clone() }).collect(),
+            None if self.subject.is_some() && self.jid.len() > 1 => {
+                return Err(to_failure("--subject is for one account; use --file for several"));
+            }
+            None => self
+                .jid
+                .iter()
+                .map(|jid| LinkEntry { jid: jid.clone(), subject: self.subject.clone() })
+                .collect(),
         };
         let Self { to: source, dry_run, by_name, .. } = *self;
         if !dry_run && !entries.is_empty() {
-            output::confirm(&format!("Link {} account(s)? Their sessions end, and their present passwords stop working.", entries.len()))?;
+            output::confirm(&format!(
+                "Link {} account(s)? Their sessions end, and their present passwords stop working.",
+                entries.len()
+            ))?;
         }
         let mut report = LinkReport::default();
         let sent = entries.chunks(ACCOUNTS_MAX).try_for_each(|some| {
-            let request = LinkRequest { source, accounts: some.to_vec(), dry_run, with_roles: !self.all, by_name };
+            let request =
+                LinkRequest { source, accounts: some.to_vec(), dry_run, with_roles: !self.all, by_name };
             let answer = node.post("/accounts/link", &request)?.into_result()?;
             let part: LinkReport = serde_json::from_value(answer).map_err(to_failure)?;
             report.accounts.extend(part.accounts);
@@ -73,7 +85,9 @@ let node = Remote::must_find(&self.file)?; let entries = match listed { Some(ent
         output::print(&report, || self.print(&report));
         match report.failed {
             0 => sent,
-            count => sent.and(Err(to_failure(format!("{count} of {} accounts cannot be linked", entries.len())))),
+            count => {
+                sent.and(Err(to_failure(format!("{count} of {} accounts cannot be linked", entries.len()))))
+            }
         }
     }
 
@@ -113,10 +127,16 @@ let node = Remote::must_find(&self.file)?; let entries = match listed { Some(ent
 }
 
 fn read_entries(path: &Path) -> Result<Vec<LinkEntry>, Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))?;
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))?;
     let entry = |line: &str| match line.split_once([' ', '\t']) {
         Some((jid, subject)) => LinkEntry { jid: jid.into(), subject: Some(subject.trim().into()) },
         None => LinkEntry { jid: line.into(), subject: None },
     };
-    Ok(text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).map(entry).collect())
+    Ok(text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(entry)
+        .collect())
 }

@@ -14,10 +14,10 @@ use super::password::PasswordSource;
 use super::remote::Remote;
 use super::{ConfigFile, Failure, to_failure};
 use crate::admin::invitations::{self, NewInvitation};
+use crate::admin::link::SourceName;
 use crate::admin::password_links::{self, OPERATOR};
 use crate::admin::users::{self, UserError, Users};
 use crate::config::Config;
-use crate::http::api::NewAccount;
 use crate::runtime::file_store;
 
 #[derive(Subcommand)]
@@ -29,11 +29,19 @@ pub(super) enum Command {
         /// The home site of the account; by default the site of this node
         #[arg(long, value_name = "NAME")]
         site: Option<String>,
+        /// The system that checks the user's logins; only a local account has a password
+        #[arg(long, default_value = "local")]
+        source: SourceName,
+        /// The claim sub of the user's tokens; by default the first login sets it
+        #[arg(long, requires = "source")]
+        subject: Option<String>,
         #[command(flatten)]
         password: PasswordSource,
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Give accounts another source, such as the directory; they keep their data
+    Link(super::link::Link),
     /// Add many accounts, or set their passwords. Each line has address, space, password (or SCRAM keys, RFC 5803)
     Import {
         /// The file; - reads standard input
@@ -47,19 +55,29 @@ pub(super) enum Command {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Add { jid, site, password, file } => add(&file.load()?, &jid, password.read()?, site),
+        Command::Add { jid, site, source, subject, password, file } => {
+            let config = file.load()?;
+            let password = (source == SourceName::Local).then(|| password.read()).transpose()?;
+            add(
+                &config,
+                &json!({ "jid": jid, "password": password, "source": source, "subject": subject, "site": site }),
+            )
+        }
+        Command::Link(link) => link.run(),
         Command::Mechanisms(options) => super::import::mechanisms(&options),
         Command::Import { accounts, file } => import(&file.load()?, &accounts),
     }
 }
 
-fn add(config: &Config, jid: &str, password: String, site: Option<String>) -> Result<(), Failure> {
-    match Remote::find(config)? {
-        Some(node) => {
-            drop(node.post("/accounts", &NewAccount { jid: jid.to_owned(), password, site })?.into_result()?)
+fn add(config: &Config, account: &Value) -> Result<(), Failure> {
+    let jid = text(&account["jid"]);
+    match (Remote::find(config)?, account["password"].as_str()) {
+        (Some(node), _) => drop(node.post("/accounts", account)?.into_result()?),
+        (None, Some(password)) if account["site"].is_null() => {
+            drop(with_users(config, async |users| users.add(&jid, password).await)?)
         }
-        None if site.is_some() => return Err(to_failure("--site needs a running node")),
-        None => drop(with_users(config, async |users| users.add(jid, &password).await)?),
+        (None, None) => return Err(to_failure("--source needs a running node")),
+        (None, _) => return Err(to_failure("--site needs a running node")),
     }
     output::print(&json!({ "jid": jid }), || say!("{jid}: added"));
     Ok(())

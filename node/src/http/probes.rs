@@ -59,10 +59,13 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<(IpAddr, AbortHandle)> = VecDeque::new();
     let outage = muster_metrics::Outage::of("listener", "probes");
-loop {
+    loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
-            Ok((socket, peer)) => { if let Some(seconds) = outage.ends() { tracing::info!(seconds, "health probes are accepted again"); }
+            Ok((socket, peer)) => {
+                if let Some(seconds) = outage.ends() {
+                    tracing::info!(seconds, "health probes are accepted again");
+                }
                 oldest_first.retain(|(_, connection)| !connection.is_finished());
                 if oldest_first.len() >= CONNECTIONS_MAX {
                     evict(&mut oldest_first).inspect(AbortHandle::abort);
@@ -75,7 +78,9 @@ loop {
                 oldest_first.push_back((network(peer.ip()), connection));
             }
             Err(error) => {
-                if outage.begins() { tracing::warn!(%error, "health probes cannot be accepted"); }
+                if outage.begins() {
+                    tracing::warn!(%error, "health probes cannot be accepted");
+                }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }

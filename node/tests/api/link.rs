@@ -6,7 +6,7 @@ use super::Api;
 
 #[test]
 fn a_link_gives_no_source_and_no_tenant_more_rights() {
-    let api = Api::with("[admin]\nadmins = [\"root@shop.lit\"]\n");
+    let api = Api::with("[admin]\nadmins = [\"root@shop.lit\"]\n[[domain]]\nname = \"capulet.lit\"\n");
     let oidc = json!({ "issuer": "https://id.shop.lit", "client_id": "muster" });
     let domain = json!({ "name": "shop.lit", "admins": ["boss@shop.lit"], "accounts": { "oidc": oidc } });
     api.does("POST", "/domains", "/domains", domain);
@@ -40,6 +40,11 @@ fn a_link_gives_no_source_and_no_tenant_more_rights() {
     let row = |it: &Value| json!([it["source"], it["state"], it["last_login"].is_u64()]);
     assert_eq!(
         Value::from_iter(page["accounts"].as_array().unwrap().iter().map(row)),
-        json!([["oidc", "active", true], [null, "disabled", false], ["oidc", "pending", false], [null, "active", true]])
+        json!([
+            ["oidc", "active", true],
+            [null, "disabled", false],
+            ["oidc", "pending", false],
+            [null, "active", true]
+        ])
     );
 }

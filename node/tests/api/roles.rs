@@ -50,7 +50,7 @@ const CHANGES: [&str; 15] = [
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
     r#"POST /accounts/link {"source":"local","accounts":[{"jid":"{jid}"}]}"#,
-"DELETE /accounts/{jid}",
+    "DELETE /accounts/{jid}",
     "POST /accounts/{jid}/password-link",
     "DELETE /accounts/{jid}/archive",
     "DELETE /accounts/{jid}/totp",

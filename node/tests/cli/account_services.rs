@@ -239,9 +239,14 @@ fn an_administrator_is_linked_to_one_subject_and_an_account_precedes_its_first_l
     let server = Server::start(scene, "[domain.accounts.jwt]\nsecret_file = \"secret\"\n");
     let says = |command: &str| server.scene.says(&Vec::from_iter(command.split(' ')), "");
     assert!(says("user link --to jwt --all").contains("skipped"));
-    says(&format!("user link --to jwt --file {}", server.scene.file("list", "nurse@capulet.lit 7\n").display()));
+    says(&format!(
+        "user link --to jwt --file {}",
+        server.scene.file("list", "nurse@capulet.lit 7\n").display()
+    ));
     says("user add peter@capulet.lit --source jwt --subject 8");
-    for (user, subject, expected) in [("nurse", 8, "failure"), ("peter", 7, "failure"), ("nurse", 7, "success"), ("peter", 8, "success")] {
+    for (user, subject, expected) in
+        [("nurse", 8, "failure"), ("peter", 7, "failure"), ("nurse", 7, "success"), ("peter", 8, "success")]
+    {
         server.plain(user, &sign(&format!(r#""jid":"{user}","sub":{subject}"#), SECRET), "", expected);
     }
     server.plain("nurse", "well a day", "", "failure");

@@ -50,7 +50,7 @@ fn start_webhook() -> String {
 #[test]
 fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     let [a, b] = members(["node-a", "node-b"]);
-    let mut redis = Redis::temporary("appendonly yes\nappendfsync always").unwrap();
+    let mut redis = Redis::temporary("").unwrap();
     redis.start().unwrap();
     let romeo = slapd::user("romeo", "Romeo Montague", "rosaline");
     let slapd = Slapd::create(&a.folder.path().join("ldap"), Ports::free(1).unwrap(), &romeo).unwrap();
@@ -59,10 +59,15 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).unwrap();
     for scene in [&a, &b] {
         scene.edit("path = \"db\"", &format!("kind = \"redis\"\naddresses = [\"{}\"]", redis.address));
-        let webhook = format!("name = 'shop'\nurl = '{url}'\nsecret_file = {secret:?}\nevents = ['connected']\naddresses = ['*']");
+        let webhook = format!(
+            "name = 'shop'\nurl = '{url}'\nsecret_file = {secret:?}\nevents = ['connected']\naddresses = ['*']"
+        );
         scene.edit("lit\"\n", &format!("lit\"\n{}\n[[webhook]]\n{webhook}\n", slapd.table()));
     }
-    a.edit("[cluster]", &format!("[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n[cluster]"));
+    a.edit(
+        "[cluster]",
+        &format!("[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n[cluster]"),
+    );
     let log_in = || {
         let mut client = Client::connect(xmpp);
         client.features("to='capulet.lit'");
@@ -88,10 +93,12 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     a.await_line("WARN", "a node has failed");
     node.stop(Signal::TERM, Duration::from_secs(60)).unwrap();
 
-    let mut warnings = [&a, &b].map(|it| [it.log_lines("WARN", ""), it.log_lines("ERROR", "")].concat()).concat();
+    let mut warnings =
+        [&a, &b].map(|it| [it.log_lines("WARN", ""), it.log_lines("ERROR", "")].concat()).concat();
     // One of two nodes is no majority, and a slow machine can delay the renewal of a lease.
     warnings.retain(|line| !line.contains("lost contact with the majority"));
-    let expected = ["does not accept events", "directory has failed", "store is unavailable", "node has failed"];
+    let expected =
+        ["does not accept events", "directory has failed", "store is unavailable", "node has failed"];
     assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
     assert!(warnings.iter().zip(expected).all(|(line, text)| line.contains(text)), "{warnings:#?}");
     for end in ["events again", "answers again", "available again"] {

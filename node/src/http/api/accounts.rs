@@ -50,17 +50,17 @@ const TENANT_IMPORT_LINES_MAX: usize = 10_000;
 /// A new account.
 #[derive(Deserialize, ToSchema)]
 pub(super) struct NewAccount {
-/// The address.
-jid: String,
-/// The password of a local account, in clear text.
-password: Option<String>,
-/// The system that checks the user's logins. Default: `local`.
-#[serde(default)]
-source: SourceName,
-/// The claim `sub` that the user's tokens must have. By default the first login sets it.
-subject: Option<String>,
-/// The home site. Default: the site that is asked.
-site: Option<String>,
+    /// The address.
+    jid: String,
+    /// The password of a local account, in clear text.
+    password: Option<String>,
+    /// The system that checks the user's logins. Default: `local`.
+    #[serde(default)]
+    source: SourceName,
+    /// The claim `sub` that the user's tokens must have. By default the first login sets it.
+    subject: Option<String>,
+    /// The home site. Default: the site that is asked.
+    site: Option<String>,
 }
 
 /// The filter of a list of accounts.
@@ -106,13 +106,13 @@ struct ListedAccount {
     site: Option<String>,
     enabled: bool,
     /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
-#[schema(value_type = Option<String>)]
-source: Option<Source>,
-/// Whether the user can log in, or why not.
-state: AccountState,
-/// The last known login, in seconds since 1970.
-last_login: Option<u64>,
-/// The number of stored messages; only with `waiting`.
+    #[schema(value_type = Option<String>)]
+    source: Option<Source>,
+    /// Whether the user can log in, or why not.
+    state: AccountState,
+    /// The last known login, in seconds since 1970.
+    last_login: Option<u64>,
+    /// The number of stored messages; only with `waiting`.
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<u64>,
 }
@@ -120,17 +120,25 @@ last_login: Option<u64>,
 /// `pending`: the first user whom the source gives this name gets the account. `disabled`: by an administrator.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-enum AccountState { Active, Pending, Disabled, DisabledInSource, RemovedFromSource }
+enum AccountState {
+    Active,
+    Pending,
+    Disabled,
+    DisabledInSource,
+    RemovedFromSource,
+}
 
 impl AccountState {
-fn of(account: &Credentials) -> Self {
-match &account.external {
-Some(user) if user.state == ExternalState::Disabled => Self::DisabledInSource,
-Some(user) if user.state == ExternalState::Removed => Self::RemovedFromSource,
-_ if account.disabled => Self::Disabled,
-Some(user) if user.is_unclaimed() => Self::Pending,
-_ => Self::Active,
-}}}
+    fn of(account: &Credentials) -> Self {
+        match &account.external {
+            Some(user) if user.state == ExternalState::Disabled => Self::DisabledInSource,
+            Some(user) if user.state == ExternalState::Removed => Self::RemovedFromSource,
+            _ if account.disabled => Self::Disabled,
+            Some(user) if user.is_unclaimed() => Self::Pending,
+            _ => Self::Active,
+        }
+    }
+}
 
 /// The address of a new account or room.
 #[derive(Serialize, ToSchema)]
@@ -153,10 +161,10 @@ pub(super) struct Account {
     enabled: bool,
     /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
     source: Option<String>,
-/// Whether the user can log in, or why not.
-state: AccountState,
-/// The last known login, in seconds since 1970.
-last_login: Option<u64>,
+    /// Whether the user can log in, or why not.
+    state: AccountState,
+    /// The last known login, in seconds since 1970.
+    last_login: Option<u64>,
     contacts: u64,
     /// The number of stored messages that wait for the account.
     waiting: u64,
@@ -239,20 +247,21 @@ pub(super) async fn list(
     };
     let (found, next) = read_page(&system, query, &cursor, domain.select(caller.domains())).await?;
     let listed = async |(jid, last_login): (String, Option<u64>)| {
-let account = match BareJid::stored(&jid) {
-Ok(address) => system.providers().uncached(&address).await?.unwrap_or_default(),
-Err(_) => Credentials::default(),
-};
-let messages = match filter.waiting {
-Some(_) => Some(OFFLINE.count(&jid).read(&*system.storage()).await?),
-None => None,
-};
-let (site, enabled, state) = (own_name(system.options()), !account.disabled, AccountState::of(&account));
-let source = account.external.map(|user| user.source);
-Ok::<_, ApiError>(ListedAccount { jid, site, enabled, source, state, last_login, messages })
-};
-let last_logins = logins::last(&system, &found).await;
-let accounts = try_join_all(found.into_iter().zip(last_logins).map(&listed)).await?.into_iter();
+        let account = match BareJid::stored(&jid) {
+            Ok(address) => system.providers().uncached(&address).await?.unwrap_or_default(),
+            Err(_) => Credentials::default(),
+        };
+        let messages = match filter.waiting {
+            Some(_) => Some(OFFLINE.count(&jid).read(&*system.storage()).await?),
+            None => None,
+        };
+        let (site, enabled, state) =
+            (own_name(system.options()), !account.disabled, AccountState::of(&account));
+        let source = account.external.map(|user| user.source);
+        Ok::<_, ApiError>(ListedAccount { jid, site, enabled, source, state, last_login, messages })
+    };
+    let last_logins = logins::last(&system, &found).await;
+    let accounts = try_join_all(found.into_iter().zip(last_logins).map(&listed)).await?.into_iter();
     // An entry can be older than the last message that was fetched or removed.
     let accounts = accounts.filter(|account| account.messages != Some(0)).collect();
     Ok(Json(AccountPage { accounts, next, unanswered_sites: vec![] }))
@@ -266,15 +275,17 @@ pub(super) async fn create(
     caller.authorize_new(&account.jid)?;
     account.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
     let (NewAccount { jid, password, source, subject, .. }, (_, users)) = (account.0, users(&shared)?);
-let jid = match (source == SourceName::Local, password) {
-(true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
-(false, None) => {
-caller.record_change(json!({ "source": source, "subject": subject }).to_string());
-let request = &LinkRequest { source, ..LinkRequest::default() };
-Linker { users: &users, principal: caller.principal(), request }.create(&LinkEntry { jid, subject }).await?
-}
-_ => return Err(ApiError::bad_request("give either a password, or a source other than local")),
-};
+    let jid = match (source == SourceName::Local, password) {
+        (true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
+        (false, None) => {
+            caller.record_change(json!({ "source": source, "subject": subject }).to_string());
+            let request = &LinkRequest { source, ..LinkRequest::default() };
+            Linker { users: &users, principal: caller.principal(), request }
+                .create(&LinkEntry { jid, subject })
+                .await?
+        }
+        _ => return Err(ApiError::bad_request("give either a password, or a source other than local")),
+    };
     Ok(WithStatus(Address { jid: jid.to_string() }))
 }
 
@@ -348,10 +359,10 @@ pub(super) async fn show(
     account["jid"] = jid.as_str().into();
     account["site"] = own_name(system.options()).into();
     let found = system.providers().uncached(&jid).await?.unwrap_or_default();
-account["enabled"] = (!found.disabled).into();
-account["state"] = json!(AccountState::of(&found));
-account["source"] = json!(found.external.map(|external| external.source));
-account["last_login"] = logins::last(&system, &[jid.to_string()]).await.pop().flatten().into();
+    account["enabled"] = (!found.disabled).into();
+    account["state"] = json!(AccountState::of(&found));
+    account["source"] = json!(found.external.map(|external| external.source));
+    account["last_login"] = logins::last(&system, &[jid.to_string()]).await.pop().flatten().into();
     if details.archive.unwrap_or(true) {
         account["archived"] = ARCHIVE.count(&jid).read(&*system.storage()).await?.into();
     }
@@ -384,16 +395,17 @@ fn name_nodes(system: &System, clients: &mut Value) {
     }
 }
 
-pub(super) async fn change( caller: ReqData<Caller>,
+pub(super) async fn change(
+    caller: ReqData<Caller>,
     shared: Data<Shared>,
     jid: Path<String>,
     change: Json<AccountChange>,
 ) -> ApiResult {
     let (_, users) = users(&shared)?;
     let state = change.enabled.map(|enabled| if enabled { "enable" } else { "disable" });
-let parts = [change.password.as_ref().map(|_| "set password"), state];
-caller.record_change(Vec::from_iter(parts.into_iter().flatten()).join(", "));
-if let Some(password) = &change.password {
+    let parts = [change.password.as_ref().map(|_| "set password"), state];
+    caller.record_change(Vec::from_iter(parts.into_iter().flatten()).join(", "));
+    if let Some(password) = &change.password {
         users.set_password(&jid, password).await?;
     }
     if let Some(enabled) = change.enabled {

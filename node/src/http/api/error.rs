@@ -82,11 +82,14 @@ impl From<UserError> for ApiError {
                 StatusCode::BAD_REQUEST
             }
             UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => StatusCode::CONFLICT,
-            UserError::Source(..) | UserError::Elsewhere(..) | UserError::Quota(..) | UserError::ClosedGroup(_) => {
-                StatusCode::CONFLICT
-            }
+            UserError::Source(..)
+            | UserError::Elsewhere(..)
+            | UserError::Quota(..)
+            | UserError::ClosedGroup(_) => StatusCode::CONFLICT,
             UserError::Unknown(_) | UserError::UnknownGroup(_) => StatusCode::NOT_FOUND,
-            UserError::Store(_) | UserError::SourceUnavailable(_) | UserError::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
+            UserError::Store(_) | UserError::SourceUnavailable(_) | UserError::Unavailable(..) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
         };
         Self::new(status, error.to_string())
     }

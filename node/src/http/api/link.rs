@@ -18,7 +18,9 @@ use super::ApiResult;
 use super::accounts::users;
 use super::caller::Caller;
 use super::error::{ApiError, malformed};
-use crate::admin::link::{ACCOUNTS_MAX, LinkEntry, LinkReport, LinkRequest, LinkResult, LinkedAccount, Linker};
+use crate::admin::link::{
+    ACCOUNTS_MAX, LinkEntry, LinkReport, LinkRequest, LinkResult, LinkedAccount, Linker,
+};
 use crate::admin::site_calls::other_home;
 use crate::admin::users::{UserError, Users};
 use crate::http::forwarding::{self, calling_site, is_forwarded};
@@ -28,7 +30,12 @@ use crate::http::state::Shared;
 /// The accounts that change at the same time. Their queries share the connections of logins.
 const CONCURRENCY: usize = 4;
 
-pub(super) async fn link(http: HttpRequest, caller: ReqData<Caller>, shared: Data<Shared>, Json(mut request): Json<LinkRequest>) -> ApiResult<LinkReport> {
+pub(super) async fn link(
+    http: HttpRequest,
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    Json(mut request): Json<LinkRequest>,
+) -> ApiResult<LinkReport> {
     if request.accounts.len() > ACCOUNTS_MAX {
         return Err(ApiError::bad_request(format!("a request may have {ACCOUNTS_MAX} accounts; divide it")));
     }
@@ -53,7 +60,8 @@ pub(super) async fn link(http: HttpRequest, caller: ReqData<Caller>, shared: Dat
         };
         results.unwrap_or_else(|error| part.accounts.iter().map(|entry| failure(entry, &error)).collect())
     };
-    let mut accounts: Vec<_> = join_all(by_home.into_iter().map(&at_home)).await.into_iter().flatten().collect();
+    let mut accounts: Vec<_> =
+        join_all(by_home.into_iter().map(&at_home)).await.into_iter().flatten().collect();
     accounts.sort_by(|a, b| a.jid.cmp(&b.jid));
     let failed = accounts.iter().filter(|account| account.result == LinkResult::Failed).count();
     Ok(Json(LinkReport { accounts, failed }))
@@ -70,15 +78,32 @@ fn binding(account: &Credentials) -> String {
     format!("{source} {} {}", user.id, subject.unwrap_or_default()).trim_end().to_owned()
 }
 
-async fn link_here(users: &Users, http: &HttpRequest, caller: &Caller, request: &LinkRequest) -> Vec<LinkedAccount> {
+async fn link_here(
+    users: &Users,
+    http: &HttpRequest,
+    caller: &Caller,
+    request: &LinkRequest,
+) -> Vec<LinkedAccount> {
     let linker = &Linker { users, principal: caller.principal(), request };
     let results = stream::iter(&request.accounts).map(|entry| async move {
         let audit = |old: &Credentials, new: &Credentials, confirmed: bool| {
             let (who, account, from, to) = (caller.name(), &entry.jid, binding(old), binding(new));
-            audit!(users.host.options(), calling_site(http), caller.credential_name(), who, account, from, to, confirmed, "change of an account's source");
+            audit!(
+                users.host.options(),
+                calling_site(http),
+                caller.credential_name(),
+                who,
+                account,
+                from,
+                to,
+                confirmed,
+                "change of an account's source"
+            );
         };
         match linker.link(entry, audit).await {
-            Ok((result, note)) => LinkedAccount { jid: entry.jid.clone(), result, note: note.map(Into::into) },
+            Ok((result, note)) => {
+                LinkedAccount { jid: entry.jid.clone(), result, note: note.map(Into::into) }
+            }
             Err(UserError::Source(_, why)) => failure(entry, why),
             Err(error) => failure(entry, error),
         }
@@ -86,7 +111,13 @@ async fn link_here(users: &Users, http: &HttpRequest, caller: &Caller, request: 
     results.buffer_unordered(CONCURRENCY).collect().await
 }
 
-async fn link_at(system: &System, site: SiteId, http: &HttpRequest, caller: &Caller, request: &LinkRequest) -> Result<Vec<LinkedAccount>, ApiError> {
+async fn link_at(
+    system: &System,
+    site: SiteId,
+    http: &HttpRequest,
+    caller: &Caller,
+    request: &LinkRequest,
+) -> Result<Vec<LinkedAccount>, ApiError> {
     if is_forwarded(http) {
         return Err(ApiError::unavailable("the account has just changed its home; please try again"));
     }

@@ -33,7 +33,10 @@ fn a_linked_account_keeps_its_data_and_loses_its_old_access() {
     assert!(says("directory sync").contains("3 with access"));
     let answer = company.plain("nurse", "impostor", &request_token()).1;
     for contacts in [roster("impostor"), says("archive export nurse@capulet.lit")] {
-        assert!(contacts.contains("peter@verona.lit") && contacts.contains("juliet@capulet.lit"), "{contacts}");
+        assert!(
+            contacts.contains("peter@verona.lit") && contacts.contains("juliet@capulet.lit"),
+            "{contacts}"
+        );
         assert!(!contacts.contains("nonce") && !contacts.contains("\\n"), "{contacts}");
     }
 

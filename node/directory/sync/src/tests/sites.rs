@@ -127,7 +127,8 @@ fn an_account_that_becomes_local_at_another_site_leaves_the_groups_of_the_direct
     let mut offices = Offices::new();
     offices.settle();
     let (old, romeo) = (offices.sites[MANTUA].account("romeo").unwrap(), address("romeo"));
-    finish(mirror::set_source(&offices.sites[MANTUA].world.host(), &romeo, &old, &Default::default())).unwrap();
+    finish(mirror::set_source(&offices.sites[MANTUA].world.host(), &romeo, &old, &Default::default()))
+        .unwrap();
     offices.pass(MANTUA);
     offices.sites[VERONA].synchroniser.request_full_pass();
     offices.settle();

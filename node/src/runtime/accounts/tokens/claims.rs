@@ -12,7 +12,6 @@ use crate::runtime::accounts::SUBJECT_BYTES_MAX;
 /// The scope that permits a chat session (XEP-0493 §4).
 const CLIENT_SCOPE: &str = "xmpp:client:normal";
 
-
 /// The claims of a token, of an introspection response (RFC 7662) or of a UserInfo response.
 #[derive(Deserialize)]
 pub(super) struct Claims(pub(super) Map<String, Value>);
