@@ -26,6 +26,7 @@ macro_rules! pages {
 const PAGES: &[Page] = pages![
     Start "readme" "About Muster" "README.md",
     Start "try" "Try Muster" "docs/try.md",
+    Start "concepts" "Concepts" "docs/concepts.md",
     Start "configuration" "Configuration" "docs/configuration.md",
     Start "web" "Web chat" "docs/web.md",
 
@@ -43,6 +44,7 @@ const PAGES: &[Page] = pages![
     Deploy "files" "File uploads" "docs/files.md",
     Deploy "federation" "Federation" "docs/federation.md",
     Deploy "push" "Push notifications" "docs/push.md",
+    Deploy "calls" "Audio and video calls" "docs/calls.md",
     Deploy "components" "Gateways and bots" "docs/components.md",
 
     Operate "operations" "Operations" "docs/operations.md",
@@ -55,9 +57,11 @@ const PAGES: &[Page] = pages![
     Operate "single-sign-on" "Single sign-on and device passwords" "docs/single-sign-on.md",
     Operate "account-services" "Your own login service" "docs/account-services.md",
     Operate "domains" "Hosted domains" "docs/domains.md",
+    Operate "rooms" "Rooms" "docs/rooms.md",
     Operate "groups" "Shared groups" "docs/groups.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",
+    Operate "privacy" "Personal data" "docs/privacy.md",
     Operate "backup" "Backup, restore and export" "docs/backup.md",
     Operate "secrets" "Secrets" "docs/secrets.md",
     Operate "security" "Security" "docs/security.md",
