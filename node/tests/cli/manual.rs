@@ -1,4 +1,4 @@
-//! The manual as a node serves it: the sidebar has all documents, and no link is broken.
+//! The manual as a node serves it: the sidebar has all documents, no link is broken, and the search finds the right page.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,25 @@ fn documents(directory: &str) -> Vec<String> {
     paths.filter(|path| path.ends_with(".md")).collect()
 }
 
+/// The queries of `searches.txt` whose first result is on another page.
+fn failed_searches(get: impl Fn(&str) -> String) -> Vec<String> {
+    let mut faults = Vec::new();
+    for line in include_str!("searches.txt").lines().skip(1) {
+        let (page, queries) = line.split_once(": ").unwrap();
+        for query in queries.split("; ") {
+            let html = get(&format!("/manual?q={}", query.replace(' ', "+")));
+            let results = html.split_once("<ol class=\"results\">").unwrap().1;
+            let first = results.split('"').nth(1).unwrap_or("nothing");
+            if !first.starts_with(&format!("/manual/{page}#")) {
+                faults.push(format!("the search for \"{query}\" finds {first}, and not {page}"));
+            }
+        }
+    }
+    faults
+}
+
 #[test]
-fn every_document_is_in_the_sidebar_and_every_link_has_its_target() {
+fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
     embedded::ASSETS.install();
     let scene = Scene::new("");
     let running = Node::start(scene.config()).unwrap();
@@ -40,11 +57,11 @@ fn every_document_is_in_the_sidebar_and_every_link_has_its_target() {
     assert_eq!(served.len(), pages.len(), "two pages have one name");
     let (search, attack) = ("/manual?q=drain_seconds_max", "/manual?q=%22%3E%3Cscript%3E");
     served.extend(["/manual", search, attack].map(get));
+    let mut faults = failed_searches(|path| get(path).1);
     running.stop().unwrap();
     assert!(served[search].contains("href=\"/manual/settings#node\""));
     assert!(!served[attack].contains("<script"));
 
-    let mut faults = Vec::new();
     let sidebar = served["/manual/readme"].split("<nav").nth(1).unwrap().split("</nav>").next().unwrap();
     for file in documents("docs") {
         let page = pages.iter().find(|page| page.file == file);

@@ -14,6 +14,7 @@ use super::page::{POLICY, escaped, html};
 use super::static_file;
 use crate::http::assets::{Assets, Part};
 use render::Rendered;
+use search::Index;
 
 const STYLE: &str = include_str!("manual.css");
 
@@ -35,6 +36,15 @@ fn pages() -> &'static [Rendered] {
     PAGES.get_or_init(|| pages.iter().map(|page| Rendered::new(page, pages)).collect())
 }
 
+/// The results of a search. The first search builds the index.
+fn results(query: &str) -> String {
+    static INDEX: OnceLock<Index<'static>> = OnceLock::new();
+    match pages() {
+        [] => Index::new(&[]).results(query),
+        pages => INDEX.get_or_init(|| Index::new(pages)).results(query),
+    }
+}
+
 /// The table of contents, or the results of a search.
 pub(super) async fn contents(query: Query<SearchQuery>) -> HttpResponse {
     let query: String = query.q.trim().chars().take(search::QUERY_CHARS_MAX).collect();
@@ -42,7 +52,7 @@ pub(super) async fn contents(query: Query<SearchQuery>) -> HttpResponse {
         let body = format!("<h1>Manual</h1>\n<div class=\"parts\">\n{}</div>\n", links(None));
         return layout("Contents", None, "", &body);
     }
-    layout("Search", None, &query, &search::results(pages(), &query))
+    layout("Search", None, &query, &results(&query))
 }
 
 /// The content of a picture that is built in.

@@ -22,6 +22,8 @@ pub(super) struct Section {
     /// Whether the heading has the second level.
     pub(super) is_main: bool,
     pub(super) text: String,
+    /// Further words for the search, from a comment `<!-- search: … -->`.
+    pub(super) keywords: String,
 }
 
 impl Rendered {
@@ -93,6 +95,7 @@ fn sections(events: &[Event<'_>]) -> Vec<Section> {
             Event::End(TagEnd::Heading(_)) => in_heading = false,
             Event::Text(text) | Event::Code(text) if in_heading => section.title.push_str(text),
             Event::Text(text) | Event::Code(text) => section.text.push_str(text),
+            Event::Html(html) => section.keywords.extend(html.strip_prefix("<!-- search:")),
             Event::End(TagEnd::TableCell) => section.text.push_str(" · "),
             Event::SoftBreak | Event::End(TagEnd::Paragraph | TagEnd::Item) => section.text.push(' '),
             _ => {}
