@@ -212,6 +212,7 @@ test-units: needs web needs-ldap needs-redis needs-postgres
 
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
+	$(call need,command -v curl && command -v jq && command -v openssl,curl jq openssl)
 	SEEDS=100 $(TEST) $(OPTIMISED) --test '*' --no-fail-fast
 	tests/system/certificates.py $(QUICK) first
 

@@ -5,11 +5,16 @@ use std::path::Path;
 use crate::{assert_none, root};
 
 const ARCHITECTURE_WORDS_MAX: usize = 2_500;
-const ALL_WORDS_MAX: usize = 89_000;
+/// The handwritten words of `docs/` and of the documents at the root.
+const ALL_WORDS_MAX: usize = 50_000;
+/// Tests write these pages from the code.
+const GENERATED: [&str; 3] = ["docs/api-reference.md", "docs/commands.md", "docs/metrics.md"];
 
-/// The words of a Markdown file, or of all such files below a directory, as `wc -w` counts them.
+/// The handwritten words of a Markdown file, or of all such files below a directory, as `wc -w` counts them.
 fn words(path: &Path) -> usize {
-    if path.is_dir() {
+    if GENERATED.iter().any(|page| path.ends_with(page)) {
+        0
+    } else if path.is_dir() {
         path.read_dir().unwrap().map(|entry| words(&entry.unwrap().path())).sum()
     } else if path.extension().is_some_and(|extension| extension == "md") {
         std::fs::read_to_string(path).unwrap().split_whitespace().count()
@@ -24,7 +29,7 @@ fn the_documents_are_short() {
     let all: usize =
         paths.filter(|path| path.is_file() || path.ends_with("docs")).map(|path| words(&path)).sum();
     let architecture = words(&root().join("ARCHITECTURE.md"));
-    println!("{architecture} words in ARCHITECTURE.md, {all} words in all documents");
+    println!("{architecture} words in ARCHITECTURE.md, {all} handwritten words in all documents");
     assert!(architecture <= ARCHITECTURE_WORDS_MAX, "move details to the top comments of their modules");
     assert!(all <= ALL_WORDS_MAX, "{all} words: delete repetition and records of development");
 }

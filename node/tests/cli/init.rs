@@ -8,7 +8,8 @@ use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 
 use super::*;
 
-const PORTS: [&str; 7] = ["https", "dashboard", "client", "client-tls", "server", "server-tls", "admin"];
+pub(super) const PORTS: [&str; 7] =
+    ["https", "dashboard", "client", "client-tls", "server", "server-tls", "admin"];
 
 fn init(directory: &Path, more: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));

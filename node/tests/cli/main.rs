@@ -10,6 +10,7 @@ mod directory;
 mod domains;
 #[path = "../../src/embedded.rs"]
 mod embedded;
+mod guides;
 mod init;
 mod join;
 mod log_levels;

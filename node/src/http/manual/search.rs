@@ -58,7 +58,8 @@ impl<'a> Index<'a> {
             pages.iter().flat_map(|page| page.sections.iter().map(move |section| (page, section))).collect();
         let mut weights: BTreeMap<String, BTreeMap<usize, f64>> = BTreeMap::new();
         for (at, (page, section)) in sections.iter().enumerate() {
-            let mut add = |term, weight: f64| *weights.entry(term).or_default().entry(at).or_default() += weight;
+            let mut add =
+                |term, weight: f64| *weights.entry(term).or_default().entry(at).or_default() += weight;
             for (it, weight) in [(*section, HEADING_WEIGHT), (&page.sections[0], PAGE_WEIGHT)] {
                 for term in terms(&it.title).chain(terms(&it.keywords)).collect::<BTreeSet<_>>() {
                     add(term, weight);
@@ -79,7 +80,8 @@ impl<'a> Index<'a> {
     pub(super) fn results(&self, query: &str) -> String {
         let phrase = query.to_ascii_lowercase();
         let (mut terms, mut unknown) = (BTreeSet::new(), Vec::new());
-        for word in words(&phrase).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX) {
+        for word in words(&phrase).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX)
+        {
             match self.nearest(&term(word)) {
                 Some(term) => terms.extend([term]),
                 None => unknown.push(word),
@@ -147,7 +149,8 @@ impl<'a> Index<'a> {
         });
         let mut scored: Vec<_> = scored.collect();
         scored.sort_by(|a, b| b.1.total_cmp(&a.1));
-        let good = scored.iter().take(RESULTS_MAX).filter(|(_, score)| *score >= scored[0].1 * SCORE_SHARE_MIN);
+        let good =
+            scored.iter().take(RESULTS_MAX).filter(|(_, score)| *score >= scored[0].1 * SCORE_SHARE_MIN);
         good.map(|(at, _)| *at).collect()
     }
 }
@@ -192,7 +195,11 @@ fn excerpt(text: &str, phrase: &str, terms: &BTreeSet<&str>) -> String {
 fn marked(text: &str, terms: &BTreeSet<&str>) -> String {
     let mark = |piece: &str| {
         let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
-        if has_term(word, terms) { format!("<mark>{word}</mark>{}", escaped(separator)) } else { escaped(piece) }
+        if has_term(word, terms) {
+            format!("<mark>{word}</mark>{}", escaped(separator))
+        } else {
+            escaped(piece)
+        }
     };
     text.split_inclusive(is_separator).map(mark).collect()
 }
