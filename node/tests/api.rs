@@ -20,6 +20,8 @@ mod password_links;
 mod push;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/settings.rs"]
+mod settings;
 #[path = "api/tasks.rs"]
 mod tasks;
 #[path = "api/tenants.rs"]

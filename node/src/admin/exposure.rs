@@ -1,6 +1,7 @@
 //! Lists the secrets that a removed node or site still knows, as instructions for the operator.
 
 use crate::runtime::domains::StoredDomains;
+use crate::runtime::settings::{Stored, TOKEN};
 
 /// The endings of the settings that name a file with a secret.
 const SECRET_SETTINGS: [&str; 5] = ["secret_file", "password_file", "tokens_file", "secret_key_file", ".key"];
@@ -34,7 +35,16 @@ pub(crate) fn of_site(domains: &StoredDomains) -> Vec<String> {
 fn secret_files(domains: &StoredDomains) -> impl Iterator<Item = (String, String)> {
     let is_secret =
         |key: &str| key != "auth.secret_file" && SECRET_SETTINGS.iter().any(|end| key.ends_with(end));
-    domains.config.written.files().into_iter().filter(move |(key, _)| is_secret(key))
+    let status = domains.settings.status();
+    // A node knows only the digests of tokens.
+    let is_public =
+        |key: &str| key.starts_with(TOKEN) || key.ends_with(".ca") || key.ends_with(".public_key");
+    let sealed = status
+        .document
+        .stored()
+        .filter(|(key, value)| matches!(value, Stored::Sealed(..)) && !is_public(key));
+    let sealed = Vec::from_iter(sealed.map(|(key, _)| (key.clone(), "muster config set".to_owned())));
+    domains.config.written.of_node().files().into_iter().filter(move |(key, _)| is_secret(key)).chain(sealed)
 }
 
 /// The server secret, and the secrets that it seals.
@@ -43,7 +53,7 @@ fn of_all_sites(domains: &StoredDomains) -> Vec<String> {
     let mut steps = vec![format!(
         "the server secret and all login tokens{place}: muster cluster rotate-secret --revoke-tokens"
     )];
-    if domains.config.options.roles.totp_required {
+    if domains.settings.options().roles.totp_required {
         steps.push(
             "the TOTP secret of each administrator whose account it had: muster user reset-totp".to_owned(),
         );

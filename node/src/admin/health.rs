@@ -131,6 +131,7 @@ pub(crate) fn of_node(
     domains: &StoredDomains,
 ) -> NodeHealth {
     let mut warnings = domains.problems();
+    warnings.extend(domains.settings.status().warnings());
     let tasks = system.tasks().status();
     for TaskStatus { name, failing_since, last_error, .. } in &tasks {
         if failing_since.is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0) {

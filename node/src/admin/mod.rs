@@ -2,6 +2,7 @@
 
 pub(crate) mod archives;
 pub(crate) mod backup;
+pub(crate) mod cluster_settings;
 pub(crate) mod directories;
 pub(crate) mod doctor;
 pub(crate) mod domains;

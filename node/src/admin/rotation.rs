@@ -20,6 +20,7 @@ use crate::config::{Config, ServerSecret};
 use crate::runtime::credentials::{Authority, Rotation, Step, Subject};
 use crate::runtime::data_dir::random_secret;
 use crate::runtime::domains::StoredDomains;
+use crate::runtime::settings::Editor;
 use crate::runtime::sites::credentials::SiteCredentials;
 use crate::runtime::{acme, secrets, setup};
 
@@ -199,6 +200,7 @@ async fn run_step(
 /// Seals each kind of sealed record with the secret in use. Returns the number of records that had another one.
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
+    outdated += Editor::new(&domains.config, &*system.storage()).reseal().await?;
     outdated += acme::reseal(system).await?;
     outdated += super::totp::sealing_key(system.options()).reseal_accounts(system, super::totp::TOTP).await?;
     outdated += SiteCredentials::reseal(system).await?;

@@ -66,6 +66,15 @@ requests! {
     "health": Health -> health::NodeHealth =
         |node| Ok(health::of_node(&node.system, &node.config, &node.certificates, &node.domains));
     "settings": Settings -> settings::NodeSettings = |node| Ok(settings::of_node(&node.config));
+    /// The node reads the settings of the cluster, and answers why it does not use some of them.
+    "read-settings": ReadSettings -> Vec<String> = |node| {
+        let is_read = node.domains.settings.refresher.refresh(None).await;
+        is_read.then(|| node.domains.settings.status().problems.clone()).ok_or_else(|| "the store has failed".into())
+    };
+    "setting-notes": SettingNotes -> Vec<String> = |node| {
+        let status = node.domains.settings.status();
+        Ok(status.warnings().chain(status.difference.clone()).collect())
+    };
     /// The time of the node, in seconds since 1970.
     "clock": Clock -> f64 = |_| Ok(doctor::reading());
     /// The node downloads a file through its own listener.

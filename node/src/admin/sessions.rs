@@ -134,13 +134,17 @@ pub(crate) enum Validity {
 /// Begins, checks and ends sessions.
 #[derive(Default)]
 pub(crate) struct SessionStore {
-    /// `admin.totp_required`. It ends the sessions that began without this setting.
-    pub(crate) totp_required: bool,
+    /// For `admin.totp_required`, which ends the sessions that began without it.
+    pub(crate) settings: Option<std::sync::Arc<crate::runtime::settings::StoredSettings>>,
     /// Sessions by id, each with the time of its last request.
     cache: Mutex<HashMap<String, (DashboardSession, Timestamp)>>,
 }
 
 impl SessionStore {
+    fn totp_required(&self) -> bool {
+        self.settings.as_ref().is_some_and(|settings| settings.options().roles.totp_required)
+    }
+
     /// Begins a session. The password was checked against `credentials`.
     /// While the store is unavailable, the session exists only in the cache.
     pub(crate) async fn begin(
@@ -154,7 +158,7 @@ impl SessionStore {
         let session = DashboardSession {
             expires,
             credentials: Some(token.fingerprint(credentials)),
-            totp_required: self.totp_required,
+            totp_required: self.totp_required(),
             branch: token.branch,
         };
         let (sessions, account) = (DASHBOARD_SESSIONS.with(Codec::<DashboardSession>::JSON), &token.account);
@@ -205,7 +209,7 @@ impl SessionStore {
             it.expires > now
                 && credentials.is_some()
                 && it.credentials == credentials
-                && (it.totp_required || !self.totp_required)
+                && (it.totp_required || !self.totp_required())
                 && (it.branch.is_none() || it.branch == token.branch)
         };
         let Some(session) = session.filter(is_valid) else {

@@ -1,4 +1,4 @@
-//! The settings of all nodes with their sources, side by side.
+//! The own keys of all nodes with their sources, side by side.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,20 +10,9 @@ use utoipa::ToSchema;
 use crate::config::{Config, Setting, Source};
 
 /// Sections that should be the same at all nodes.
-const SHARED_SECTIONS: [&str; 9] = [
-    "acme.enabled",
-    "acme.directory_url",
-    "admin.admins",
-    "admin.viewers",
-    "archive.",
-    "component.",
-    "domain.",
-    "limits.",
-    "rooms.",
-];
+const SHARED_SECTIONS: [&str; 4] = ["acme.enabled", "acme.directory_url", "archive.", "domain."];
 /// Keys in these sections that can differ between machines.
-const PER_NODE_KEYS: [&str; 6] =
-    [".secret_file", ".certificate", ".key", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
+const PER_NODE_KEYS: [&str; 3] = [".certificate", ".key", ".web_url"];
 
 /// The answer of a node.
 #[derive(Serialize, Deserialize)]

@@ -88,6 +88,10 @@ fn write_backup(config: &Config, options: &Backup) -> Result<Summary, Failure> {
     let path = &options.path;
     let create = |output: &mut (dyn Write + Send)| {
         as_owner(config, || {
+            // The copy of a bucket needs the limits of uploads, and the components.
+            let has_bucket = config.upload.store == crate::config::Store::S3;
+            let config =
+                if has_bucket { super::settings::with_stored(&config) } else { Config::clone(&config) };
             let output = progress("written", None).wrap_write(output);
             let created = block_on(backup::create(config, !options.no_files, output))?;
             created.map_err(|error| to_failure(format!("the backup has failed: {error}")))
@@ -266,7 +270,7 @@ fn advice(config: &Config, summary: &Summary, secret: &SecretOutcome, choices: C
             path.display()
         )),
         SecretOutcome::Kept => lines.push(
-            "warning: the secret was not restored. Users log in with their passwords again, ACME orders new certificates, and hosted domains need their secrets again.".to_owned(),
+            "warning: the secret was not restored. Users log in with their passwords again, ACME orders new certificates, and settings and hosted domains need their secrets again.".to_owned(),
         ),
     }
     if !choices.files && summary.files > 0 {

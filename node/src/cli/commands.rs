@@ -196,6 +196,15 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "group add-member" ["sales juliet romeo"] uses: "POST /groups/{domain}/{id}/members";
     "group remove-member" ["sales romeo"] uses: "POST /groups/{domain}/{id}/members";
 
+    "config";
+    "config show" ["", "limits"] uses: "GET /settings";
+    "config set" ["upload.file_bytes_max=50MB limits.resume_seconds_max=10m", "domain.accounts.ldap.password_file=ldap.password"]
+        uses: "PATCH /settings";
+    "config unset" ["upload.file_bytes_max", "webhook.shop"];
+    "config apply" ["cluster.toml --dry-run", "cluster.toml"];
+    "config history" [""] uses: "GET /settings/revisions";
+    "config undo" ["", "7"] uses: "POST /settings/undo";
+
     /// Group chats, their settings and their members
     "room";
     /// List all persistent rooms, and the public rooms in use

@@ -85,6 +85,7 @@ fn with_warnings(node: &Remote, mut report: Report) -> Result<Report, Failure> {
 
 /// Runs the checks that need no node. `what` and `fix` explain why there is none.
 fn without_node(config: &Config, what: &str, fix: &str) -> Result<Report, Failure> {
+    let config = &super::settings::with_stored(config);
     let certificates = Certificates::load(config).map_err(StartError::from)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     let mut report = runtime.block_on(doctor::run(config, &certificates, &config.account_sources, None));

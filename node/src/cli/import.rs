@@ -142,6 +142,7 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     let (source, chunks) = start_reading(options, bar.clone())?;
     let chosen = options.report.as_deref().map(create_report).transpose()?;
     drop_privileges(&config)?;
+    let config = super::settings::with_stored(&config);
     bar.suspend(|| say!("{} {source}", if options.dry_run { "Dry run with" } else { "Importing" }));
     let path =
         options.report.clone().or((!options.dry_run).then(|| config.node.data.join("import-report.txt")));

@@ -32,6 +32,7 @@ mod password;
 mod remote;
 mod room;
 pub(crate) mod serve;
+mod settings;
 mod site;
 mod up;
 mod user;
@@ -87,6 +88,9 @@ enum Command {
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
     Check(ConfigFile),
+    /// The settings of the cluster: show, change and undo them without a restart
+    #[command(subcommand)]
+    Config(settings::Command),
     /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and directories, and say what to do
     Doctor(doctor::Doctor),
     #[command(subcommand)]
@@ -175,6 +179,7 @@ fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
         Command::Init(init) => init::run(&init),
         Command::Join(options) => join::run(&options),
         Command::Serve(file) => serve::serve(&file),
+        Command::Config(command) => settings::run(command),
         Command::Check(file) => serve::check(&file),
         Command::Doctor(options) => doctor::run(&options),
         Command::User(command) => user::run(command),

@@ -74,6 +74,19 @@ pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
         .map_err(|error| to_failure(format!("{error}. Run the command as the owner of {}.", data.display())))
 }
 
+/// Continues a command of root as the user that will run the node. Returns whether the user has changed.
+pub(super) fn become_service(config: &Config) -> Result<bool, Failure> {
+    let was_root = geteuid().is_root();
+    drop_privileges(config)?;
+    // Before the first start, the data directory need not belong to the service.
+    let is_new_service =
+        config.file.starts_with(super::init::SYSTEM_DIRECTORY) && !config.admin_token_file().exists();
+    if is_new_service && let Some(service) = FileOwner::of_service() {
+        service.take_ids().map_err(to_failure)?;
+    }
+    Ok(was_root && !geteuid().is_root())
+}
+
 /// Runs a function on a thread that has dropped its privileges. The calling thread keeps its own, for the output of the command.
 pub(super) fn as_owner<T: Send>(
     config: &Config,

@@ -149,11 +149,12 @@ pub(super) fn with_users<T>(
     config: &Config,
     work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
 ) -> Result<T, Failure> {
-    let iterations = config.auth.iterations;
     // The key of a bucket is not read here, so a node deletes the files in a bucket later.
     let in_directory = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
     let files = in_directory.map(|upload| file_store::deleter(config, upload));
     with_store(config, async |storage| {
+        let config = super::settings::combined(config, &*storage).await;
+        let iterations = config.auth.iterations;
         let host = AccountService::of_store(storage, config.options.clone(), files);
         work(Users { host, iterations }).await.map_err(to_failure)
     })

@@ -19,11 +19,10 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// The servers that clients are offered, if there are any.
+    /// The servers that clients are offered, if there are any. The secret is read later.
     pub(crate) fn servers(&self) -> Option<CallServers> {
         let servers: Vec<_> = self.servers.iter().filter_map(|uri| CallServer::parse(uri)).collect();
-        let secret = self.secret_file.as_ref().map(|_| Default::default());
-        (!servers.is_empty()).then_some(CallServers { servers, secret })
+        (!servers.is_empty()).then_some(CallServers { servers, secret: None })
     }
 }
 

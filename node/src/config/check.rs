@@ -214,12 +214,15 @@ fn certificate_and_key(
 ) {
     let mut missing = |name: &str, file: &Option<std::path::PathBuf>| {
         if wanted && file.is_none() {
-            let fix = "name a PEM file; docs/certificates.md explains files and [acme]";
+            let fix = "name PEM files in certificate and key; docs/certificates.md explains files and [acme]";
             errors.at(&format!("{section}.{name}"), "is needed by the listeners", fix);
         }
     };
-    missing("certificate", certificate);
-    missing("key", key);
+    if certificate.is_none() {
+        missing("certificate", certificate)
+    } else {
+        missing("key", key)
+    }
     let (Some(certificate), Some(key)) = (certificate, key) else { return };
     let chain = certificates(&format!("{section}.certificate"), certificate, errors);
     let key_path = format!("{section}.key");
@@ -433,8 +436,14 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
             let allows_zero = ["logins_per_second_max", "registrations_per_address_max"].contains(&&*key);
-            if value.as_u64() == Some(0) && !allows_zero {
+            if value.as_u64() == Some(0) && !allows_zero && key != "stanza_bytes_max" {
                 errors.at(&format!("limits.{key}"), "must not be 0", "leave it out for the default");
+            } else if key.contains("seconds") && value.as_u64() > Some(u32::MAX.into()) {
+                errors.at(
+                    &format!("limits.{key}"),
+                    "is too long for a timer",
+                    "leave it out for the default",
+                );
             }
         }
     }

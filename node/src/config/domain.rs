@@ -114,6 +114,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
         for (name, _) in domain.hosts() {
             if let Some(other) = names.insert(name.to_owned(), index) {
                 errors.at(&path, format!("{name} is also in entry {other}"), "name each domain once");
+                break;
             }
         }
         domains.push(domain);
@@ -139,7 +140,11 @@ pub(super) fn check_one(
             if given.is_empty() && key != "name" { format!("{key}.{}", domain.name) } else { given.clone() };
         // Parsing normalises the name for comparisons (RFC 7622 §3.2).
         let jid = BareJid::new(&name).ok().filter(|jid| jid.node().is_none());
-        if jid.is_none() {
+        // The default of a service is invalid only because the name of the domain is.
+        let is_derived = given.is_empty()
+            && key != "name"
+            && !BareJid::new(&domain.name).is_ok_and(|it| it.node().is_none());
+        if jid.is_none() && !is_derived {
             let message = format!("{name:?} is not the name of a domain");
             errors.at(&format!("{path}.{key}"), message, "for example \"example.org\"");
         }

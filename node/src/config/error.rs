@@ -51,11 +51,21 @@ pub(super) struct ConfigErrors {
     file: String,
     origins: HashMap<String, Origin>,
     found: Vec<(usize, ConfigIssue)>,
+    /// The keys of these errors. An error of syntax has an empty key.
+    keys: Vec<String>,
+    /// The number of `keys` that could not be read, and have their defaults instead.
+    unread: usize,
 }
 
 impl ConfigErrors {
     pub(super) fn new(file: &Path) -> Self {
-        Self { file: file.display().to_string(), origins: HashMap::new(), found: Vec::new() }
+        Self {
+            file: file.display().to_string(),
+            origins: HashMap::new(),
+            found: Vec::new(),
+            keys: Vec::new(),
+            unread: 0,
+        }
     }
 
     /// Stores where a key was written.
@@ -78,8 +88,28 @@ impl ConfigErrors {
         matches!(self.origin(path), Some(Origin::Variable(_)))
     }
 
+    /// Marks the beginning of the checks.
+    pub(super) fn end_reading(&mut self) {
+        self.unread = self.keys.len();
+    }
+
+    /// Whether an error at this key can be a mere consequence of a key that could not be read.
+    fn is_consequence(&self, path: &str) -> bool {
+        self.keys[..self.unread].iter().any(|key| {
+            let (table, name) = key.rsplit_once('.').unwrap_or_default();
+            // These keys decide what their neighbours mean.
+            let is_neighbour =
+                ["kind", "store", "tls"].contains(&name) && path.starts_with(&format!("{table}."));
+            !self.is_written(path) || is_neighbour || format!("{key}.").starts_with(&format!("{path}."))
+        })
+    }
+
     /// Adds an error at the location of this key, or of the nearest enclosing section that was written.
     pub(super) fn at(&mut self, path: &str, message: impl Into<String>, fix: impl Into<String>) {
+        if self.is_consequence(path) {
+            return;
+        }
+        self.keys.push(path.to_owned());
         let mut ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
         let origin = ancestors.find_map(|path| self.origins.get(path).cloned());
         let (order, location) = match origin {
@@ -93,6 +123,11 @@ impl ConfigErrors {
 
     /// Adds a syntax error at a line of the file.
     pub(super) fn at_line(&mut self, line: usize, message: impl Into<String>, fix: impl Into<String>) {
+        // The parser can report one mistake in several ways.
+        if self.found.iter().any(|(known, _)| *known == line) {
+            return;
+        }
+        self.keys.push(String::new());
         let location = format!("{}:{line}", self.file);
         self.found.push((line, ConfigIssue { location, message: message.into(), fix: fix.into() }));
     }

@@ -8,6 +8,9 @@ use toml::{Table, Value};
 use super::error::ConfigErrors;
 use super::origin::{self, Origin};
 use super::sections::Sections;
+use super::units;
+
+const SEE_REFERENCE: &str = "muster.toml shows each key with its unit and default";
 
 /// The sections of the file, overridden by environment variables.
 pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mut ConfigErrors) -> Sections {
@@ -28,6 +31,11 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         }
     };
     apply_environment(environment, &mut table, faults);
+    from_table(table, faults)
+}
+
+/// The sections in these tables.
+pub(super) fn from_table(mut table: Table, faults: &mut ConfigErrors) -> Sections {
     let sections = Sections {
         node: section(&mut table, "node", faults),
         domain: list(&mut table, "domain", faults),
@@ -143,13 +151,15 @@ fn keys<T: Serialize + DeserializeOwned + Default>(
         }
         match check_value::<T>(&key, value) {
             Ok(value) => drop(good.insert(key, value)),
-            Err(message) => errors.at(&path, message, "muster.toml shows each key with its unit and default"),
+            Err(message) => {
+                errors.at(&path, message, units::advice(&key).as_deref().unwrap_or(SEE_REFERENCE))
+            }
         }
     }
     match T::deserialize(Value::Table(good)) {
         Ok(section) => section,
         Err(error) => {
-            errors.at(path, error.message(), "muster.toml shows each key with its unit and default");
+            errors.at(path, error.message(), SEE_REFERENCE);
             T::default()
         }
     }
@@ -158,18 +168,16 @@ fn keys<T: Serialize + DeserializeOwned + Default>(
 /// Checks the value of a key. Environment variables are strings, so a refused string is parsed as TOML and checked again.
 fn check_value<T: DeserializeOwned>(key: &str, value: Value) -> Result<Value, String> {
     let attempt = |value: &Value| {
+        let mut json = serde_json::json!(value);
+        units::resolve(key, &mut json);
+        let value = Value::try_from(json).map_err(|error| error.to_string())?;
         let table = Table::from_iter([(key.to_owned(), value.clone())]);
-        T::deserialize(Value::Table(table)).map(drop).map_err(|error| error.message().trim().to_owned())
+        T::deserialize(Value::Table(table)).map(|_| value).map_err(|error| error.message().trim().to_owned())
     };
-    let refusal = match attempt(&value) {
-        Ok(()) => return Ok(value),
-        Err(refusal) => refusal,
-    };
-    let read = value.as_str().and_then(|text| format!("v = {text}").parse::<Table>().ok()?.remove("v"));
-    match read {
-        Some(read) if attempt(&read).is_ok() => Ok(read),
-        _ => Err(refusal),
-    }
+    attempt(&value).or_else(|refusal| {
+        let read = value.as_str().and_then(|text| format!("v = {text}").parse::<Table>().ok()?.remove("v"));
+        read.and_then(|read| attempt(&read).ok()).ok_or(refusal)
+    })
 }
 
 /// The keys of a section, those without a default included.

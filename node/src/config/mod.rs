@@ -1,13 +1,15 @@
 //! The configuration: a TOML file, overridden by environment variables. All errors are reported together.
 //!
 //! [`Config::load`] turns both into validated values. An error names the file, the line and the fix. `muster.toml` at the root
-//! documents every key.
+//! documents every key. A running node combines its own keys with the stored ones of its cluster.
 
 pub mod accounts;
 mod acme;
 mod admin;
 mod calls;
 mod check;
+pub(crate) mod cluster_keys;
+mod combined;
 mod domain;
 mod error;
 mod key_file;
@@ -17,6 +19,7 @@ mod origin;
 mod peers;
 mod proxies;
 mod receivers;
+pub(crate) mod reference;
 mod secret;
 mod sections;
 mod server_secret;
@@ -27,6 +30,7 @@ mod stored_domain;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tokens;
+pub(crate) mod units;
 mod upload;
 mod urls;
 mod written;
@@ -39,6 +43,7 @@ pub use acme::Acme;
 pub(crate) use acme::is_public_name;
 pub use admin::Admin;
 pub use calls::Calls;
+pub(crate) use combined::Combined;
 pub use domain::CertificateFiles;
 pub(crate) use domain::Domain as DomainSettings;
 pub use error::{ConfigError, ConfigIssue};
@@ -51,7 +56,7 @@ pub use secret::{SecretError, read_secret};
 pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
 pub(crate) use server_secret::ServerSecret;
 pub use service::Service;
-pub(crate) use settings::without_secrets;
+pub(crate) use settings::{HIDDEN, without_secrets};
 pub use settings::{Setting, Source};
 pub use sites::Sites;
 pub(crate) use stored_domain::{FILE_SUFFIX, source_has_file, sources_from_json};
@@ -69,10 +74,11 @@ use muster_proto::registries::Registries;
 pub struct Config {
     /// The configuration file.
     pub file: PathBuf,
-    /// All settings with their sources, for administrators.
+    /// The keys of this node with their sources, for administrators.
     pub settings: Vec<Setting>,
     /// The settings that differ from the defaults, for a node that joins.
     pub(crate) written: WrittenSettings,
+    secret_files: combined::SecretFiles,
     /// The identity of this node.
     pub node: Node,
     /// The domains, the limits and the other options of the protocol.
@@ -169,6 +175,17 @@ impl Config {
         let mut errors = error::ConfigErrors::new(file);
         let mut sections = load::sections(text, environment, &mut errors);
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
+        let (config, issues) = Self::checked(file, sections, errors);
+        if issues.iter().all(is_tolerated) { Ok((config, issues)) } else { Err(ConfigError { issues }) }
+    }
+
+    /// Checks all sections. The configuration is usable only if there is no error.
+    fn checked(
+        file: &Path,
+        mut sections: sections::Sections,
+        mut errors: error::ConfigErrors,
+    ) -> (Self, Vec<ConfigIssue>) {
+        errors.end_reading();
         sections.default_empty_zone();
         if sections.node.id.is_empty() {
             sections.node.id = host_name();
@@ -177,13 +194,11 @@ impl Config {
         let settings = settings::all(&sections, &errors);
         let written = WrittenSettings::new(&sections, &errors);
         let issues = errors.into_result().err().map(|error| error.issues).unwrap_or_default();
-        if !issues.iter().all(is_tolerated) {
-            return Err(ConfigError { issues });
-        }
         let config = Self {
             file: file.to_path_buf(),
             settings,
             written,
+            secret_files: Default::default(),
             node: sections.node,
             options: Options {
                 registries: Registries::new(domains.into()),
@@ -227,7 +242,7 @@ impl Config {
             webhooks: sections.webhook,
             redis_streams: sections.redis_stream,
         };
-        Ok((config, issues))
+        (config, issues)
     }
 
     /// Whether federation is enabled.

@@ -1,4 +1,4 @@
-//! All settings of a node with their sources, for administrators. Secrets are in files; passwords within URLs are hidden.
+//! The keys of a node with their sources, for administrators. Secrets are in files; passwords within URLs are hidden.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::origin::Origin;
 use super::sections::Sections;
 
 /// The replacement for a hidden text.
-const HIDDEN: &str = "…";
+pub(crate) const HIDDEN: &str = "…";
 
 /// A setting with its value and source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub enum Source {
     Environment,
 }
 
-/// All settings, section by section.
+/// All keys of the node, section by section.
 pub(super) fn all(sections: &Sections, errors: &ConfigErrors) -> Vec<Setting> {
     let mut settings = Vec::new();
     let Ok(Value::Object(sections)) = serde_json::to_value(sections) else { return settings };
@@ -55,14 +55,16 @@ pub(super) fn all(sections: &Sections, errors: &ConfigErrors) -> Vec<Setting> {
 
 fn add(path: &str, section: &Value, errors: &ConfigErrors, settings: &mut Vec<Setting>) {
     for (name, value) in section.as_object().into_iter().flatten() {
+        if super::cluster_keys::is_of_cluster(path.split('.').next().unwrap_or_default(), name) {
+            continue;
+        }
         let key = format!("{path}.{name}");
         let (source, place) = match errors.origin(&key) {
             None => (Source::Default, None),
             Some(Origin::Line(line)) => (Source::File, Some(format!("line {line}"))),
             Some(Origin::Variable(name)) => (Source::Environment, Some(name.clone())),
         };
-        let is_webhook = path.starts_with("webhook.");
-        settings.push(Setting { value: without_secrets(value, is_webhook), key, source, place });
+        settings.push(Setting { value: without_secrets(value, false), key, source, place });
     }
 }
 

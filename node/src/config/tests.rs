@@ -30,7 +30,7 @@ fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
     let errors = parse(text, &[]).unwrap_err().issues;
     let found: Vec<_> =
         errors.iter().map(|issue| issue.location.rsplit(':').next().unwrap().to_owned()).collect();
-    assert_eq!(found, ["2", "3", "4", "9", "11", "12", "/etc/muster/muster.toml"], "{errors:#?}");
+    assert_eq!(found, ["2", "3", "4", "9", "11", "12"], "{errors:#?}");
     assert!(errors.iter().all(|issue| !issue.fix.is_empty()));
     assert!(errors[1].message.contains("no such key"), "{errors:#?}");
 }
@@ -127,6 +127,7 @@ fn reference() -> (toml::Table, toml::Table) {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../muster.toml")).unwrap();
     let key = |line: &str| {
         line.starts_with("[domain.accounts.")
+            || line.starts_with("[[") && line.ends_with("]]")
             || line
                 .split_once(" = ")
                 .is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
@@ -180,28 +181,35 @@ fn the_reference_shows_every_key_and_its_default() {
 }
 
 #[test]
-fn the_reference_itself_lacks_only_its_files() {
-    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../muster.toml")).unwrap();
-    let errors = parse(&text, &[]).unwrap_err().issues;
-    let paths: Vec<_> =
-        errors.iter().map(|issue| issue.message.split(": ").next().unwrap().to_owned()).collect();
-    let mut paths = paths;
-    paths.sort();
-    assert_eq!(
-        paths,
-        [
-            "cluster.advertise",
-            "cluster.ca",
-            "cluster.certificate",
-            "cluster.key",
-            "cluster.key_file",
-            "component.0.secret_file",
-            "tls.certificate",
-            "tls.key",
-            "webhook.0.secret_file"
-        ],
-        "{errors:#?}"
-    );
+fn the_reference_is_valid() {
+    parse(include_str!("../../../muster.toml"), &[]).unwrap();
+}
+
+#[test]
+fn one_mistake_gives_one_error() {
+    for (right, wrong) in [
+        ("name =", "nmae ="),
+        ("[[domain]]", "[[domains]]"),
+        ("[[domain]]", "[domain]"),
+        ("Example.org", "a b"),
+        ("\"Example.org\"", "a b"),
+        ("127.0.0.1:5221", "localhost"),
+        ("none", "off"),
+        ("none", "direct"),
+        ("\"client\"", "'web'\nthreads = 2"),
+        ("[[listener]]", "[[domain]]\nname = 'example.org'\n[[listener]]"),
+    ] {
+        let issues = parse(&LEAST.replace(right, wrong), &[]).unwrap_err().issues;
+        assert_eq!(issues.len(), 1, "{wrong}: {issues:#?}");
+    }
+}
+
+#[test]
+fn files_and_variables_take_units() {
+    let quota = [("MUSTER_DOMAIN__0__QUOTA", "{ upload_bytes_max = '2kB' }")];
+    let config = parse(&format!("{LEAST}[limits]\nresume_seconds_max = '2m'"), &quota).unwrap();
+    assert_eq!(config.limits().resume_seconds_max, 120);
+    assert_eq!(config.options.domains.first().unwrap().quota.upload_bytes_max, Some(2_000));
 }
 
 #[test]

@@ -1,15 +1,43 @@
-//! Tokens of programs: a file with a name, scopes and a secret on each line.
+//! Tokens of programs. The settings of the cluster have them, or a file with a name, scopes and a secret on each line.
 
 use std::path::Path;
 
 use muster_proto::authorization::Scope;
 use openssl::memcmp;
 use openssl::sha::sha256;
+use serde::{Deserialize, Serialize};
 
 use super::read_secret;
 
 /// The minimum length of a secret, in bytes.
 const TOKEN_BYTES_MIN: usize = 16;
+
+/// A token among the settings of the cluster.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct StoredToken {
+    pub(crate) scopes: Vec<String>,
+    /// The hash of the secret, which is random.
+    pub(crate) digest: String,
+    /// Milliseconds since 1970.
+    pub(crate) created: u64,
+    pub(crate) author: String,
+}
+
+impl StoredToken {
+    pub(crate) fn digest(secret: &str) -> String {
+        data_encoding::HEXLOWER.encode(&sha256(secret.as_bytes()))
+    }
+}
+
+/// Parses `all`, or names with commas between them.
+pub(crate) fn scopes(names: &str) -> Result<Vec<Scope>, String> {
+    let scope = |name: &str| {
+        let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);
+        known
+            .ok_or_else(|| format!("{name:?} is not a scope: read, accounts, rooms, messages, nodes, or all"))
+    };
+    if names == "all" { Ok(Scope::ALL.to_vec()) } else { names.split(',').map(scope).collect() }
+}
 
 /// A line of the file.
 struct Token<'a> {
@@ -23,15 +51,7 @@ fn parse(line: &str) -> Result<Token<'_>, String> {
     let [name, scopes, secret] = words[..] else {
         return Err("a line is a name, scopes with commas between them, and a secret".to_owned());
     };
-    let scope = |name: &str| {
-        let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);
-        known
-            .ok_or_else(|| format!("{name:?} is not a scope: read, accounts, rooms, messages, nodes, or all"))
-    };
-    let scopes = match scopes {
-        "all" => Scope::ALL.to_vec(),
-        some => some.split(',').map(scope).collect::<Result<_, _>>()?,
-    };
+    let scopes = self::scopes(scopes)?;
     if secret.len() < TOKEN_BYTES_MIN {
         return Err(format!("the secret of {name} is shorter than {TOKEN_BYTES_MIN} bytes"));
     }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::cluster_keys::{self, Values, is_of_cluster};
 use super::error::ConfigErrors;
 use super::sections::Sections;
 use super::settings::without_secrets;
@@ -18,10 +19,35 @@ impl WrittenSettings {
         Self(all)
     }
 
+    /// Only the keys that belong to one node.
+    pub(crate) fn of_node(&self) -> Self {
+        let mut sections = self.0.as_object().cloned().unwrap_or_default();
+        sections.retain(|section, value| {
+            let tables = match value {
+                Value::Array(entries) => &mut entries[..],
+                table => std::slice::from_mut(table),
+            };
+            let kept = tables.iter_mut().filter_map(Value::as_object_mut).map(|table| {
+                table.retain(|key, _| !is_of_cluster(section, key));
+                table.len()
+            });
+            kept.sum::<usize>() > 0
+        });
+        Self(sections.into())
+    }
+
+    /// Only the keys that belong to the cluster. They still name files.
+    pub(super) fn of_cluster(&self) -> Values {
+        let mut values = cluster_keys::flatten(self.0.as_object().cloned().unwrap_or_default());
+        values.retain(|key, value| {
+            !value.is_null() && cluster_keys::find(key.trim_end_matches(super::FILE_SUFFIX)).is_some()
+        });
+        values
+    }
+
     /// A copy without the passwords in URLs.
     pub(crate) fn redacted(&self) -> Self {
-        let sections = self.0.as_object().into_iter().flatten();
-        Self(sections.map(|(name, keys)| (name.clone(), without_secrets(keys, name == "webhook"))).collect())
+        Self(without_secrets(&self.0, false))
     }
 
     /// The value of a key such as `storage.url` or `listener.0.address`.

@@ -69,14 +69,11 @@ impl Settings {
         let without_tls = local_files.iter().map(|origin| origin.replacen("https", "http", 1));
         Self {
             domains: domains.configured().map(|domain| domain.name.clone()).collect(),
-            title: domains.first().map(|domain| domain.title.clone()).unwrap_or_default(),
-            rooms: domains.first().map(|domain| domain.conference.clone()),
-            registration: domains.first().is_some_and(|domain| domain.registration),
             websockets: listener.websockets.clone(),
             files: urls.iter().map(origin).chain(without_tls).collect(),
             local_files,
             omemo: listener.services().contains(&Service::Chat) && !OMEMO.is_empty(),
-            sites: false,
+            ..Self::default()
         }
     }
 
@@ -127,7 +124,9 @@ pub(super) async fn settings(
 ) -> HttpResponse {
     let mut settings = Settings { sites: shared.options().sites.is_enabled(), ..listener.chat.clone() };
     let named = query.domain.as_deref().and_then(|name| shared.options().domain(name));
-    if let Some(domain) = named.or_else(|| listener.domain_of(request.head())) {
+    if let Some(domain) =
+        named.or_else(|| listener.domain_of(request.head())).or_else(|| shared.options().domains.first())
+    {
         // The page of an added domain names no other domain.
         settings.domains.retain(|name| !domain.is_stored && *name != domain.name);
         settings.domains.insert(0, domain.name.clone());

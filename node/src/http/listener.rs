@@ -8,7 +8,6 @@ use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use actix_web::web::Data;
 use muster_actors::ClientListener;
 use muster_proto::domains::{DomainRef, Domains};
-use muster_proto::options::Limits;
 use url::{Position, Url};
 
 use super::clients::Clients;
@@ -33,8 +32,6 @@ pub(crate) struct HttpListener {
     pub(super) https_port: u16,
     /// The port of the HTTPS listener that serves the dashboard.
     pub(super) dashboard_port: Option<u16>,
-    /// The limits of a stanza.
-    pub(super) limits: Limits,
     /// The settings of the listener.
     pub(super) settings: Listener,
     /// The addresses of its clients, and their limits.
@@ -78,7 +75,6 @@ impl HttpListener {
             is_secure: listener.encryption() != ListenerTls::None || listener.needs_proxy_tls(),
             https_port: super::acme::https_port(config),
             dashboard_port: config.listeners.iter().find(has_dashboard).map(|it| it.address.port()),
-            limits: config.options.limits.clone(),
             settings: listener.clone(),
             clients: Arc::new(Clients::new(listener)),
             sessions: bosh::Sessions::default(),
@@ -99,7 +95,6 @@ impl HttpListener {
             is_secure: false,
             https_port: 0,
             dashboard_port: None,
-            limits: Limits::default(),
             settings: Listener::default(),
             clients: Arc::new(Clients::new(&Listener::default())),
             sessions: bosh::Sessions::default(),

@@ -14,6 +14,7 @@ use crate::admin::doctor::Doctor;
 use crate::config::{Config, Node};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::domains::StoredDomains;
+use crate::runtime::settings::StoredSettings;
 
 /// The time without a heartbeat after which `/live` reports that the event loop hangs.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(10);
@@ -37,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) certificates: Arc<Certificates>,
     /// The domains that were added at run time.
     pub(crate) stored_domains: Arc<StoredDomains>,
+    /// The settings of the cluster.
+    pub(crate) settings: Arc<StoredSettings>,
     /// The checks of the health page.
     pub(crate) doctor: Doctor,
     /// The `[node]` settings, for the timeouts of a drain.
@@ -49,7 +52,7 @@ impl Shared {
     pub(crate) fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
         let mut admin = AdminState::default();
-        admin.sessions.totp_required = config.options.roles.totp_required;
+        admin.sessions.settings = Some(stored_domains.settings.clone());
         Self {
             system: OnceLock::new(),
             started: Instant::now(),
@@ -59,7 +62,8 @@ impl Shared {
             access: Access::new(config),
             sent: SentMessages::default(),
             admin: Arc::new(admin),
-            doctor: Doctor::new(config.clone(), certificates.clone(), stored_domains.clone()),
+            settings: stored_domains.settings.clone(),
+            doctor: Doctor::new(certificates.clone(), stored_domains.clone()),
             stored_domains,
             certificates,
             node: config.node.clone(),
@@ -73,9 +77,9 @@ impl Shared {
         let _ = self.system.set(system);
     }
 
-    /// The domains and limits. They are available before the actors have started.
+    /// The domains and limits. Before the actors have started, they are those of the file.
     pub(crate) fn options(&self) -> &Options {
-        &self.access.options
+        self.system.get().map_or(&self.stored_domains.config.options, System::options)
     }
 
     pub(crate) fn system(&self) -> Option<System> {

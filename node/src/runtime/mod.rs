@@ -25,6 +25,7 @@ pub(crate) mod resources;
 pub(crate) mod retention;
 pub(crate) mod sealing;
 pub(crate) mod secrets;
+pub(crate) mod settings;
 pub(crate) mod setup;
 pub(crate) mod sites;
 pub(crate) mod tls;

@@ -11,17 +11,15 @@ use super::credentials::{CredentialError, files};
 use super::setup::{SetupError, auth_secret};
 use crate::config::{Config, KeyFile, ServerSecret, read_secret, trimmed};
 
-/// Reads all secrets of these options, at the start of a node.
-pub(crate) fn load(config: &Config, options: &Options) -> Result<(), SetupError> {
+/// Reads the secrets that belong to the node, at its start.
+pub(crate) fn load(config: &Config) -> Result<(), SetupError> {
     load_server_secret(config)?;
-    super::setup::bucket(config)?;
-    load_shared(config, options).into_iter().collect()
+    super::setup::bucket(config).map(drop)
 }
 
-/// Reads all secrets again. A secret whose file is unusable keeps its value, and the error is logged.
+/// Reads these secrets again. A secret whose file is unusable keeps its value, and the error is logged.
 pub(crate) fn reload(config: &Config, options: &Options) {
-    let mut results = load_shared(config, options);
-    results.push(reload_server_secret(config).map(drop));
+    let mut results = vec![reload_server_secret(config).map(drop)];
     if let Some(bucket) = options.upload.as_ref().and_then(|upload| upload.bucket.as_ref()) {
         // The id of the key changes with its secret, and is in the configuration.
         let changed = Config::load(&config.file).map_err(|error| SetupError::KeyFile(error.to_string()));
@@ -33,31 +31,14 @@ pub(crate) fn reload(config: &Config, options: &Options) {
 }
 
 /// Reads a secret. A file that another program is writing can be empty.
-fn read(path: &Path, bytes_min: usize) -> Result<Vec<u8>, SetupError> {
-    let secret = Some(read_secret(path)?).filter(|bytes| bytes.len() >= bytes_min).map(trimmed);
-    secret
-        .filter(|secret| !secret.is_empty())
-        .ok_or_else(|| SetupError::KeyFile(format!("{} has fewer than {bytes_min} bytes", path.display())))
-}
-
-/// Reads the secrets that the node shares with components and TURN servers.
-fn load_shared(config: &Config, options: &Options) -> Vec<Result<(), SetupError>> {
-    let components = config.components.iter().zip(&options.components);
-    let components = components.map(|(settings, live)| {
-        (&settings.secret_file, &live.secret, crate::config::Component::SECRET_BYTES_MIN)
-    });
-    let turn =
-        options.calls.iter().flat_map(|calls| &calls.secret).map(|live| (&config.calls.secret_file, live, 1));
-    let all = components.chain(turn);
-    all.filter_map(|(file, live, bytes_min)| {
-        Some(read(file.as_ref()?, bytes_min).map(|secret| live.replace(vec![secret])))
-    })
-    .collect()
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, SetupError> {
+    let secret = Some(trimmed(read_secret(path)?)).filter(|secret| !secret.is_empty());
+    secret.ok_or_else(|| SetupError::KeyFile(format!("{} is empty", path.display())))
 }
 
 pub(super) fn load_access_key(config: &Config, bucket: &Bucket) -> Result<(), SetupError> {
     if let (Some(id), Some(file)) = (&config.upload.access_key, &config.upload.secret_key_file) {
-        bucket.access_key.replace(vec![(id.clone(), String::from_utf8_lossy(&read(file, 1)?).into_owned())]);
+        bucket.access_key.replace(vec![(id.clone(), String::from_utf8_lossy(&read(file)?).into_owned())]);
     }
     Ok(())
 }

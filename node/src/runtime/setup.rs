@@ -8,7 +8,7 @@ use muster_actors::CacheLimits;
 use muster_actors::Setup;
 use muster_cluster::{Endpoint, Network, NodeId, NodeIdError, Roles, Secret, TlsMaterial};
 use muster_proto::events::Events;
-use muster_proto::options::Component;
+use muster_proto::options::{Component, Options};
 use muster_proto::upload::{Bucket, Upload};
 
 use crate::config::{Config, KeyFile, Kind, Role, SecretError, read_secret, receivers, trimmed};
@@ -44,13 +44,10 @@ pub enum SetupError {
 ///
 /// # Errors A file cannot be read.
 pub fn setup(config: &Config) -> Result<Setup, SetupError> {
-    let mut options = config.options.clone();
-    options.components = config.components.iter().map(component).collect();
-    options.calls = config.calls.servers().map(Arc::new);
-    secrets::load(config, &options)?;
+    secrets::load(config)?;
+    let options = options(config)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut features = muster_features::all();
-    options.receivers = receivers(&config.webhooks, &config.redis_streams);
     features.push(Box::new(Events));
     let sources = |(domain, settings): (&String, _)| {
         Ok((domain.clone(), accounts::sources(domain, settings, &config.options.federation)?))
@@ -75,6 +72,20 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         features,
         more_kinds: vec![],
         sites: Some(muster_sites::SITES),
+    })
+}
+
+/// The options of the actors, with the secrets of components and TURN servers.
+pub(crate) fn options(config: &Config) -> Result<Options, SetupError> {
+    let mut calls = config.calls.servers();
+    if let Some((calls, file)) = calls.as_mut().zip(config.calls.secret_file.as_ref()) {
+        calls.secret = Some(secrets::read(file)?.into());
+    }
+    Ok(Options {
+        components: config.components.iter().map(component).collect::<Result<_, _>>()?,
+        calls: calls.map(Arc::new),
+        receivers: receivers(&config.webhooks, &config.redis_streams),
+        ..config.options.clone()
     })
 }
 
@@ -138,21 +149,20 @@ pub fn link_certificates(config: &Config) -> Result<Option<TlsMaterial>, SetupEr
     Ok(Some(TlsMaterial { ca: read(ca)?, chain: read(certificate)?, key: Secret(read_secret(key)?) }))
 }
 
-/// The options of a component, without its secret.
-fn component(component: &crate::config::Component) -> Component {
-    Component {
+fn component(component: &crate::config::Component) -> Result<Component, SetupError> {
+    Ok(Component {
         name: BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string()),
-        secret: Default::default(),
+        secret: secrets::read(&component.secret_file.clone().unwrap_or_default())?.into(),
         rights: component.rights.clone(),
         unconfirmed: component.unconfirmed,
         partitions: component.partitions.unwrap_or(1),
         site: component.site.clone(),
-    }
+    })
 }
 
 /// The options of uploads with their secrets: the key that signs slots, and the secret key of the bucket.
 pub(crate) fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
-    secrets::load(config, &config.options)?;
+    secrets::load(config)?;
     Ok(config.options.upload.clone())
 }
 

@@ -38,9 +38,7 @@ fn enrol(api: &Api) -> [String; 2] {
 }
 
 fn require_totp(api: &mut Api) {
-    api.config.options.roles.admins = vec![ADMIN.parse().unwrap()];
-    api.config.options.roles.totp_required = true;
-    api.restart();
+    api.configure(json!({ "admin.admins": [ADMIN], "admin.totp_required": true }));
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Api {
         (status, answer.to_string())
     }
 
-    fn is_refused(&self, request: &str, status: u16, text: &str) {
+    pub(super) fn is_refused(&self, request: &str, status: u16, text: &str) {
         let outcome = self.outcome(request);
         assert!(outcome.0 == status && outcome.1.contains(text), "{request}: {outcome:?}");
     }

@@ -17,7 +17,8 @@ impl Scene {
             "[[component]]\nname = \"irc.capulet.lit\"\nsecret_file = \"irc\"\n\
              [upload]\nstore = \"directory\"\ndirectory = \".\"\nurl = \"https://upload.capulet.lit\"\n",
         );
-        scene.edit("[node]", "[node]\nid = \"a\"");
+        scene.edit("[node]", "[admin]\ntokens_file = 'tokens'\n[node]\nid = \"a\"");
+        std::fs::set_permissions(scene.file("tokens", ""), PermissionsExt::from_mode(0o600)).unwrap();
         std::fs::set_permissions(scene.file("irc", "a secret"), PermissionsExt::from_mode(0o600)).unwrap();
         let before = secrets(&scene.run());
         assert!(scene.config().cluster.key_file.is_none());
@@ -94,7 +95,7 @@ fn a_token_works_once_and_no_refusal_uses_it_up() {
     assert_refused(b.join_as(&token, "B"), "node.id: must be");
     assert_refused(b.join_as(&token, "a"), "already has a node a");
     assert_refused(b.join_as(&token, "muster"), "the name of the cluster");
-    let own = b.file("irc", "mine");
+    let own = b.file("tokens", "mine");
     assert_refused(b.join_as(&token, "b"), "these files exist");
     assert_eq!(std::fs::read_to_string(&own).unwrap(), "mine");
     std::fs::remove_file(own).unwrap();
@@ -106,7 +107,7 @@ fn a_token_works_once_and_no_refusal_uses_it_up() {
         b.credential("node.pem"),
         b.credential("ca.key"),
         b.credential("cluster.key"),
-        b.folder.path().join("irc"),
+        b.folder.path().join("tokens"),
     ] {
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
@@ -191,4 +192,38 @@ fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
             .all(|seen| seen.gossip.as_ref().is_some_and(|report| report.alive))
     };
     wait_until(|| [&first, &second, &third].into_iter().all(hears_all));
+}
+
+#[test]
+fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
+    let (a, b) = (Scene::first_node(), Scene::empty());
+    let first = a.run();
+    b.join_as(&a.invite(), "b").unwrap();
+    assert!(b.config().components.is_empty());
+    let second = b.run();
+    let limit = |node: &Running| node.system().unwrap().options().limits.resume_seconds_max;
+    b.file("new", "a new secret");
+    let keys =
+        "[limits]\nresume_seconds_max = '2m'\n[[component]]\nname = 'irc.capulet.lit'\nsecret_file = 'new'";
+    b.says(&["config", "apply", text(&b.file("cluster.toml", keys))], "");
+    assert_eq!((limit(&first), secrets(&first).2), (120, b"a new secret".to_vec()));
+    first.stop().unwrap();
+
+    // This command has no node, so it writes to the store.
+    a.says(&["config", "set", "limits.resume_seconds_max=3m"], "");
+    assert!(a.says(&["check"], "").contains("component.irc.capulet.lit.secret"));
+    let first = a.run();
+    assert_eq!((limit(&first), secrets(&first)), (180, secrets(&second)));
+    wait_until(|| limit(&second) == 180);
+    a.says(&["config", "undo"], "");
+    assert_eq!(limit(&second), 120);
+    let shown = b.says(&["config", "show"], "") + &b.says(&["config", "history"], "");
+    assert!(
+        shown.contains("revision 4") && shown.contains("note: a:") && !shown.contains("new secret"),
+        "{shown}"
+    );
+
+    a.edit("[node]", "[limits]\nresume_seconds_max = 7\n[node]");
+    first.send(muster::Command::Reload);
+    wait_until(|| limit(&second) == 7);
 }

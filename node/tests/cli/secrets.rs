@@ -41,6 +41,7 @@ fn sealed_records_and_an_older_backup_outlast_the_server_secret() {
     let (scene, other) = (Scene::with_secret(""), Scene::with_secret(""));
     let (running, backup) = (scene.run(), scene.file("backup", ""));
     scene.add_sealed_domain();
+    scene.says(&["config", "set", "component.irc.capulet.lit.secret=mandrake"], "");
     scene.says(&["backup", text(&backup)], "");
     scene.says(&["cluster", "rotate-secret"], "");
     assert!(!scene.content("secret").contains(OLD));
@@ -48,7 +49,8 @@ fn sealed_records_and_an_older_backup_outlast_the_server_secret() {
     other.secret("secret", &scene.content("secret"));
     other.says(&["restore", text(&backup)], "");
     for scene in [scene, other] {
-        let _running = scene.run();
+        let running = scene.run();
+        assert_eq!(running.system().unwrap().options().components[0].secret.current(), b"mandrake");
         assert!(scene.has_unsealed_domain());
     }
 }
@@ -71,8 +73,11 @@ fn a_node_follows_the_files_of_its_secrets() {
     ["secret", "shared", "data/admin-token"].iter().for_each(|name| scene.secret(name, NEW));
     scene.edit("first-id", "second-id");
     wait_until(|| bucket.access_key.current() == ("second-id".into(), NEW.into()));
-    let shared = [options.components[0].secret.clone(), options.calls.unwrap().secret.clone().unwrap()];
-    wait_until(|| shared.iter().all(|secret| secret.current() == NEW.as_bytes()));
+    wait_until(|| {
+        let options = running.system().unwrap().options().clone();
+        let shared = [options.components[0].secret.clone(), options.calls.unwrap().secret.clone().unwrap()];
+        shared.iter().all(|secret| secret.current() == NEW.as_bytes())
+    });
     assert!(scene.refuses(&["cluster", "reseal"], "").1.contains("lacks the server secret in use"));
 
     scene.secret("secret", &format!("use {NEW}\naccept {OLD}\nlogin {OLD}\n"));

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
+use toml::{Table, Value};
 
 use super::plan::{NodePlan, Plan};
 use super::server::Server;
@@ -98,8 +99,48 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
         sites::settings(plan, node.site),
     );
     let path = node.directory.join("muster.toml");
-    write_public(&path, text.as_bytes())?;
+    write_public(&path, with_settings(&text, &plan.settings, domain)?.as_bytes())?;
     Ok(path)
+}
+
+/// Adds the operator's settings to a configuration. The text keeps its form unless both have the same table.
+fn with_settings(text: &str, settings: &str, domain: &str) -> Result<String> {
+    let appended = format!("{text}\n{settings}");
+    let is_first = |entry: &&Value| entry.get("name").is_none_or(|name| name.as_str() == Some(domain));
+    let has_one_first =
+        |all: Table| all["domain"].as_array().into_iter().flatten().filter(is_first).count() == 1;
+    // Keys before the first header would become part of the last table.
+    let first = settings.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    if first.is_none_or(|line| line.starts_with('[')) && appended.parse().is_ok_and(has_one_first) {
+        return Ok(appended);
+    }
+    let mut all = Value::Table(text.parse()?);
+    merge("", &mut all, Value::Table(settings.parse().map_err(|error| anyhow!("--settings: {error}"))?));
+    Ok(format!("{}\n{}", text.lines().next().unwrap_or_default(), toml::to_string(&all)?))
+}
+
+/// Merges tables by their keys, and entries by their names. A domain without a name is the first one.
+fn merge(key: &str, old: &mut Value, new: Value) {
+    match (old, new) {
+        (Value::Table(old), Value::Table(new)) => {
+            for (key, value) in new {
+                merge(&key, old.entry(&key).or_insert(false.into()), value);
+            }
+        }
+        (Value::Array(old), new @ Value::Table(_)) => {
+            let is_same = |entry: &&mut Value| {
+                new.get("name").map_or(key == "domain", |name| entry.get("name") == Some(name))
+            };
+            match old.iter_mut().find(is_same) {
+                Some(entry) => merge(key, entry, new),
+                None => old.push(new),
+            }
+        }
+        (old @ Value::Array(_), Value::Array(new)) if new.iter().any(Value::is_table) => {
+            new.into_iter().for_each(|entry| merge(key, old, entry));
+        }
+        (old, new) => *old = new,
+    }
 }
 
 /// The services of a node's HTTP listener, and the other nodes. A browser can know those by name or by address.
@@ -110,4 +151,20 @@ fn http_settings(plan: &Plan, node: &NodePlan) -> String {
     let origins: Vec<_> = others().map(|http| format!("http://{http}")).collect();
     let serves = ["chat", "websocket", "bosh", "manual", "admin", "dashboard", "metrics", "health"];
     format!("serves = {serves:?}\nwebsockets = {websockets:?}\norigins = {origins:?}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_can_repeat_any_table() {
+        let own = "# head\n[[domain]]\nname = 'a'\n[admin]\nadmins = ['x']\nviewers = ['x']\n";
+        let expected =
+            "domain = [{ name = 'a', search = true }]\nadmin = { admins = ['y'], viewers = ['x'] }";
+        for domain in ["domain.", "[domain]\n", "[[domain]]\n", "[[domain]]\nname = 'a'\n"] {
+            let merged = with_settings(own, &format!("{domain}search = true\n[admin]\nadmins = ['y']"), "a");
+            assert_eq!(merged.unwrap().parse::<Table>(), expected.parse());
+        }
+    }
 }

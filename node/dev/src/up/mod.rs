@@ -58,7 +58,7 @@ pub struct Up {
     /// Other servers that are reached without DNS: "other.example=127.0.0.1:6229"
     #[arg(long, value_name = "DOMAIN=HOST:PORT")]
     peers: Vec<String>,
-    /// A file with more settings for all nodes, for example `[[webhook]]` or `[limits]`
+    /// A TOML file with any settings for all nodes. They replace those of this command. Paths in it should be absolute
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
     /// Leave the accounts empty: romeo and juliet get no contact and no room

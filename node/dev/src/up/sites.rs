@@ -44,25 +44,16 @@ pub(super) fn start_network(plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
     nodes.spawn("the network", &network.0, command)
 }
 
-/// The operator's settings, with the keys that a node of a site needs.
+/// The keys that a node of a site needs.
 pub(super) fn settings(plan: &Plan, listen: std::net::SocketAddr) -> String {
     if !plan.has_sites() {
-        return plan.settings.clone();
+        return String::new();
     }
-    let mut text = "[sites.addresses]\n".to_owned();
+    let mut text = format!(
+        "[auth]\nsecret_file = \"../../auth.secret\"\n\n[sites]\nlisten = \"{listen}\"\n\n[sites.addresses]\n"
+    );
     for site in plan.other_sites() {
         let _ = writeln!(text, "{}{site} = [\"{}\"]", network::SITE_PREFIX, plan.proxy_to(site));
-    }
-    text = format!("{text}\n{}\n", plan.settings);
-    // TOML allows each table only once.
-    for (table, key) in
-        [("sites", format!("listen = \"{listen}\"")), ("auth", "secret_file = \"../../auth.secret\"".into())]
-    {
-        let header = format!("\n[{table}]\n");
-        if !text.contains(&header) {
-            text.push_str(&header);
-        }
-        text = text.replacen(&header, &format!("{header}{key}\n"), 1);
     }
     text
 }

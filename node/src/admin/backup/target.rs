@@ -14,18 +14,20 @@ use super::{BackupError, is_of_processes, refused};
 use crate::admin::password_links;
 use crate::config::Config;
 use crate::runtime::acme::CERTIFICATES;
+use crate::runtime::settings::CLUSTER_SETTINGS;
 use crate::runtime::{data_dir, setup};
 
 /// The keys that a restore removes from a store that is otherwise empty.
 ///
 /// `muster init` creates an administrator with an unknown password, and a link that sets another. While that link is unused,
-/// nobody has used the account. Certificates are encrypted with the secret that the restore replaces.
+/// nobody has used the account. Certificates and settings are sealed with the secret that the restore replaces.
 ///
 /// # Errors
 /// The store has any other data, or cannot be read.
 pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, BackupError> {
     let admin = config.admin.admins.first().map_or("", String::as_str);
     let (mut keys, mut other, mut has_link) = (HashSet::new(), None, false);
+    let of_any_start = [CERTIFICATES.name, CLUSTER_SETTINGS.name];
     let mut visit = |record: Record<'_>| {
         let is = |name: &str| record.collection == name;
         if !is(CERTIFICATES.name) && is_of_processes(&record) {
@@ -33,7 +35,7 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
         }
         let is_link =
             is(DASHBOARD_SESSIONS.name) && matches!(record.position, Position::Field(password_links::FIELD));
-        let is_replaceable = is(CERTIFICATES.name)
+        let is_replaceable = of_any_start.contains(&record.collection)
             || is(ACCOUNTS.name) && matches!(record.position, Position::Field(account) if account == admin)
             || record.owner == admin && (is_link || is(CREDENTIALS.name) || is(FEATURES.name));
         let Some(table) = catalogue::find(record.collection).filter(|_| is_replaceable) else {
@@ -45,7 +47,7 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
         ControlFlow::Continue(())
     };
     storage::scan(&config.storage, &mut visit).await?;
-    let is_used = !has_link && keys.iter().any(|key| key.collection != CERTIFICATES.name);
+    let is_used = !has_link && keys.iter().any(|key| !of_any_start.contains(&key.collection));
     match other.or_else(|| is_used.then(|| format!("the account {admin}"))) {
         None => Ok(keys),
         Some(found) => Err(refused(format!(

@@ -82,7 +82,8 @@ fn public_names(run: &Run<'_>) -> Vec<Endpoint> {
         all.extend(url.domain().map(|host| Endpoint::new(Protocol::Https, host, url.port().unwrap_or(443))));
     }
     for domain in run.certificates.domains.iter().filter(|domain| domain.is_acme) {
-        let required = domain.names.iter().filter(|(_, is_required)| **is_required);
+        let names = domain.names.load_full();
+        let required = names.iter().filter(|(_, is_required)| **is_required);
         all.extend(
             required.map(|(name, _)| Endpoint::new(Protocol::Challenge, name, challenge_port(config))),
         );

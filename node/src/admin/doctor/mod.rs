@@ -68,7 +68,6 @@ impl Report {
 
 /// Runs the checks of a node, one run at a time, and keeps the last report.
 pub(crate) struct Doctor {
-    config: Config,
     certificates: Arc<Certificates>,
     domains: Arc<StoredDomains>,
     /// The last report, with the start of its run.
@@ -76,8 +75,8 @@ pub(crate) struct Doctor {
 }
 
 impl Doctor {
-    pub(crate) fn new(config: Config, certificates: Arc<Certificates>, domains: Arc<StoredDomains>) -> Self {
-        Self { config, certificates, domains, last: Mutex::default() }
+    pub(crate) fn new(certificates: Arc<Certificates>, domains: Arc<StoredDomains>) -> Self {
+        Self { certificates, domains, last: Mutex::default() }
     }
 
     /// The last report if it is recent, or else a new one. With `is_fresh`, the run must have started after this call.
@@ -92,8 +91,13 @@ impl Doctor {
             }
         }
         let started = Instant::now();
-        let report =
-            run(&self.config, &self.certificates, &self.domains.account_sources(), Some(system)).await;
+        let report = run(
+            &self.domains.settings.config(),
+            &self.certificates,
+            &self.domains.account_sources(),
+            Some(system),
+        )
+        .await;
         last.insert((started, report)).1.clone()
     }
 }

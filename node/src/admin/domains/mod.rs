@@ -123,7 +123,7 @@ impl DomainAdmin<'_> {
             Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
             Some(old) => edit(old).map(Some),
             None if self.system.options().domain(name).is_some() => Err(DomainError::Conflict(format!(
-                "{name} is a [[domain]] of the configuration file; change it there, and restart the nodes"
+                "{name} is a [[domain]] of the configuration file, so it cannot be suspended or removed while the nodes run"
             ))),
             None => Err(DomainError::Unknown(name.to_owned())),
         })

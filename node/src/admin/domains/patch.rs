@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::DomainError::{self, Conflict, Invalid};
-use crate::config::{FILE_SUFFIX, source_has_file};
+use crate::config::{FILE_SUFFIX, source_has_file, units};
 use crate::runtime::certificates::Certificate;
 use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
 
@@ -31,6 +31,7 @@ pub(super) fn apply(
         }
         _ => return Err(Invalid("give certificate and key together, both as PEM text".into())),
     }
+    patch.iter_mut().for_each(|(key, value)| units::resolve(key, value));
     let has_new_sources = patch.contains_key("accounts");
     if let Some(Value::Object(sources)) = patch.get_mut("accounts") {
         take_secrets(stored, name, sources, &mut record)?;
@@ -43,7 +44,7 @@ pub(super) fn apply(
         return Err(Invalid(format!("the settings of a domain can have {SETTINGS_BYTES_MAX} bytes")));
     }
     let domain = stored.config.stored_domain(name, &record.settings).map_err(Invalid)?;
-    stored.config.check_names(&domain).map_err(Conflict)?;
+    stored.settings.config().check_names(&domain).map_err(Conflict)?;
     if has_new_sources {
         stored.check_sources(name, &record).map_err(Invalid)?;
     }

@@ -180,6 +180,9 @@ impl Attempt {
             .map_err(|_| format!("it has read the settings and left; the token {token} stays valid"))?;
         let grant = async {
             let grant = self.grant(&claim)?;
+            if claim.link.is_some() {
+                crate::runtime::settings::forget_file(&*self.system.storage(), &claim.node).await?;
+            }
             record().spend(&claim.node, claim.link).await?;
             audit!(self.system.options(), None, "join token", %peer, token, member = claim.node, "a machine got the credentials of the cluster");
             Ok(grant)
@@ -204,7 +207,7 @@ impl Attempt {
             marker.0 = Some(path);
         }
         Ok(Offer {
-            settings: config.written.redacted(),
+            settings: config.written.of_node().redacted(),
             seeds: self.system.members().iter().filter_map(|seen| seen.member.gossip).collect(),
             upload_marker: marker.0.clone(),
             node: config.node.id,
@@ -234,12 +237,12 @@ impl Attempt {
     fn grant(&self, claim: &Claim) -> Fallible<Grant> {
         self.check_name(claim)?;
         let (config, authority) = (self.current_config()?, self.credentials.authority()?);
-        let paths = config.written.files().into_iter().map(|(_, path)| path);
+        let paths = config.written.of_node().files().into_iter().map(|(_, path)| path);
         let read = paths.map(|path| Ok((path.clone(), files::read(path.as_ref())?)));
         let grant = Grant {
             files: read.collect::<Fallible<_>>()?,
             server_secret: crate::runtime::setup::auth_secret(&config)?,
-            settings: config.written,
+            settings: config.written.of_node(),
             key_file: self.credentials.key_file()?.text(),
             ca: authority::text(files::read(files::required(&self.credentials.config.cluster.ca)?)?),
             ca_key: authority.to_pem()?.key,

@@ -29,6 +29,7 @@ pub(crate) struct LoginTest {
 pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
     let config = test.file.load()?;
     let node = Remote::find(&config).ok().flatten();
+    let config = crate::cli::settings::with_stored(&config);
     let address = address(&config, &test.name)?;
     let domain = address.domain().as_str();
     let directory = Directory::new(domain, &settings(&config, domain)?).map_err(to_failure)?;

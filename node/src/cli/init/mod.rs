@@ -128,6 +128,11 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
         // An empty file is an empty database. SQLite gives its other files the owner and the mode of this one.
         transaction.add(&NewFile::secret(config.storage.path.clone(), String::new()))?;
     }
+    if init.cluster.reuse_store {
+        with_store(&config, async |storage| {
+            crate::runtime::settings::forget_file(&*storage, &config.node.id).await.map_err(to_failure)
+        })?;
+    }
     let link = first_administrator(&config, plan.admin.as_str())?;
     let written = transaction.commit();
     say!("{}", report::text(&plan, &config, &written, owner.as_ref(), &link));

@@ -18,7 +18,8 @@ pub(super) fn text(plan: &Plan<'_>) -> String {
     let (domain, admin) = (Value::from(plan.admin.domain().as_str()), Value::from(plan.admin.as_str()));
     let web_url = plan.url(&plan.host);
     let head = format!(
-        "# Written by `muster init`. {web_url}/manual/settings describes all keys, and `muster check` finds errors.\n\n\
+        "# Written by `muster init`. {web_url}/manual/settings describes all keys, and `muster check` finds errors.\n\
+         # The first start stores the administrators, [federation] and [calls] for all nodes. Then `muster config` changes them.\n\n\
          [[domain]]\nname = {domain}\nweb_url = \"{web_url}\"\n\n\
          [admin]\nadmins = [{admin}]\n\n\
          [auth]\nsecret_file = \"{AUTH_SECRET}\"\n\n\

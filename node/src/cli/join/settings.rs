@@ -126,7 +126,8 @@ impl NodeSettings {
     pub(super) fn text(&self, source: &str) -> Result<String, Failure> {
         let keys = self.settings.to_toml().map_err(to_failure)?;
         Ok(format!(
-            "# Written by `muster join`, from the settings of {source}. `muster check` finds errors.\n\n{keys}"
+            "# Written by `muster join`, from the settings of {source}. `muster check` finds errors.\n\
+             # This file has the keys of this node. `muster config` shows and changes those of the cluster.\n\n{keys}"
         ))
     }
 }

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_actors::tasks::Next;
-use muster_actors::{Admission, ClientListener, Federation, System};
+use muster_actors::{Admission, ClientListener, System};
 use muster_cluster::priority;
-use muster_proto::federation::Rules;
 use muster_proto::stream::Profile;
 use muster_sites::HasSite;
 use openssl::ssl::SslContext;
@@ -16,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Command;
-use crate::admin::{AdminState, join, logins, rpc, users};
+use crate::admin::{join, logins, rpc, users};
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::http::state::Shared;
 use crate::http::{self, HttpListener, upload};
@@ -62,23 +61,27 @@ pub(crate) async fn run(
     setup.cluster.lock = data_dir.lock.clone();
     let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
     let uploads = uploads.serve(&config, certificates, &shared.tasks)?;
-    setup.federation = federation(&config, certificates)?;
+    setup.federation = Some(shared.settings.federation(&config)?);
     listeners.extend(setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]));
     // The caller may have gone already.
     let _ = bound.send(addresses);
 
+    let start = System::start_with(setup, async |store, providers, options| {
+        shared.settings.open(store.clone(), providers.clone(), options).await;
+        shared.stored_domains.open(store, providers).await;
+    });
     let system = tokio::select! {
-        system = System::start_with(setup, async |store, providers, _| shared.stored_domains.open(store, providers).await) => system?,
+        system = start => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
+    shared.settings.follow(system.clone());
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
         let _answering = answer_requests(&system, &config, &shared);
         let _directories = start_tasks(&system, &config, &shared).await?;
         join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
-        handle_commands(&config, &listeners, certificates, &system, &shared.admin, &mut command_receiver)
-            .await;
+        handle_commands(&config, &listeners, certificates, &system, &shared, &mut command_receiver).await;
         Ok(())
     };
     let end = tokio::select! {
@@ -155,7 +158,7 @@ async fn start_tasks(
         members_file::remove_unlisted(system.clone(), file.clone());
     }
     shared.set_system(system.clone());
-    events::start(system, config);
+    events::start(system.clone(), shared.settings.clone());
     crate::runtime::accounts::cancellations::start(system);
     shared.stored_domains.clone().follow(system.clone());
     crate::admin::domains::administrators::start(system.clone(), shared.stored_domains.clone());
@@ -181,11 +184,12 @@ async fn handle_commands(
     listeners: &[Arc<ClientListener>],
     certificates: &Arc<Certificates>,
     system: &System,
-    admin: &AdminState,
+    shared: &Shared,
     command_receiver: &mut CommandReceiver,
 ) {
     let maintain_credentials = || {
-        admin.credentials.get().inspect(|credentials| credentials.maintain());
+        shared.settings.refresher.request(None);
+        shared.admin.credentials.get().inspect(|credentials| credentials.maintain());
         secrets::reload(config, system.options());
     };
     let mut modified = tls::changed_at(config);
@@ -204,7 +208,7 @@ async fn handle_commands(
                 Some(Command::Reload) => {
                     maintain_credentials();
                     reload_certificates(config, listeners, certificates, system);
-                    reload_settings(config);
+                    reload_file(config, shared);
                 }
                 Some(Command::Stop) => {
                     crate::runtime::audit_log::flush(system).await;
@@ -259,21 +263,12 @@ fn reload_certificates(
     }
 }
 
-/// Reads the configuration again, and uses the log level and the rules for other servers.
-fn reload_settings(config: &Config) {
+/// Reads the file again, for the log level and for changed keys of the cluster.
+fn reload_file(config: &Config, shared: &Shared) {
     match Config::load(&config.file) {
         Ok(new) => {
             log::set_level(&new.log.level);
-            let (rules, before) = (new.options.federation.rules(), config.options.federation.rules());
-            match config.federates() {
-                _ if rules == before => {}
-                true => {
-                    // The actors share this handle, so they see the new rules.
-                    config.options.federation.replace(Rules::clone(&rules));
-                    tracing::info!("the rules for other servers were reloaded");
-                }
-                false => tracing::warn!("communication with other servers begins after a restart"),
-            }
+            shared.settings.reload(new);
         }
         Err(error) => tracing::error!(%error, "the configuration was not reloaded"),
     }
@@ -368,22 +363,6 @@ fn context(
         .iter()
         .any(|listener| kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None);
     Ok(is_encrypted.then(build).transpose()?)
-}
-
-/// The TLS settings of outgoing server connections, if federation is enabled.
-fn federation(config: &Config, certificates: &Arc<Certificates>) -> Result<Option<Federation>, StartError> {
-    if !config.federates() {
-        return Ok(None);
-    }
-    let context = tls::server_context(config, certificates)?;
-    let outgoing = |tls| {
-        let listener = ClientListener::new(tls, false, Some(context.clone()));
-        Arc::new(listener.with_profile(Profile::Server))
-    };
-    Ok(Some(Federation {
-        starttls: outgoing(muster_actors::ListenerTls::StartTls),
-        direct: outgoing(muster_actors::ListenerTls::Direct),
-    }))
 }
 
 /// The listeners for XMPP streams, each with its profile: client, component or server.

@@ -4,6 +4,8 @@ mod lifecycle;
 mod node;
 mod systemd;
 
+use std::io::ErrorKind;
+
 use futures_util::FutureExt;
 use muster_actors::storage;
 use muster_cluster::{Conflict, admission};
@@ -11,9 +13,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
-use crate::config::Config;
+use crate::config::{Config, Kind, Store};
 use crate::runtime::error::StartError;
-use crate::runtime::{certificates, data_dir, log, setup};
+use crate::runtime::{accounts, certificates, data_dir, log, setup};
 pub use node::{Command, Node, Running};
 
 /// Runs a node until a signal ends it.
@@ -60,10 +62,19 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
 /// Prints everything that is wrong with the configuration.
 pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
-    for warning in certificates::file_warnings(&config).into_iter().chain(config.origin_warnings()) {
+    if super::owner::become_service(&config)? {
+        // The service may be unable to read a file that root can read.
+        file.load()?;
+    }
+    accounts::check(&config).map_err(|error| StartError::Setup(error.into()))?;
+    for warning in certificates::file_warnings(&config)
+        .into_iter()
+        .chain(config.origin_warnings())
+        .chain(machine_warnings(&config))
+    {
         say!("warning: {warning}");
     }
-    super::owner::drop_privileges(&config)?;
+
     match check_store(&config) {
         Err(Failure::Other(why)) => {
             say!("warning: the configuration was not compared with the store: {why}")
@@ -87,15 +98,44 @@ fn check_store(config: &Config) -> Result<(), Failure> {
     let mut config = config.clone();
     config.storage.archive = None;
     with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
-        Ok(()) => Ok(()),
+        Ok(()) => check_settings(&config, &*storage).await,
         Err(muster_cluster::StartError::Conflict(Conflict::StandAlone(node)))
             if is_running && node == cluster.node =>
         {
-            Ok(())
+            check_settings(&config, &*storage).await
         }
         Err(muster_cluster::StartError::Register(error)) => Err(to_failure(error)),
         Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
     })
+}
+
+/// Reports the stored settings that this node would not use, and the keys of its file that have no effect.
+async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Result<(), Failure> {
+    let (usable, note) = super::settings::editor(config, storage).predict().await.map_err(to_failure)?;
+    usable.problems.iter().chain(&note).for_each(|warning| say!("warning: {warning}"));
+    Ok(())
+}
+
+/// The directories and ports that would prevent a start here and now. They are no errors, because the file can be for another machine.
+fn machine_warnings(config: &Config) -> Vec<String> {
+    let uploads = Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
+    let existing = [&config.node.data].into_iter().chain(uploads).filter(|directory| directory.exists());
+    let directories = existing.filter_map(|directory| {
+        Some(StartError::Data {
+            error: tempfile::tempfile_in(directory).err()?,
+            directory: directory.clone(),
+        })
+    });
+    let is_running = data_dir::inspect_lock(config).is_some_and(|lock| !lock.is_held);
+    // Nodes can share the port of uploads, and the service may have a privilege for low ports.
+    let listeners =
+        config.listeners.iter().filter(|it| !is_running && ![Kind::Gossip, Kind::Upload].contains(&it.kind));
+    let ports = listeners.filter_map(|it| {
+        let error = std::net::TcpListener::bind(it.address).err()?;
+        let is_certain = matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable);
+        is_certain.then_some(StartError::Bind { address: it.address, kind: it.kind, error })
+    });
+    directories.chain(ports).map(|error| format!("the node would not start now: {error}")).collect()
 }
 
 /// Whether opening the store would create its file.

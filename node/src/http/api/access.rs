@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::body::{BoxBody, MessageBody};
@@ -16,7 +15,6 @@ use actix_web::web::{Data, Path};
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, ResponseError};
 use muster_actors::{KeyedSemaphore, Permit};
 use muster_proto::authorization::Target;
-use muster_proto::options::Options;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -40,8 +38,6 @@ const TENANT_REQUESTS_MAX: usize = 16;
 pub(crate) struct Access {
     /// The file with the tokens of programs.
     tokens: Option<PathBuf>,
-    /// The roles of accounts. This copy and the actors share the settings that commands change.
-    pub(crate) options: Arc<Options>,
     /// The directory of a development cluster.
     pub(crate) cluster_directory: Option<PathBuf>,
     buckets: Mutex<HashMap<String, TokenBucket>>,
@@ -53,7 +49,6 @@ impl Access {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             tokens: config.admin.tokens_file.clone(),
-            options: Arc::new(config.options.clone()),
             cluster_directory: config.admin.cluster_directory.clone(),
             buckets: Mutex::default(),
             tenant_requests: KeyedSemaphore::new(usize::MAX, TENANT_REQUESTS_MAX),
@@ -157,7 +152,7 @@ async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> 
         identify(shared, scope, request).await?,
         calling_site(request),
         scope,
-        shared.access.options.clone(),
+        shared.settings.options(),
     );
     // Another site chooses the names of its callers, and must not use up the requests of local ones.
     if shared.access.is_rate_limited(&format!(
@@ -206,10 +201,17 @@ fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiErr
     if tokens::is_node_token(&shared.token_file, presented) {
         return Ok(Credential::Token { name: "node token".to_owned(), scopes: Scope::ALL.to_vec() });
     }
-    let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, presented));
+    let (status, digest) = (shared.settings.status(), tokens::StoredToken::digest(presented));
+    let stored = status.tokens.iter().find(|(_, token)| token.digest == digest);
+    let stored =
+        stored.and_then(|(name, token)| Some((name.clone(), tokens::scopes(&token.scopes.join(",")).ok()?)));
+    let found = stored.or_else(|| tokens::find(shared.access.tokens.as_deref()?, presented));
     let (name, scopes) = found.ok_or_else(|| {
+        if shared.system().is_none() {
+            return ApiError::starting();
+        }
         let why =
-            "the token is wrong: use one of [admin] tokens_file, or that in admin-token in the data directory";
+            "the token is wrong: use one from `muster token`, or that in admin-token in the data directory";
         ApiError::new(StatusCode::UNAUTHORIZED, why)
     })?;
     Ok(Credential::Token { name: format!("token {name}"), scopes })

@@ -22,6 +22,7 @@ use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::admin::domains::{DomainAdmin, DomainError, normal_name};
 use crate::config::{DomainSettings, without_secrets};
 use crate::http::state::Shared;
+use crate::runtime::settings::{Edit, SettingsPatch};
 
 /// The settings that the administrators of a domain may change. The others can use resources of the server or its network.
 const OWN_SETTINGS: [&str; 10] = [
@@ -58,7 +59,7 @@ pub(crate) struct ListedDomain {
     pub(crate) title: String,
     /// `active`, `suspended` or `removing`.
     pub(crate) state: String,
-    /// `file`: the domain is in the configuration file, and only that file changes it. `store`: it was added at run time.
+    /// `file`: the files of the nodes name the domain. `store`: it was added at run time.
     pub(crate) source: String,
 }
 
@@ -129,7 +130,7 @@ pub(super) fn admin(shared: &Shared) -> Result<DomainAdmin<'_>, ApiError> {
 }
 
 /// Refuses a caller without all rights. A domain's provider and administrators decide who can log in, so one scope is too little.
-fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> {
+pub(super) fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> {
     let has = |scope: &Scope| shared.options().allows(caller.principal(), *scope, Target::Cluster);
     let why = "it is for administrators of the cluster, and for tokens with the scope \"all\"";
     Scope::ALL.iter().all(has).then_some(()).ok_or_else(|| caller.forbidden(why))
@@ -183,7 +184,8 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     };
     let record = stored.record(name).unwrap_or_default();
     let mut settings = record.settings.clone();
-    let sources = stored.config.account_sources.get(name).map(|sources| serde_json::json!(sources));
+    let sources =
+        stored.settings.config().account_sources.get(name).map(|sources| serde_json::json!(sources));
     let sources = sources.or_else(|| settings.get("accounts").cloned()).unwrap_or_default();
     if !caller.may(Target::Cluster) {
         settings.remove("accounts");
@@ -246,7 +248,20 @@ pub(super) async fn change(
         caller.session().ok_or(refusal)?;
         check_own_settings(&caller, &shared, &name, &changes)?;
     }
-    admin(&shared)?.set(&name, changes).await?;
+    if shared.options().domain(&name).is_some_and(|domain| !domain.is_stored) {
+        let patch = SettingsPatch {
+            changes: [(format!("domain.{name}"), changes.into())].into(),
+            ..Default::default()
+        };
+        if shared.options().sites.is_enabled() {
+            let why =
+                format!("each site has its own settings of {name}; run `muster config set` at each site");
+            return Err(ApiError::new(StatusCode::CONFLICT, why));
+        }
+        super::settings::edit(&caller, &shared, Edit::Patch(&patch)).await?;
+    } else {
+        admin(&shared)?.set(&name, changes).await?;
+    }
     Ok(Json(details(&caller, &shared, &name).await?))
 }
 

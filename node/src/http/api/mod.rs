@@ -30,6 +30,7 @@ mod room_admin;
 mod rooms;
 mod rosters;
 mod sessions;
+mod settings;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -156,10 +157,30 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/checks" READ => checks::show;
     /// Runs the probes of `muster doctor` now. They take 12 seconds at most.
     post "/cluster/checks" NODES => checks::run;
-    /// The settings of all nodes, with the source of each. Secrets are not shown.
+    /// The keys that belong to single nodes, with the source of each. Secrets are not shown.
     get "/cluster/settings" READ => cluster::settings;
     /// The 100 sessions with the most unacknowledged messages. Their clients are disconnected, or do not read.
     get "/cluster/waiting" by_handler(Scope::Read) => cluster::waiting;
+    /// The settings of the cluster, with their defaults and descriptions. Secrets are not shown.
+    get "/settings" READ => settings::list;
+    /// Changes settings on all nodes, as one revision. A token needs all scopes.
+    patch "/settings" NODES => settings::change;
+    /// The last revisions of the settings, newest first.
+    get "/settings/revisions" READ => settings::revisions;
+    /// Reverts a revision. A token needs all scopes. 409: a later revision has changed one of its keys.
+    post "/settings/undo" NODES => settings::undo;
+    /// The API tokens of the cluster, without their secrets.
+    get "/tokens" READ => settings::tokens;
+    /// Creates an API token for all nodes, and shows its secret once. A calling token needs all scopes.
+    post "/tokens" NODES => settings::create_token;
+    /// Revokes an API token permanently. A calling token needs all scopes.
+    delete "/tokens/{name}" NODES => settings::revoke_token;
+    /// The webhooks, without their secrets.
+    get "/webhooks" READ => settings::webhooks;
+    /// Adds a webhook, and shows its signing secret once. A token needs all scopes.
+    post "/webhooks" NODES => settings::add_webhook;
+    /// Removes a webhook. A token needs all scopes.
+    delete "/webhooks/{name}" NODES => settings::remove_webhook;
     /// The certificate of each domain on this node, with the last errors of ACME.
     get "/certificates" READ => certificates::list;
     /// Orders missing, incomplete and due certificates now (ACME). `GET /certificates` shows the result.
@@ -212,7 +233,7 @@ static OPERATIONS: &[Operation] = operations! {
     post "/domains" NODES => domains::add;
     /// One domain with its settings, its usage and its certificate.
     get "/domains/{name}" by_handler(Scope::Read) => domains::show;
-    /// Changes settings of an added domain. Its own administrators can change some of them; a token needs all scopes.
+    /// Changes settings of a domain. The administrators of an added domain can change some of them; a token needs all scopes.
     patch "/domains/{name}" by_handler(Scope::Accounts) => domains::change;
     /// Closes an added domain, and erases all its data in the background. It needs an API token with all scopes.
     delete "/domains/{name}" NODES => domains::remove;

@@ -158,7 +158,7 @@ fn describe(operation: &Operation, components: &mut Components) -> path::Operati
 pub(crate) fn document() -> utoipa::openapi::OpenApi {
     let (mut document, mut components) = (Header::openapi(), Components::new());
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
-    let token = token.description(Some("A token of [admin] tokens_file")).build();
+    let token = token.description(Some("An API token")).build();
     components.add_security_scheme("token", SecurityScheme::Http(token));
     let cookie = "Set by POST /session. Changes also need the header x-csrf-token";
     let cookie = ApiKey::Cookie(ApiKeyValue::with_description(sessions::COOKIE, cookie));

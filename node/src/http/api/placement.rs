@@ -62,6 +62,7 @@ impl Placement {
                 Self::Home("jid")
             }
             (_, "/session" | "/cluster/join-tokens" | "/sites/members/{name}")
+            | ("post", "/tokens")
             | (_, "/sites/init" | "/sites/tokens" | "/sites/join") => Self::Direct,
             ("post", "/traces") => Self::Home("jid"),
             ("post", "/messages") => Self::Receiver,

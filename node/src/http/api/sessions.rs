@@ -132,7 +132,7 @@ pub(super) async fn log_in(
         }
     };
     let cookie = session_cookie(&token, &listener);
-    let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.access.options.clone());
+    let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.settings.options());
     Ok(Json(describe_session(&caller, &shared, &listener)).customize().add_cookie(&cookie))
 }
 
@@ -165,7 +165,7 @@ pub(crate) async fn begin_session(
     require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let token = SessionToken::new(account.clone()).through(site);
     let caller =
-        Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.access.options.clone());
+        Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.settings.options());
     if !caller.has_scope(Scope::Read) {
         system.record_login(
             attempt,

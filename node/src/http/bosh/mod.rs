@@ -65,7 +65,7 @@ pub(super) async fn request(
 ) -> HttpResponse {
     let Some(mut response) = response(&request, &listener) else { return HttpResponse::Forbidden().finish() };
     let refuse = |condition| body::terminate(Some(condition));
-    let body = match read(&request, payload, &listener).await {
+    let body = match read(&request, payload, &listener, &shared.options().limits).await {
         Ok(body) => body,
         Err(Some(condition)) => return response.body(refuse(condition)),
         Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
@@ -90,16 +90,17 @@ async fn read(
     request: &HttpRequest,
     mut payload: Payload,
     listener: &HttpListener,
+    limits: &muster_proto::options::Limits,
 ) -> Result<Body, Option<&'static str>> {
-    let (mut bytes, bytes_max) = (Vec::new(), listener.limits.stanza_bytes_max + SMALL_BYTES_MAX);
+    let (mut bytes, bytes_max) = (Vec::new(), limits.stanza_bytes_max + SMALL_BYTES_MAX);
     let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
     while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
         let Some(part) = payload.next().await else {
-            return Body::parse(&bytes, &listener.limits).ok_or(Some("bad-request"));
+            return Body::parse(&bytes, limits).ok_or(Some("bad-request"));
         };
         let part = part.map_err(|_| Some("bad-request"))?;
         if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
-            let tag = Body::parse_tag(&bytes, &listener.limits).ok_or(None)?;
+            let tag = Body::parse_tag(&bytes, limits).ok_or(None)?;
             let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
             let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
             if !is_authenticated.load(Ordering::Relaxed) {

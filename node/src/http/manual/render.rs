@@ -63,22 +63,16 @@ impl Rendered {
     }
 }
 
-/// The Markdown of a page. Other files become code, with a heading for each table of TOML.
+/// The Markdown of a page. The reference of settings is generated, and other files become code.
 fn markdown(page: &Page) -> Cow<'static, str> {
     if page.file.ends_with(".md") {
         return page.text.into();
     }
-    let mut markdown = format!("# {}\n\nThis is the file `{}`.\n\n~~~~\n", page.title, page.file);
-    for paragraph in page.text.split("\n\n") {
-        if let Some(table) = paragraph.lines().find(|line| line.starts_with('[')) {
-            markdown.push_str(&format!("~~~~\n\n## `{table}`\n\n~~~~\n"));
-        } else if !markdown.ends_with("~~~~\n") {
-            markdown.push('\n');
-        }
-        markdown.push_str(paragraph.trim_end());
-        markdown.push('\n');
+    if page.file == "muster.toml" {
+        return crate::config::reference::markdown().into();
     }
-    (markdown + "~~~~\n").into()
+    format!("# {}\n\nThis is the file `{}`.\n\n~~~~\n{}\n~~~~\n", page.title, page.file, page.text.trim_end())
+        .into()
 }
 
 /// One section for each heading.
@@ -158,11 +152,9 @@ mod tests {
 
     #[test]
     fn each_table_of_the_settings_is_a_section_with_its_own_anchor() {
-        static PAGE: Page =
-            page("s", "s.toml", "# All\n\n# One\n[[listener]]\na = 1\n\n[[listener]]\nb = '<'\n");
+        static PAGE: Page = page("settings", "muster.toml", "");
         let Rendered { html, sections, .. } = Rendered::new(&PAGE, &[]);
-        let found: Vec<_> = sections[1..].iter().map(|it| (it.anchor.as_str(), it.text.as_str())).collect();
-        assert_eq!(found, [("listener", "# One [[listener]] a = 1"), ("listener-1", "[[listener]] b = '<'")]);
-        assert!(html.contains("<h2 id=\"listener-1\">") && html.contains("&lt;"), "{html}");
+        assert!(sections.iter().any(|it| it.anchor == "limits" && it.text.contains("resources_max = 32")));
+        assert!(html.contains("<h2 id=\"listener\">") && html.contains("conference.&lt;name&gt;"), "{html}");
     }
 }

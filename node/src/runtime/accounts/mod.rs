@@ -12,7 +12,7 @@ use muster_actors::storage::Storage;
 use muster_actors::{AccountSource, Accounts, StoredAccounts};
 use muster_proto::federation::Federation;
 
-use crate::config::AccountSources;
+use crate::config::{AccountSources, Config};
 
 /// The id of all users of a source that has no ids. An empty id would let any source claim the account.
 pub(crate) const NO_ID: &str = "-";
@@ -26,6 +26,17 @@ pub struct SourceError {
     domain: String,
     table: &'static str,
     problem: String,
+}
+
+/// Checks that the sources of all domains in a configuration can be prepared. It connects to none of them.
+pub(crate) fn check(config: &Config) -> Result<(), SourceError> {
+    for (domain, settings) in &config.account_sources {
+        if let Some(Err(error)) = settings.ldap.as_ref().map(|it| muster_ldap::Directory::new(domain, it)) {
+            return Err(SourceError { domain: domain.clone(), table: "ldap", problem: error.to_string() });
+        }
+        sources(domain, &AccountSources { ldap: None, ..settings.clone() }, &config.options.federation)?;
+    }
+    Ok(())
 }
 
 /// The provider of a domain, without using the network. `None`: the domain has only local accounts.

@@ -100,7 +100,8 @@ impl Renewer {
 
         let members: Vec<_> = self.system.members().into_iter().map(|seen| seen.member).collect();
         let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
-        let names = domain.names.clone().into_iter().filter(|(name, _)| is_public_name(name)).collect();
+        let names =
+            Names::clone(&domain.names.load()).into_iter().filter(|(name, _)| is_public_name(name)).collect();
         let own = NodeNames { incarnation: me.incarnation.0, names };
         if records.nodes.get(&self.node) != Some(&own) {
             self.store.set(&domain.name, &format!("{NODE}{}", self.node), to_json(&own)).await?;

@@ -68,7 +68,10 @@ impl Renewer {
             if domain.issued().map(|own| own.issued()) > record.issued.as_ref().map(|(_, at)| *at) {
                 self.publish_stored(domain).await?;
             }
-            let names = domain.names.clone().into_iter().filter(|(name, _)| is_public_name(name)).collect();
+            let names = super::Names::clone(&domain.names.load())
+                .into_iter()
+                .filter(|(name, _)| is_public_name(name))
+                .collect();
             let renewal = Renewal { renewer: self, domain, names, status: record.renewal.clone() };
             let state = round.states.entry(domain.name.clone()).or_default();
             renewal.run(record.request, me.incarnation.0, state).await?;

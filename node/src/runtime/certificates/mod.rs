@@ -49,7 +49,7 @@ pub(crate) struct DomainCertificate {
     /// The domain, in ASCII.
     pub(crate) name: String,
     /// The names that this node needs in the certificate.
-    pub(crate) names: Names,
+    pub(crate) names: ArcSwap<Names>,
     /// Whether the certificate comes from an authority.
     pub(crate) is_acme: bool,
     files: Option<CertificateFiles>,
@@ -110,6 +110,14 @@ impl Certificates {
         certificates.reload_files().into_iter().next().map_or_else(|| Ok(Arc::new(certificates)), Err)
     }
 
+    /// Follows the settings of the cluster: components and federation need further names.
+    pub(crate) fn update_names(&self, config: &Config) {
+        self.domains
+            .iter()
+            .zip(names::of_domains(config))
+            .for_each(|(domain, names)| domain.names.store(Arc::new(names)));
+    }
+
     /// Reads the files of the operator again. A file with an error leaves its old certificate in use.
     pub(crate) fn reload_files(&self) -> Vec<TlsError> {
         let of_domains = self.domains.iter().map(|domain| (&domain.files, &domain.current));
@@ -124,7 +132,7 @@ impl Certificates {
         let first = self.domains.first()?;
         let name = name.unwrap_or(&first.name);
         let stored = self.stored_at(name);
-        let configured = self.domains.iter().find(|domain| domain.names.contains_key(name));
+        let configured = self.domains.iter().find(|domain| domain.names.load().contains_key(name));
         let owner = stored.as_deref().or(configured);
         let own = owner.and_then(DomainCertificate::issued);
         let others = self.domains.iter().filter_map(DomainCertificate::issued);
@@ -188,7 +196,7 @@ impl DomainCertificate {
         let copy = is_acme.then(|| Certificate::from_record(&std::fs::read(&local_copy).ok()?)).flatten();
         Self {
             name,
-            names,
+            names: ArcSwap::from_pointee(names),
             is_acme,
             files,
             local_copy: Some(local_copy),
@@ -201,7 +209,7 @@ impl DomainCertificate {
 
     /// The certificate until the authority issues the first one.
     fn temporary(&self) -> Option<Arc<Certificate>> {
-        let create = || Certificate::temporary(self.names.keys().cloned().collect()).map(Arc::new);
+        let create = || Certificate::temporary(self.names.load().keys().cloned().collect()).map(Arc::new);
         self.temporary.get_or_init(|| self.is_acme.then(create).flatten()).clone()
     }
 

@@ -85,7 +85,7 @@ impl Certificates {
             }
         }
         for domain in self.domains.iter().filter(|domain| !domain.is_acme) {
-            for (name, _) in domain.names.iter().filter(|(_, is_required)| **is_required) {
+            for (name, _) in domain.names.load().iter().filter(|(_, is_required)| **is_required) {
                 let Some(certificate) = self.select(Some(name)).filter(|found| !found.covers(name)) else {
                     continue;
                 };

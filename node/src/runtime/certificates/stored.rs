@@ -40,12 +40,12 @@ impl Certificates {
             self.default.load().as_ref().is_some_and(|it| required.all(|(name, _)| it.covers(name)));
         let is_acme = config.acme.enabled && !is_uploaded && !is_covered && is_public_name(&name);
         let old = self.stored_at(&name).filter(|old| old.name == name);
-        if let Some(old) = old.as_ref().filter(|old| old.names == names && old.is_acme == is_acme) {
+        if let Some(old) = old.as_ref().filter(|old| **old.names.load() == names && old.is_acme == is_acme) {
             return old.clone();
         }
         let entry = Arc::new(DomainCertificate {
             name,
-            names,
+            names: ArcSwap::from_pointee(names),
             is_acme,
             files: None,
             local_copy: None,
@@ -55,8 +55,8 @@ impl Certificates {
             sync_error: ArcSwapOption::empty(),
         });
         let mut by_name = self.stored.write();
-        old.iter().flat_map(|old| old.names.keys()).for_each(|name| drop(by_name.remove(name)));
-        by_name.extend(entry.names.keys().map(|name| (name.clone(), entry.clone())));
+        old.iter().for_each(|old| old.names.load().keys().for_each(|name| drop(by_name.remove(name))));
+        by_name.extend(entry.names.load().keys().map(|name| (name.clone(), entry.clone())));
         entry
     }
 
@@ -65,7 +65,7 @@ impl Certificates {
         let name = jid::dns_name(domain);
         let Some(old) = self.stored_at(&name).filter(|old| old.name == name) else { return };
         let mut by_name = self.stored.write();
-        old.names.keys().for_each(|name| drop(by_name.remove(name)));
+        old.names.load().keys().for_each(|name| drop(by_name.remove(name)));
     }
 }
 

@@ -23,6 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::certificates::{Certificate, Certificates};
 use super::sealing::SealingKey;
+use super::settings::StoredSettings;
 use crate::config::{AccountSources, Config};
 pub(crate) use record::DomainRecord;
 use record::Position;
@@ -39,7 +40,9 @@ const LOCK: &str = "cluster/domains";
 
 /// The copy of this node.
 pub(crate) struct StoredDomains {
+    /// The file of the node. `settings` has the keys of the cluster.
     pub(crate) config: Config,
+    pub(crate) settings: Arc<StoredSettings>,
     certificates: Arc<Certificates>,
     key: SealingKey,
     /// Set when the store is open.
@@ -144,6 +147,7 @@ impl StoredDomains {
     pub(crate) fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
         Self {
             config: config.clone(),
+            settings: Arc::new(StoredSettings::new(config, certificates.clone())),
             certificates,
             key: SealingKey::new(&config.options, "domains"),
             store: OnceLock::new(),
@@ -178,7 +182,12 @@ impl StoredDomains {
 
     /// The sources of accounts of all domains that have any, also of those in the configuration file.
     pub(crate) fn account_sources(&self) -> BTreeMap<String, AccountSources> {
-        self.known().sources.clone().into_iter().chain(self.config.account_sources.clone()).collect()
+        self.known()
+            .sources
+            .clone()
+            .into_iter()
+            .chain(self.settings.config().account_sources.clone())
+            .collect()
     }
 
     /// Reads all domains, and waits for a store that fails. A node does this before it enters its cluster.
@@ -365,7 +374,7 @@ impl StoredDomains {
             self.certificates.remove_stored(name);
             return domain;
         }
-        let entry = self.certificates.set_stored(&self.config, &domain, record.uploaded.is_some());
+        let entry = self.certificates.set_stored(&self.settings.config(), &domain, record.uploaded.is_some());
         entry.status.store(Arc::new(record.renewal.clone()));
         let is_same =
             old.is_some_and(|old| (&old.uploaded, &old.issued) == (&record.uploaded, &record.issued));

@@ -16,7 +16,7 @@ use data_encoding::HEXLOWER;
 use futures_util::future::join_all;
 use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_actors::tasks::{Next, Singleton};
+use muster_actors::tasks::{Assignments, Next, Singleton};
 use muster_metrics::Outage;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
@@ -25,6 +25,7 @@ use muster_proto::store::{FieldRange, StoreError};
 use openssl::sha::sha256;
 use tokio::sync::SemaphorePermit;
 
+use super::settings::StoredSettings;
 use crate::config::Config;
 use redis_stream::RedisStream;
 use webhook::Webhook;
@@ -117,8 +118,29 @@ impl Receiver {
     }
 }
 
-/// Sends events as long as the node runs.
-pub(crate) fn start(system: &System, config: &Config) {
+/// One queue of a receiver. A receiver with new settings gets new senders.
+#[derive(Clone)]
+struct Queue {
+    /// The name on the ring.
+    name: String,
+    number: u8,
+    receiver: Arc<Receiver>,
+}
+
+impl AsRef<str> for Queue {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
+}
+
+impl PartialEq for Queue {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.receiver, &other.receiver)
+    }
+}
+
+/// The queues of all receivers.
+fn queues(config: &Config) -> Vec<Queue> {
     let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Box::new).map(Receiver::Webhook);
     let streams =
         config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
@@ -129,18 +151,25 @@ pub(crate) fn start(system: &System, config: &Config) {
         muster_events_refused_total(name.to_owned()).increment(0);
         muster_events_dropped_total(name.to_owned()).increment(0);
     }
-    for receiver in receivers {
-        send_all(system, receiver);
-    }
+    let all = receivers.iter().flat_map(|receiver| (0..QUEUES).map(|number| (receiver.clone(), number)));
+    all.map(|(receiver, number)| Queue { name: format!("{}.{number}", receiver.name()), number, receiver })
+        .collect()
 }
 
-fn send_all(system: &System, receiver: Arc<Receiver>) {
-    let named = |number| (format!("{}.{number}", receiver.name()), events::queue(receiver.name(), number));
-    let queues: HashMap<_, _> = (0..QUEUES).map(named).collect();
-    let names = Vec::from_iter(queues.keys().cloned());
-    let names = move |_: &System| names.clone();
-    system.on_owner_of_each(TASK, names, move |system, name| {
-        let (receiver, queue) = (receiver.clone(), queues[&name].clone());
+/// Sends events as long as the node runs.
+pub(crate) fn start(system: System, settings: Arc<StoredSettings>) {
+    let mut known = settings.config();
+    let mut all = queues(&known);
+    let list = move || {
+        let old = std::mem::replace(&mut known, settings.config());
+        if (&old.webhooks, &old.redis_streams) != (&known.webhooks, &known.redis_streams) {
+            all = queues(&known);
+        }
+        all.clone()
+    };
+    system.on_owner().for_each(TASK, Assignments::<Queue>::default(), list, move |assignment| {
+        let (system, receiver) = (system.clone(), assignment.work.receiver.clone());
+        let queue = events::queue(receiver.name(), assignment.work.number);
         let (retries, mut positions) = (RetrySchedule::new(receiver.name()), Positions::new());
         async move || {
             let previous = std::mem::take(&mut positions);
