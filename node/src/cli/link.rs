@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use muster_proto::uri;
 use serde::Deserialize;
 
 use super::remote::Remote;
@@ -20,7 +21,7 @@ pub(super) struct Link {
     /// Link all accounts of a domain, except those with a role
     #[arg(long)]
     all: bool,
-    /// With --all: the domain, if several have accounts
+    /// With --all: the domain, if there are several
     #[arg(long, conflicts_with_all = ["jid", "list"])]
     domain: Option<String>,
     /// With --all: the present source of the accounts; by default local
@@ -96,15 +97,17 @@ impl Link {
         if (from, self.to) == (SourceName::Local, SourceName::Local) {
             return Err(to_failure("name the present source of the accounts, as in --from ldap"));
         }
-        let mut accounts: Vec<ListedAccount> = node.get_all("/accounts", "accounts")?;
-        let domain_of = |account: &ListedAccount| account.jid.rsplit('@').next().map(str::to_owned);
-        let domain = self.domain.clone().or_else(|| domain_of(accounts.first()?));
-        if self.domain.is_none() && accounts.iter().any(|account| domain_of(account) != domain) {
-            return Err(to_failure("several domains have accounts: choose one with --domain"));
+        let domain = uri::encode(&self.domain.clone().map_or_else(|| node.only_domain(), Ok)?);
+        let mut all = node.get_all(&format!("/accounts?domain={domain}"), "accounts", None)?;
+        if let Some(sites) = all.get("unanswered_sites") {
+            return Err(to_failure(format!(
+                "nothing was changed, because these sites do not answer: {sites}"
+            )));
         }
-        accounts.retain(|account| domain_of(account) == domain);
+        let mut accounts: Vec<ListedAccount> =
+            serde_json::from_value(all["accounts"].take()).map_err(to_failure)?;
         if accounts.is_empty() {
-            return Err(to_failure("the domain has no accounts"));
+            return Err(to_failure("the domain is unknown, or has no accounts"));
         }
         accounts.retain(|account| account.source.unwrap_or_default() == from);
         Ok(accounts.into_iter().map(|account| LinkEntry { jid: account.jid, subject: None }).collect())
