@@ -121,6 +121,17 @@ fn print_status(status: &Value, file: &ConfigFile) {
     }
 }
 
+pub(super) fn print_settings(answer: &Value) {
+    let mut rows = vec![["KEY", "NODES", "SOURCE", "VALUE"].map(str::to_owned)];
+    for setting in elements(&answer["settings"]) {
+        for one in elements(&setting["values"]).iter().filter(|one| one["source"] != "default") {
+            let nodes = Vec::from_iter(elements(&one["nodes"]).iter().map(text)).join(", ");
+            rows.push([text(&setting["key"]), nodes, text(&one["source"]), one["value"].to_string()]);
+        }
+    }
+    say!("{}", output::table(rows));
+}
+
 /// Prints the last value of each metric, with a column for each node.
 pub(super) fn print_traffic(traffic: &Value) {
     let nodes = || traffic["nodes"].as_object().into_iter().flatten();

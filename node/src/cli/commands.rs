@@ -75,6 +75,8 @@ pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
     ("node", "The id of the node"),
     ("site", "The name of the site"),
     ("other", "The name of the other site"),
+    ("name", "Its name"),
+    ("report", "The id of the report"),
     ("trace", "The id of the trace"),
 ];
 
@@ -97,11 +99,21 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "check" [""];
     "doctor" ["", "--remote jabber.org --strict"] uses: "POST /cluster/checks";
 
+    "config";
+    "config show" ["", "limits"] uses: "GET /settings";
+    "config set" ["upload.file_bytes_max=50MB limits.resume_seconds_max=10m", "domain.accounts.ldap.password_file=ldap.password"]
+        uses: "PATCH /settings";
+    "config unset" ["upload.file_bytes_max", "webhook.shop"] uses: "PATCH /settings";
+    "config apply" ["cluster.toml --dry-run", "cluster.toml"] uses: "PATCH /settings";
+    "config history" [""] uses: "GET /settings/revisions";
+    "config undo" ["", "7"] uses: "POST /settings/undo";
+
     /// Accounts, their passwords and their sessions
     "user";
     /// List accounts. A pipe gets only the addresses
     "user list" ["", "--prefix ju --enabled=false"]
-        call: "GET /accounts", list: "accounts", piped: "{jid}", offline: Some(user::list);
+        call: "GET /accounts", list: "accounts", columns: "jid state source last_login site messages",
+        piped: "{jid}", offline: Some(user::list);
     /// Show an account with its clients and devices
     "user show JID" ["juliet@example.org"] call: "GET /accounts/{jid}";
     "user add" ["juliet@example.org", "bot@example.org --password-file bot.txt", "romeo@example.org --source ldap"]
@@ -196,15 +208,6 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "group add-member" ["sales juliet romeo"] uses: "POST /groups/{domain}/{id}/members";
     "group remove-member" ["sales romeo"] uses: "POST /groups/{domain}/{id}/members";
 
-    "config";
-    "config show" ["", "limits"] uses: "GET /settings";
-    "config set" ["upload.file_bytes_max=50MB limits.resume_seconds_max=10m", "domain.accounts.ldap.password_file=ldap.password"]
-        uses: "PATCH /settings";
-    "config unset" ["upload.file_bytes_max", "webhook.shop"];
-    "config apply" ["cluster.toml --dry-run", "cluster.toml"];
-    "config history" [""] uses: "GET /settings/revisions";
-    "config undo" ["", "7"] uses: "POST /settings/undo";
-
     /// Group chats, their settings and their members
     "room";
     /// List all persistent rooms, and the public rooms in use
@@ -266,6 +269,39 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "certificate list" [""] uses: "GET /certificates";
     "certificate renew" ["", "example.org --force"] uses: "POST /certificates/renew";
 
+    /// Tokens with which programs use the HTTP API
+    "token";
+    /// List the tokens, without their secrets
+    "token list" [""] call: "GET /tokens", list: "tokens";
+    /// Add a token, and print its secret
+    "token add NAME" ["shop --scopes accounts,messages"]
+        call: "POST /tokens", done: "{secret}", hint: "The secret of {name} is shown only now. Send it as: Authorization: Bearer SECRET";
+    /// Revoke a token permanently
+    "token remove NAME" ["shop"] call: "DELETE /tokens/{name}", ask: "Revoke the token {name}?", done: "{name}: removed";
+
+    /// URLs to which the server posts events
+    "webhook";
+    /// List the webhooks, without their secrets
+    "webhook list" [""] call: "GET /webhooks", list: "webhooks";
+    /// Add a webhook, and print its signing secret. `muster config set` changes it later
+    "webhook add NAME URL" ["shop https://shop.example.org/muster --events message --addresses bot@example.org"]
+        call: "POST /webhooks", omit: "secret", done: "{secret}", hint: "The signing secret of {name} is shown only now.";
+    /// Remove a webhook
+    "webhook remove NAME" ["shop"] call: "DELETE /webhooks/{name}", ask: "Remove the webhook {name}?", done: "{name}: removed";
+
+    /// The audit log of administrative changes
+    "audit";
+    /// List the entries of all nodes, newest first
+    "audit list" ["", "--search juliet@example.org --limit 500"]
+        call: "GET /audit", defaults: "limit=50", list: "entries", columns: "at node event fields";
+    /// Reports of spam and abuse
+    "report";
+    /// List the open reports of a domain, newest first
+    "report list" [""] call: "GET /reports/{domain}", list: "reports";
+    /// Close a report, which deletes it
+    "report remove REPORT" ["ID"]
+        call: "DELETE /reports/{domain}/{report}", ask: "Delete the report {report}?", done: "{report}: removed";
+
     /// Connections to other servers
     "federation";
     /// List the other servers with a connection or a recent error
@@ -288,6 +324,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "archive erase" ["juliet@example.org"]
         uses: "DELETE /accounts/{jid}/archive, DELETE /rooms/{jid}/archive", ask: "Erase all archived messages of {address}?";
     "backup" ["/var/backups/muster.backup"];
+    /// List the last 50 runs of `muster backup`, newest first
+    "backup list" [""] call: "GET /backups", list: "backups";
     "restore" ["--verify muster.backup", "muster.backup"];
     "import" ["/var/lib/prosody --dry-run"];
     "export" ["accounts", "accounts.xml --ejabberd"];
@@ -323,6 +361,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the nodes with their versions and their load
     "node list" [""]
         call: "GET /cluster", list: "nodes", columns: "name state zone version since link rtt_ms connections sessions rooms";
+    /// Compare the settings that the nodes have in their files and variables. --json includes the defaults
+    "node settings" [""] call: "GET /cluster/settings", print: Some(cluster::print_settings);
     "node drain" ["", "node-2"] uses: "POST /drain, POST /nodes/{node}/{action}";
     /// End the drain of a node, so that it takes clients again
     "node resume NODE" ["node-2"] call: "POST /nodes/{node}/return", done: "{node} returns to service";

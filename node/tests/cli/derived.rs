@@ -47,6 +47,8 @@ const STEPS: &[(&str, &str)] = &[
     ("invitation list", " paris@capulet.lit kin\n"),
     ("message send juliet@capulet.lit Hist!", "sent: "),
     ("user show juliet@capulet.lit", "waiting 1\n"),
+    ("token add shop --scopes accounts,messages --json", "\"secret\": "),
+    ("token list", "\nshop accounts, messages 2"),
     ("node list", "Z own "),
     ("trace list --json", "\"traces\": []"),
 ];

@@ -26,7 +26,11 @@ fn cell(value: &Value, schema: Schema) -> String {
         },
         Value::Array(all) => all.iter().map(|one| cell(one, schema.item())).collect::<Vec<_>>().join(", "),
         Value::Object(all) => {
-            let pairs = all.iter().map(|(name, one)| format!("{name}={}", cell(one, schema.member(name))));
+            // The quotes keep a user's text from imitating other members.
+            let pairs = all.iter().map(|(name, one)| match cell(one, schema.member(name)) {
+                text if text.contains([' ', '"']) => format!("{name}={}", Value::from(text)),
+                text => format!("{name}={text}"),
+            });
             pairs.collect::<Vec<_>>().join(" ")
         }
     }

@@ -67,28 +67,27 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
         file.load()?;
     }
     accounts::check(&config).map_err(|error| StartError::Setup(error.into()))?;
-    for warning in certificates::file_warnings(&config)
-        .into_iter()
-        .chain(config.origin_warnings())
-        .chain(machine_warnings(&config))
-    {
-        say!("warning: {warning}");
-    }
-
-    match check_store(&config) {
+    let mut warnings = certificates::file_warnings(&config);
+    warnings.extend(config.origin_warnings().into_iter().chain(machine_warnings(&config)));
+    let checked = match check_store(&config) {
         Err(Failure::Other(why)) => {
-            say!("warning: the configuration was not compared with the store: {why}")
+            Ok(vec![format!("the configuration was not compared with the store: {why}")])
         }
-        checked => checked?,
-    }
-    say!("{}: no errors", file.config.display());
+        checked => checked,
+    };
+    let checked = checked.map(|more| warnings.extend(more));
+    warnings.iter().for_each(|warning| say!("warning: {warning}"));
+    checked?;
+    super::output::print(&serde_json::json!({ "warnings": warnings }), || {
+        say!("{}: no errors", file.config.display())
+    });
     Ok(())
 }
 
-/// Checks that the store does not belong to other nodes. [`Failure::Other`] means that the store is unavailable.
-fn check_store(config: &Config) -> Result<(), Failure> {
+/// Checks that the store does not belong to other nodes, and returns warnings. [`Failure::Other`] means that the store is unavailable.
+fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
     if is_store_missing(config) {
-        return Ok(());
+        return Ok(vec![]);
     }
     let mut cluster = setup::cluster(config).map_err(StartError::from)?;
     cluster.lock = data_dir::inspect_lock(config);
@@ -109,11 +108,10 @@ fn check_store(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// Reports the stored settings that this node would not use, and the keys of its file that have no effect.
-async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Result<(), Failure> {
+/// Names the stored settings that this node would not use, and the keys of its file that have no effect.
+async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Result<Vec<String>, Failure> {
     let (usable, note) = super::settings::editor(config, storage).predict().await.map_err(to_failure)?;
-    usable.problems.iter().chain(&note).for_each(|warning| say!("warning: {warning}"));
-    Ok(())
+    Ok(usable.problems.into_iter().chain(note).collect())
 }
 
 /// The directories and ports that would prevent a start here and now. They are no errors, because the file can be for another machine.
