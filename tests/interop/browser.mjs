@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { encrypt, kill, openAs, say, sees, seesPicture, sendPicture, show, start } from "./chat.mjs";
+import { inspectPage } from "./inspect.mjs";
 
 const [dir, port, screenshots] = process.argv.slice(2);
 const site = `http://localhost:${port}`;
@@ -16,7 +17,11 @@ async function tell(from, to, text, options) {
 }
 
 const home = await context.newPage();
+await home.goto(`${site}/account`);
+await inspectPage(home, "account", screenshots);
 await home.goto(site);
+assert.doesNotMatch(await home.innerText("main"), /node|cluster/i);
+await inspectPage(home, "start", screenshots);
 const romeo = await openAs(home, "romeo");
 await sees(romeo, "Wherefore art thou Romeo?");
 await screenshot(romeo, "first-screen");
@@ -72,7 +77,8 @@ await sees(juliet, "Is it even so?");
 const nurse = await context.newPage();
 await nurse.goto(invitation.page);
 await nurse.waitForSelector("svg.qr");
-await screenshot(nurse, "invitation");
+await nurse.evaluate(() => document.querySelector("h1").append(".a.domain.that.is.longer.than.one.line.example"));
+await inspectPage(nurse, "invitation", screenshots);
 await nurse.fill("#username", "nurse");
 await nurse.fill("#password", 'the "County" <Paris>');
 await nurse.press("#password", "Enter");
@@ -82,6 +88,16 @@ await say(nurse, "Madam!");
 await show(juliet, "nurse");
 await sees(juliet, "Madam!");
 console.log("an invitation has a QR code, and logs the new user in with a contact");
+
+await nurse.click(".chatbox-title__buttons converse-dropdown button");
+await nurse.click(".close-chatbox-button");
+await nurse.waitForSelector("#first-steps");
+await inspectPage(nurse, "first-steps", screenshots);
+await nurse.click('#first-steps button:text-is("Add contact")');
+await nurse.fill(".add-xmpp-contact input[name=jid]", "romeo@localhost");
+await nurse.click('.add-xmpp-contact button[type="submit"]');
+await nurse.waitForSelector('.open-chat:has-text("romeo")');
+console.log("a chat without a conversation offers to add a contact");
 
 await nurse.click(".show-profile");
 await nurse.click('button:has-text("Log out")');

@@ -2,11 +2,13 @@
 // kills the node that serves the page and starts it again. Names and error texts contain HTML, which must be shown as text.
 // Usage: node dashboard.mjs DIR PORT [SCREENSHOTS]   (the directory of the cluster that `browser` starts; the HTTP port of node-0)
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { chromium } from "playwright-core";
+import { inspectPage } from "./inspect.mjs";
 
 const [dir, port, pictures] = process.argv.slice(2);
 const base = port - 58;
@@ -18,8 +20,7 @@ const header = (namespace, to) => `<stream:stream xmlns='${namespace}' xmlns:str
 // As root, and only then, Chromium does not start with its sandbox.
 const args = process.getuid() === 0 ? ["--no-sandbox"] : [];
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
-const WIDE = { width: 1100, height: 800 }, NARROW = { width: 375, height: 700 };
-const page = await browser.newPage({ viewport: WIDE });
+const page = await browser.newPage({ viewport: { width: 1200, height: 800 } });
 page.setDefaultTimeout(60_000);
 const faults = [];
 page.on("pageerror", (error) => faults.push(error));
@@ -29,14 +30,16 @@ const row = (node, state) => sees(`tr[data-node=${node}][data-state=${state}]`);
 const press = (text, within = "main") => page.click(`${within} button:text-is("${text}")`);
 const open = (hash) => page.click(`a[href="#/${hash}"]`);
 
-/** Checks that the page has no injected element and fits a phone. */
+/** Fills the fields of the dialog, and submits it. */
+async function submit(values) {
+  for (const [name, value] of Object.entries(values)) await page.fill(`dialog[open] [name=${name}]`, value);
+  await page.click("dialog button.main");
+}
+
+/** Also checks that the page has no injected element. */
 async function inspect(name) {
-  assert.equal(await page.locator("img").count(), 0, `${name} shows text as HTML`);
-  for (const [suffix, size] of [["-narrow", NARROW], ["", WIDE]]) {
-    await page.setViewportSize(size);
-    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name}${suffix} is too wide`);
-    if (pictures) await page.screenshot({ path: `${pictures}/${name}${suffix}.png`, fullPage: !name.startsWith("manual") });
-  }
+  assert.equal(await page.locator("img[src=x]").count(), 0, `${name} shows text as HTML`);
+  await inspectPage(page, name, pictures);
 }
 
 /** An XMPP connection without TLS. `expect` waits for a text, and consumes all input up to it. */
@@ -106,10 +109,61 @@ await sees('tr[data-key=uploads]:has-text("downloaded through node-2")');
 await press("Check again");
 await sees('#notice:has-text("The checks have ended")');
 await sees('h1:text-is("The cluster is healthy")');
-await open("health/settings");
+await inspect("health");
+console.log("they invite somebody, revoke that, and run the checks");
+
+await open("settings");
 await page.fill("input[type=search]", "resources_max");
-await sees('.settings dt:text-is("resources_max")');
-console.log("they invite somebody, revoke that, and look at the settings");
+const LIMIT = '[data-key="limits.resources_max"]';
+await press("Change", LIMIT);
+await submit({ value: "many" });
+await sees('dialog .error:has-text("resources_max")');
+await inspect("settings-error");
+await submit({ value: "7" });
+await sees(`${LIMIT} code:text-is("7")`);
+await inspect("settings");
+await press("Add or change settings");
+await submit({ lines: `domain.title = ${HTML}\nlimits.resources_max = 8` });
+await sees(`${LIMIT} code:text-is("8")`);
+const startPage = async () => (await fetch(`http://localhost:${Number(port) + 10}/`)).text();
+assert.match(await startPage(), /<h1>&lt;img/);
+await open("settings/history");
+await press("Undo", 'tr:has-text("title")');
+await press("Undo", "dialog");
+await sees('tr:has-text("8 → 7")');
+assert.match(await startPage(), /<h1>localhost/);
+await inspect("settings-history");
+await open("settings/nodes");
+await sees('.settings dt:text-is("data")');
+console.log("they change settings for all nodes, and undo that");
+
+await open("tokens");
+await press("Create a token");
+await submit({ name: "helpdesk" });
+const headers = { authorization: `Bearer ${await page.inputValue("dialog input[name=link]")}` };
+const status = async () => (await fetch(`http://localhost:${Number(port) + 10}/api/v1/audit`, { headers })).status;
+assert.equal(await status(), 200);
+await page.keyboard.press("Escape");
+await inspect("tokens");
+await press("Revoke");
+await press("Revoke", "dialog");
+await sees(".empty");
+assert.equal(await status(), 401);
+await open("webhooks");
+await press("Create a webhook");
+await page.check("dialog input[value=message]");
+await inspect("webhook");
+await submit({ name: "shop", url: "http://localhost:1/", addresses: "shop@localhost" });
+await sees("dialog input[name=link]");
+await page.keyboard.press("Escape");
+await press("Remove");
+await press("Remove", "dialog");
+await sees(".empty");
+for (const file of ["backup", "missing/backup"]) spawnSync(process.env.PROGRAM, ["backup", `${dir}/${file}`, "--config", `${dir}/node-1/muster.toml`]);
+await open("backups");
+await sees('.warnings .error:has-text("has failed. Last complete backup")');
+await inspect("backups");
+console.log("they create and remove a token and a webhook, and see a failed backup");
 
 const [romeo, juliet] = await Promise.all([client("romeo", 1), client("juliet", 2)]);
 await open("groups");
@@ -177,7 +231,22 @@ romeo.join("Romeo");
 await Promise.all([juliet.expect("<registration-required"), romeo.expect("code='100'")]);
 console.log("they kick and ban occupants on other nodes, lift the ban, and configure the room");
 
+const report = `<report xmlns='urn:xmpp:reporting:1' reason='urn:xmpp:reporting:spam'><text>${XML}</text></report>`;
+romeo.send(`<iq type='set' id='s'><block xmlns='urn:xmpp:blocking'><item jid='paris@localhost'>${report}</item></block></iq>`);
 await open("users");
+await press("Create an account");
+await submit({ jid: "paris", password: "the County Paris" });
+await sees('tr:has-text("paris@"):has-text("active"):has-text("Local"):has-text("none recorded")');
+await open("reports");
+await sees(`.entry:has-text("romeo@"):has-text("${HTML}")`);
+await inspect("reports");
+for (const button of ["Disable", "Close"]) for (const place of ["main", "dialog"]) await press(button, place);
+await sees(".empty");
+await open("users");
+await sees('tr:has-text("paris@"):has-text("disabled")');
+await inspect("users");
+console.log("they disable a reported user, and close the report");
+
 await open("users/online");
 await sees('tr:has-text("romeo@"):has-text("node-1")');
 await sees('tr:has-text("juliet@"):has-text("node-2")');
@@ -231,7 +300,14 @@ await row("node-0", "down");
 if (new URL(page.url()).port === port) throw new Error("the page did not move to another node");
 await sees('.events .failed:has-text("node-0")');
 await inspect("dashboard-failover");
-console.log("the node was killed, and the dashboard goes on at another one");
+await open("audit");
+await sees('tr:has-text("admin@localhost"):has-text("DELETE /tokens/helpdesk"):has-text("node-0")');
+await inspect("audit");
+await page.fill("input[type=search]", "login to");
+await sees('tr:has-text("DELETE")', "detached");
+await sees('tr:has-text("login to"):has-text("refused")');
+await open("cluster");
+console.log("the node was killed, and the dashboard goes on at another one, with the audit log");
 
 await press("Start", "tr[data-node=node-0]");
 await row("node-0", "up");
@@ -239,6 +315,9 @@ console.log("the node is back");
 
 await press("Log out", "header");
 await logIn("juliet");
+await open("settings");
+await sees(LIMIT);
+assert.equal(await page.locator("main button").count(), 0);
 await open("users");
 await open("users/online");
 await sees('tr:has-text("romeo@")');

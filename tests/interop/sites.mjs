@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { WAIT_MS, openAs, say, sees, show, start } from "./chat.mjs";
+import { inspectPage } from "./inspect.mjs";
 
 const [dir, port, screenshots] = process.argv.slice(2);
 const origin = (site) => `http://localhost:${Number(port) + 58 + 1000 * site}`;
@@ -27,14 +28,7 @@ await admin.fill("input[name=jid]", "admin@localhost");
 await admin.fill("input[name=password]", readFileSync(`${dir}/accounts`, "utf8").match(/^admin\S+ (\S+)$/m)[1]);
 await admin.press("input[name=password]", "Enter");
 
-/** Checks that the page fits a phone. */
-async function inspect(name) {
-  for (const [suffix, width] of [["-narrow", 375], ["", 1100]]) {
-    await admin.setViewportSize({ width, height: 900 });
-    assert.ok(await admin.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name}${suffix} is too wide`);
-    if (screenshots) await admin.screenshot({ path: `${screenshots}/${name}${suffix}.png`, fullPage: true });
-  }
-}
+const inspect = (name) => inspectPage(admin, name, screenshots);
 
 await admin.waitForSelector('h1:text-is("All 3 sites are connected")');
 for (const [link, delay] of [["site-0 site-1", 80], ["site-0 site-2", 150], ["site-1 site-2", 150]]) {
@@ -54,6 +48,8 @@ await admin.waitForSelector(`${LINK}[data-status=down]`);
 const before = Number(await admin.getAttribute(`${LINK} [data-key=site-0]`, "data-entries"));
 await say(romeo, "It is my soul that calls upon my name");
 await backlog(before + 1);
+await romeo.waitForSelector('.chat-msg:has-text("Is she asleep?") .waiting:has-text("site-1")');
+await inspectPage(romeo, "waiting", screenshots);
 await show(romeo, "Verona");
 await say(romeo, "He jests at scars");
 const phone = await (await browser.newContext()).newPage();
@@ -71,8 +67,16 @@ await show(juliet, "Verona");
 await sees(juliet, "He jests at scars");
 await show(romeo, "Juliet");
 await sees(romeo, "Hist! Romeo, hist!");
+await romeo.waitForSelector(".waiting", { state: "detached" });
 await admin.waitForSelector('h1:text-is("All 3 sites are connected")');
 console.log("after the cut all messages arrive");
+
+const audit = async (from, of) => {
+  const authorization = `Bearer ${readFileSync(`${dir}/site-${from}/node-0/data/admin-token`, "utf8").trim()}`;
+  return (await fetch(`${origin(from)}/api/v1/audit?site=site-${of}`, { headers: { authorization } })).status;
+};
+assert.deepEqual([await audit(0, 2), await audit(2, 2), await audit(2, 0)], [200, 200, 403]);
+console.log("only the primary site reads the audit log of another site");
 
 const traveller = await context.newPage();
 await traveller.goto(`${origin(2)}/chat?as=juliet`);

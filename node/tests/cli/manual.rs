@@ -69,6 +69,8 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
             faults.push(format!("{file} is not in the sidebar: add it to node/src/embedded.rs"));
         }
     }
+    let help = include_str!("../../web/admin/main.js").split("help: \"").skip(1);
+    served.insert("the dashboard".to_owned(), help.map(|rest| format!("<a href=\"/manual/{rest}")).collect());
     for (path, html) in &served {
         for link in html.split("<a href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
             let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
