@@ -93,11 +93,14 @@ await nurse.click(".chatbox-title__buttons converse-dropdown button");
 await nurse.click(".close-chatbox-button");
 await nurse.waitForSelector("#first-steps");
 await inspectPage(nurse, "first-steps", screenshots);
+await nurse.click('#first-steps button:text-is("Find a group")');
+await nurse.waitForSelector('.modal .open-room:has-text("Mantua")');
+await nurse.click(".modal.show .btn-secondary");
 await nurse.click('#first-steps button:text-is("Add contact")');
 await nurse.fill(".add-xmpp-contact input[name=jid]", "romeo@localhost");
 await nurse.click('.add-xmpp-contact button[type="submit"]');
 await nurse.waitForSelector('.open-chat:has-text("romeo")');
-console.log("a chat without a conversation offers to add a contact");
+console.log("a chat without a conversation offers to find a group and to add a contact");
 
 await nurse.click(".show-profile");
 await nurse.click('button:has-text("Log out")');

@@ -23,11 +23,14 @@ await sees(juliet, "Sleep dwell upon thine eyes");
 console.log("romeo and juliet chat, each at the own site");
 
 const admin = home;
-await admin.goto(`${origin(0)}/admin#/sites`);
+await admin.goto(`${origin(0)}/admin#/cluster`);
 await admin.fill("input[name=jid]", "admin@localhost");
 await admin.fill("input[name=password]", readFileSync(`${dir}/accounts`, "utf8").match(/^admin\S+ (\S+)$/m)[1]);
 await admin.press("input[name=password]", "Enter");
 
+// The ring of a single node is a full circle.
+assert.ok((await admin.locator(".ring .owner").first().evaluate((arc) => arc.getTotalLength())) > 10);
+await admin.click('a[href="#/sites"]');
 const inspect = (name) => inspectPage(admin, name, screenshots);
 
 await admin.waitForSelector('h1:text-is("All 3 sites are connected")');

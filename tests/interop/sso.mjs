@@ -127,6 +127,28 @@ await stranger.reload();
 await stranger.waitForFunction(() => !sessionStorage.getItem("muster-sso") && document.querySelector("a.sso"));
 console.log("a reused name and a local account are refused; logging out revokes the password of the chat");
 
+await page.click('button:text-is("Log out")');
+await page.fill("input[name=jid]", "admin");
+await page.fill("input[name=password]", readFileSync(`${dir}/accounts`, "utf8").match(/^admin\S+ (\S+)$/m)[1]);
+await page.keyboard.press("Enter");
+await page.click('a[href="#/users"]');
+await page.click('button:text-is("Create an account")');
+await page.selectOption("dialog select", "oidc");
+await page.fill("dialog [name=jid]", "paris");
+await page.click('button:text-is("Create")');
+await page.waitForSelector('tr:has-text("paris@"):has-text("awaits first login")');
+await page.click('a:text-is("romeo@localhost")');
+await page.click('button:text-is("Change source")');
+await page.selectOption("dialog select", "oidc");
+await page.fill("dialog [name=subject]", "romeo-5");
+await screenshot(page, "change-source");
+for (const step of ["Check", "Change"]) await page.click(`button:text-is("${step}")`);
+await page.waitForSelector('.facts:has-text("OpenID")');
+await stranger.context().clearCookies();
+await signOn(stranger, "/account", "romeo-5");
+await stranger.waitForSelector('.lead:has-text("romeo@localhost")');
+console.log("an administrator creates an account for the provider, and links a local one to it");
+
 server.close();
 server.closeAllConnections();
 assert.match(await bearer(tokens.access_token), /temporary-auth-failure/);

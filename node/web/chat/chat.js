@@ -58,6 +58,11 @@ customElements.define("converse-brand-logo", class extends HTMLElement {
   }
 });
 
+// Each first step uses an entry in the menus of Converse.js.
+for (const button of document.querySelectorAll("#first-steps button")) {
+  button.onclick = () => document.querySelector(`#controlbox .dropdown-item.${button.dataset.entry}`)?.click();
+}
+
 converse.plugins.add("muster", {
   initialize() {
     const { api } = this._converse;
@@ -70,9 +75,6 @@ converse.plugins.add("muster", {
     correct(this._converse, hasOmemo);
     watchSso(this._converse);
     if (settings.sites) markWaitingMessages(this._converse, [...settings.domains, settings.rooms]);
-    for (const button of document.querySelectorAll("#first-steps button")) {
-      button.onclick = (event) => api.modal.show(button.dataset.modal, { model: new converse.env.Model() }, event);
-    }
     const showAddress = (address) => {
       document.getElementById("address").textContent = address;
       document.title = address || title;

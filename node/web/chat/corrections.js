@@ -11,6 +11,7 @@ export function correct(_converse, hasOmemo) {
   createPersistentRooms(_converse.exports.MUC.prototype);
   showUploadErrors(_converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
   listOccupantsOnce(_converse.exports.MUCOccupants.prototype);
+  listRoomsAtOnce();
   keepMessageHandlers(api);
   requestRoster(_converse);
   if (hasOmemo) noticeNewDevices(_converse);
@@ -25,6 +26,11 @@ function loadFilesEarly(api, hasOmemo) {
   const otherFetch = fetch;
   const wasm = fetch(WASM).then((response) => response.blob());
   window.fetch = async (url, options) => (String(url) === WASM ? new Response(await wasm) : otherFetch(url, options));
+}
+
+/** The list of rooms would first ask for the address of a service, which a new user does not know. */
+function listRoomsAtOnce() {
+  document.addEventListener("shown.bs.modal", ({ target }) => target.updateRoomsList?.());
 }
 
 /** A temporary room would lose its history when its last occupant leaves or reloads the page. */
