@@ -1,4 +1,4 @@
-//! The cost of the keys of one password, which `docs/storage.md` states.
+//! The cost of the keys of one password, which `muster.toml` states.
 
 #![allow(missing_docs)] // the macros of criterion
 

@@ -90,7 +90,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     match read_secret(path).map(KeyFile::parse) {
         Err(error) => errors.at(KEY, error.to_string(), secret::fix(&error)),
         Ok(Err(problem)) => {
-            let fix = "copy it from another node; docs/cluster.md describes its format";
+            let fix = "copy it from another node; docs/secrets.md describes its format";
             errors.at(KEY, format!("{} {problem}", path.display()), fix);
         }
         Ok(Ok(KeyFile { auth: None, .. })) if needs_auth => {

@@ -209,6 +209,7 @@ fn restore(machines: &mut [Machine], postgres: &Postgres) {
 const DAILY_WORK: &[(&str, &str)] = &[
     ("cluster#4. Check the cluster", "third"),
     ("operations#Commands", "owner"),
+    ("configuration#Change a setting", "limits.resume_seconds_max"),
     ("security#Change a limit", "64"),
     ("groups#Manage groups", "Sales"),
     ("security#Roles", ""),
