@@ -208,7 +208,7 @@ impl NodeContext {
                     .filter(|to| !self.membership.is_dead(*to));
                 return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            let checks = Some((&self.options, &self.store_outage));
+            let checks = Some((&*self.options, &self.store_outage));
             match registry.call(slot.0, address, call, checks, || self.membership.is_current_table(&table)) {
                 Ok(()) => return,
                 Err(Undelivered::Full(full)) => return self.refuse_call(full, Condition::ResourceConstraint),
