@@ -115,6 +115,7 @@ fn the_primary_site_administers_all_sites() {
 
     let cookie = pages_work_at_another_site(verona);
     a_removed_domain_is_erased_at_each_site(verona, mantua);
+    accounts_are_linked_at_their_homes(verona, mantua);
 
     add(mantua, "mantua-peter@capulet.lit", None);
     sites.cut(0, 1);
@@ -205,4 +206,20 @@ fn a_branch_administers_only_its_own_accounts_rooms_and_nodes() {
     call(mantua, "PATCH accounts/peter@capulet.lit", password(), 200);
     call(mantua, "POST messages", json!({ "to": juliet, "from": "peter@capulet.lit", "body": "Anon" }), 200);
     get(mantua, "sites?site=verona");
+}
+
+fn accounts_are_linked_at_their_homes(verona: &Nodes, mantua: &Nodes) {
+    let oidc = json!({ "issuer": "https://id.inn.lit", "client_id": "muster" });
+    call(verona, "POST domains", json!({ "name": "inn.lit", "accounts": { "oidc": oidc } }), 201);
+    add(verona, "cook@inn.lit", None);
+    add(verona, "host@inn.lit", Some("mantua"));
+    let accounts = ["host@inn.lit", "cook@inn.lit"].map(|jid| json!({ "jid": jid, "subject": jid }));
+    let request = json!({ "source": "oidc", "accounts": accounts });
+    poll_until("both are linked", || verona.api("POST", "accounts/link", &request).1, |it| it["failed"] == 0);
+    poll_until("mantua is refused", || mantua.api("POST", "accounts/link", &request), |it| it.0 == 403);
+    let page = get(mantua, "accounts?domain=inn.lit");
+    assert_eq!([0, 1].map(|index| page["accounts"][index]["source"].clone()), ["oidc"; 2]);
+    for jid in ["host@inn.lit", "cook@inn.lit"] {
+        call(verona, &format!("DELETE accounts/{jid}"), Value::Null, 200);
+    }
 }
