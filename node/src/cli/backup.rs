@@ -93,7 +93,7 @@ fn write_backup(config: &Config, options: &Backup) -> Result<Summary, Failure> {
             let config =
                 if has_bucket { super::settings::with_stored(&config) } else { Config::clone(&config) };
             let output = progress("written", None).wrap_write(output);
-            let created = block_on(backup::create(config, !options.no_files, output))?;
+            let created = block_on(backup::create(&config, !options.no_files, output))?;
             created.map_err(|error| to_failure(format!("the backup has failed: {error}")))
         })
     };
