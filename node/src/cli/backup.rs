@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, Write};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -23,9 +24,12 @@ use crate::config::Config;
 /// The options of `muster backup`.
 #[derive(Args)]
 pub(super) struct Backup {
-    /// The new file, which may replace an earlier backup; - writes to standard output
+    /// The new file, which may replace an earlier backup. A directory gets a file with the date in its name; - writes to standard output
     #[arg(value_name = "FILE")]
     path: PathBuf,
+    /// After a backup to a directory, remove the oldest backups there, so that this number remains
+    #[arg(long, value_name = "NUMBER")]
+    keep: Option<NonZeroUsize>,
     /// Leave uploaded files out
     #[arg(long)]
     no_files: bool,
@@ -36,7 +40,7 @@ pub(super) struct Backup {
 /// The options of `muster restore`.
 #[derive(Args)]
 pub(super) struct Restore {
-    /// The backup; - reads standard input
+    /// The backup, or a directory for its newest backup; - reads standard input
     #[arg(value_name = "FILE")]
     path: PathBuf,
     /// Only check the file and list its content; this needs no configuration
@@ -55,19 +59,50 @@ pub(super) struct Restore {
     file: ConfigFile,
 }
 
+/// The name of a backup in a directory. Each `0` stands for a digit of the time in UTC.
+const DATED_NAME: &str = "muster-0000-00-00T000000Z.backup";
+
+/// The files in a directory that have such a name, the oldest first.
+fn dated_backups(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let entries = directory.read_dir().and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let mut entries = entries.map_err(|error| to_failure(format!("{} cannot be read: {error}", directory.display())))?;
+    entries.retain(|it| it.file_name().to_string_lossy().replace(|c: char| c.is_ascii_digit(), "0") == DATED_NAME);
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    Ok(entries.iter().map(std::fs::DirEntry::path).collect())
+}
+
+impl Backup {
+    /// The new file, and the earlier backups in its directory.
+    fn destination(&self) -> Result<(PathBuf, Vec<PathBuf>), Failure> {
+        if !self.path.is_dir() {
+            return match self.keep {
+                Some(_) => Err(to_failure("--keep needs an existing directory in place of the file")),
+                None => Ok((self.path.clone(), Vec::new())),
+            };
+        }
+        let time = muster_proto::datetime::stamp(muster_actors::now()).replace(':', "");
+        let path = self.path.join(format!("muster-{time:.17}Z.backup"));
+        let earlier = dated_backups(&self.path)?.into_iter().filter(|old| *old != path).collect();
+        Ok((path, earlier))
+    }
+}
+
 pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
-    let (config, path) = (options.file.load()?, &options.path);
+    let (config, (path, earlier)) = (options.file.load()?, &options.destination()?);
     require_store(&config)?;
     let is_piped = path == Path::new("-");
     if is_piped && io::stdout().is_terminal() {
         return Err(to_failure("a backup is binary. Redirect the output, or name a file"));
     }
-    let written = write_backup(&config, options);
+    let written = write_backup(&config, options, path, earlier.last().unwrap_or(path));
     let file = std::path::absolute(path).ok().filter(|_| !is_piped).unwrap_or_else(|| path.clone());
     let (file, outcome) = (file.display().to_string(), written.as_ref().map_err(ToString::to_string));
     let recorded =
         as_owner(&config, || block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure));
     let summary = written?;
+    for old in earlier.iter().rev().skip(options.keep.map_or(usize::MAX, |keep| keep.get() - 1)) {
+        std::fs::remove_file(old).map_err(|error| to_failure(format!("the new backup is complete, but {} cannot be removed: {error}", old.display())))?;
+    }
     if let Err(error) = recorded {
         eprintln!("warning: the dashboard will not list this backup: {error}");
     }
@@ -84,8 +119,8 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
     Ok(())
 }
 
-fn write_backup(config: &Config, options: &Backup) -> Result<Summary, Failure> {
-    let path = &options.path;
+/// Writes a backup to `path`. `previous` is the file that a restore would take until then.
+fn write_backup(config: &Config, options: &Backup, path: &Path, previous: &Path) -> Result<Summary, Failure> {
     let create = |output: &mut (dyn Write + Send)| {
         as_owner(config, || {
             // The copy of a bucket needs the limits of uploads, and the components.
@@ -115,10 +150,10 @@ fn write_backup(config: &Config, options: &Backup) -> Result<Summary, Failure> {
         let summary = create(file)?;
         let has = |name: &str| summary.records.contains_key(name);
         // The store may have been emptied for a restore of this very file.
-        if !has(CREDENTIALS.name) && !has(ROOM.name) && path.metadata().is_ok_and(|old| old.len() > 0) {
+        if !has(CREDENTIALS.name) && !has(ROOM.name) && previous.metadata().is_ok_and(|old| old.len() > 0) {
             return Err(to_failure(format!(
                 "the store has no accounts and no rooms, so {} was not replaced. Check [storage], or choose another name",
-                path.display()
+                previous.display()
             )));
         }
         Ok(summary)
@@ -159,21 +194,20 @@ pub(super) fn write_atomically<T>(
 }
 
 pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
-    let name = options.path.display();
+    let path = if options.path.is_dir() { dated_backups(&options.path)?.pop() } else { Some(options.path.clone()) };
+    let path = path.ok_or_else(|| to_failure(format!("the directory {} has no backups. Name a file", options.path.display())))?;
+    let name = path.display();
     let unreadable = |error: io::Error| to_failure(format!("{name} cannot be read: {error}"));
     let verify = |file: &File| {
         let bytes = file.metadata().ok().filter(|found| found.is_file()).map(|found| found.len());
         let summary = backup::verify(progress("verified", bytes).wrap_read(file));
         summary.map_err(|error| to_failure(format!("{name} is refused: {error}")))
     };
-    let file = match options.path == Path::new("-") {
+    let file = match path == Path::new("-") {
         true => std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned().map(File::from),
-        false => File::open(&options.path),
+        false => File::open(&path),
     };
     let mut file = file.map_err(unreadable)?;
-    if file.metadata().is_ok_and(|found| found.is_dir()) {
-        return Err(unreadable(io::ErrorKind::IsADirectory.into()));
-    }
     if options.verify {
         let summary = verify(&file)?;
         print_json(&summary);

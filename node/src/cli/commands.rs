@@ -323,7 +323,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "archive export" ["juliet@example.org"];
     "archive erase" ["juliet@example.org"]
         uses: "DELETE /accounts/{jid}/archive, DELETE /rooms/{jid}/archive", ask: "Erase all archived messages of {address}?";
-    "backup" ["/var/backups/muster.backup"];
+    "backup" ["/var/backups/muster.backup", "/var/backups --keep 7"];
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";
     "restore" ["--verify muster.backup", "muster.backup"];

@@ -83,3 +83,19 @@ fn an_export_has_the_keys_of_the_chosen_domains() {
     assert_eq!(Vec::from_iter(users.map(|user| user.attr("name").unwrap())), ["romeo"]);
     assert!(scene.refuses(&["export", "-", "--domain", "verona.lit"], "").1.contains("not a domain"));
 }
+
+#[test]
+fn a_directory_keeps_the_newest_backups_and_all_other_files() {
+    let scene = Scene::new("");
+    let (directory, old) = (scene.folder.path(), ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"]);
+    let old = old.map(|name| directory.join(format!("muster-{name}.backup")));
+    old.iter().for_each(|file| std::fs::write(file, "old").unwrap());
+    scene.says(&["user", "list"], "");
+    let backup = ["backup", text(directory), "--keep", "2"];
+    assert!(scene.refuses(&backup, "").1.contains("no accounts"));
+    assert!(old.iter().all(|file| file.exists()));
+    scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
+    scene.says(&backup, "");
+    assert_eq!(old.map(|file| file.exists()), [false, true, true]);
+    assert!(scene.says(&["restore", "--verify", text(directory)], "").contains("1 credentials"));
+}
