@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: dfa2a9f16565cd1a152036742c1fefcc
+# k8s/generate has written this file and muster.toml. Checksum: ad2905490baa1c03804e99576d2b2681
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -158,8 +158,6 @@ spec:
       serviceAccountName: muster
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
-      terminationGracePeriodSeconds: 345
       securityContext:
         fsGroup: 10001
         runAsGroup: 10001
@@ -167,6 +165,8 @@ spec:
         runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
+      # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
+      terminationGracePeriodSeconds: 345
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -251,29 +251,37 @@ spec:
             capabilities:
               drop: [ALL]
           volumeMounts:
-            - {name: data, mountPath: /var/lib/muster}
+            - {name: data, mountPath: /var/lib/muster, readOnly: false}
             - {name: config, mountPath: /etc/muster/config, readOnly: true}
             - {name: members, mountPath: /etc/muster/members, readOnly: true}
             - {name: link, mountPath: /etc/muster/link, readOnly: true}
+            - {name: secret-4, mountPath: /etc/muster/secrets/muster-secrets, readOnly: true}
             - {name: tls, mountPath: /etc/muster/tls, readOnly: true}
-            - {name: secret-0, mountPath: /etc/muster/secrets/muster-secrets, readOnly: true}
-      # Mode 288 is 0440. Muster refuses a secret that all users can read.
       volumes:
-        # The data directory has nothing that must outlive the pod.
         - name: data
-          emptyDir: {medium: Memory, sizeLimit: 8Mi}
+          emptyDir:
+            medium: Memory
+            sizeLimit: 8Mi
         - name: config
-          configMap: {name: muster}
+          configMap:
+            name: muster
         - name: members
-          configMap: {name: muster-members}
-        - name: tls
-          secret: {secretName: "muster-tls", defaultMode: 288}
+          configMap:
+            name: muster-members
         - name: link
-          secret: {secretName: "muster-link", defaultMode: 288}
-        - name: secret-0
           secret:
-            secretName: "muster-secrets"
+            defaultMode: 288
+            secretName: muster-link
+        - name: secret-4
+          secret:
             defaultMode: 288
             items:
-              - {key: "cluster-key", path: "cluster-key"}
-              - {key: "redis-password", path: "redis-password"}
+            - key: cluster-key
+              path: cluster-key
+            - key: redis-password
+              path: redis-password
+            secretName: muster-secrets
+        - name: tls
+          secret:
+            defaultMode: 288
+            secretName: muster-tls

@@ -7,3 +7,4 @@ tls: {existingSecret: muster-tls}
 storage:
   kind: redis
   redis: {addresses: ["redis:6379"]}
+jobs: {applySettings: false}

@@ -13,6 +13,7 @@ domainSettings: {}
 extraDomains: []
 # Any other section of muster.toml, such as {limits: {resources_max: 16}}. A key here overrides the key that the chart writes.
 # Lists of sections (listener, peer, redis_stream, ...) are appended to those of the chart.
+# Keys of the cluster change without a restart. Keys of a node replace the pods, one at a time.
 settings: {}
 
 image:
@@ -20,12 +21,18 @@ image:
   repository: localhost/muster
   # Empty: the version of the chart.
   tag: ""
+  # Such as sha256:0123... It replaces the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of Secrets for the registry.
   pullSecrets: []
 
 # The prefix of all object names. Empty: the name of the release, followed by "-muster" if it does not contain that word.
 fullnameOverride: ""
+# Labels of all objects and pods.
+commonLabels: {}
+serviceAccount:
+  annotations: {}
 
 # The main Secret. It has cluster-key (32 bytes or more) and the keys that other values refer to.
 # Empty: the chart generates the Secret, and keeps it over upgrades and after `helm uninstall`.
@@ -70,6 +77,15 @@ edge:
   replicas: 0
   # false: the core pods serve connections too. Upgrade with false before you remove the edge tier.
   exclusive: true
+  # A HorizontalPodAutoscaler with these fields. Its minimum is `replicas`.
+  autoscaling:
+    enabled: false
+    maxReplicas: 10
+    metrics:
+      - {type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}}
+    # The clients of a removed pod must reconnect, so the tier shrinks slowly.
+    behavior:
+      scaleDown: {stabilizationWindowSeconds: 900, policies: [{type: Pods, value: 1, periodSeconds: 300}]}
   resources:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 1Gi}
@@ -83,6 +99,9 @@ pod:
   annotations: {}
   # Further environment variables, as in a container.
   env: []
+  # Further volumes and their mounts. Jobs get them too.
+  extraVolumes: []
+  extraVolumeMounts: []
   priorityClassName: ""
   securityContext:
     runAsNonRoot: true
@@ -141,6 +160,42 @@ bundledPostgres:
   nodeSelector: {}
   tolerations: []
 
+# A CronJob that writes backups to a volume. The volume stays after `helm uninstall`.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  timeZone: Etc/UTC
+  # The number of backups that stay. The volume needs space for one more.
+  keep: 7
+  size: 20Gi
+  # Empty: the default class of the cluster.
+  storageClass: ""
+  # A PersistentVolumeClaim in place of a new one.
+  existingClaim: ""
+  # Options of `muster backup`, such as [--no-files].
+  options: []
+
+# true stops all nodes and backups, for example before a restore. The Services keep their addresses.
+stopped: false
+
+restore:
+  # The name of a file on the volume of `backup`, or "newest". A job restores it to the empty store, and the nodes stay stopped.
+  file: ""
+  # Options of `muster restore`, such as [--keep-secret].
+  options: []
+
+# The pods that apply settings, back up, restore and test.
+jobs:
+  # false: for tools that run no hooks of Helm. The cluster's settings are then in the file of the nodes, and a change replaces the pods.
+  applySettings: true
+  labels: {}
+  annotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 1Gi}
+  # An image with Bash, for `helm test`.
+  testImage: bash:5
+
 # The Service for clients (5222, 5223), other servers (5269), the dashboard (8443) and, without an Ingress, browsers (443).
 service:
   type: LoadBalancer
@@ -149,6 +204,9 @@ service:
   externalTrafficPolicy: Local
   loadBalancerClass: ""
   loadBalancerSourceRanges: []
+  # Such as PreferDualStack and [IPv6, IPv4]. Empty: the defaults of the cluster.
+  ipFamilyPolicy: ""
+  ipFamilies: []
   # "ClientIP" keeps the requests of a BOSH client on one pod.
   sessionAffinity: None
   # The networks of a load balancer that sends the PROXY protocol, such as [10.0.0.0/24]. Empty: no PROXY protocol.
@@ -190,6 +248,8 @@ sites:
     externalTrafficPolicy: Local
     loadBalancerClass: ""
     loadBalancerSourceRanges: []
+    ipFamilyPolicy: ""
+    ipFamilies: []
 
 # File uploads. settings.upload has the quotas and the retention.
 upload:

@@ -28,6 +28,8 @@ REFUSED = {
     'storage.kind=redis': 'storage.redis.addresses is empty',
     'storage.postgres.url=postgres://db/muster': 'storage.postgres.passwordSecret.name is empty',
     'upload.store=s3': 'upload.s3.bucketUrl is empty',
+    'edge.autoscaling.enabled=true': 'minimum of the autoscaler',
+    'restore.file=newest': 'backup.existingClaim',
     'sites.enabled=true': 'sites.authSecret.name is empty',
     'tls.existingSecret=a,tls.certManager.issuer=b': 'more than one source',
     'ingress.enabled=true,ingress.backendTls=false': 'ingress.proxies',
@@ -51,20 +53,36 @@ def files_of(volume, objects):
     return {item['path']: data[item['key']] for item in items} if items else data
 
 
-def check_pod(pod, objects, root):
-    """Writes the volumes of the pod below a directory, and runs `muster check` there. Returns the configuration."""
+def mount(pod, objects, root):
+    """Writes the volumes of the pod below a directory. Returns the environment of its container."""
     container, volumes = pod['containers'][0], {volume['name']: volume for volume in pod['volumes']}
-    for mount in container['volumeMounts']:
-        directory = root / mount['mountPath'][1:]
+    for it in container['volumeMounts']:
+        directory = root / it['mountPath'][1:]
         directory.mkdir(parents=True)
-        for name, content in files_of(volumes[mount['name']], objects).items():
+        for name, content in files_of(volumes[it['name']], objects).items():
             (directory / name).touch(0o600)
-            (directory / name).write_bytes(content)
-    file = root / 'etc/muster/config/muster.toml'
-    config = tomllib.loads(file.read_text())
-    file.write_text(re.sub('"/(etc|var|srv)/', rf'"{root}/\1/', file.read_text()))
+            (directory / name).write_bytes(re.sub(b'"/(etc|var|srv)/', rf'"{root}/\1/'.encode(), content))
     environment = {it['name']: it.get('value') or FIELDS.get(it['valueFrom']['fieldRef']['fieldPath'], '') for it in container['env']}
-    run(MUSTER, 'check', '--config', file, env=environment | {'MUSTER_STORAGE__TIMEOUT_MS': '100'})
+    return environment | {'MUSTER_CONFIG': str(root / 'etc/muster/config/muster.toml'), 'MUSTER_STORAGE__TIMEOUT_MS': '100'}
+
+
+def check_settings(objects, root):
+    """Runs the job for the settings with SQLite as its store. The chart must give each key the same owner as Muster."""
+    environment = mount(objects['Job', 'muster-settings']['spec']['template']['spec'], objects, root)
+    file = Path(environment['MUSTER_CONFIG'])
+    file.write_text(re.sub(r'\[storage]\n(.+\n)+', '', file.read_text()))
+    run(MUSTER, 'config', 'apply', file.with_name('chart.toml'), env=environment)
+    owners = yaml.safe_load(re.search(r'"muster.owners" -}}([^{]*)', (SOURCES / 'k8s/chart/templates/_config.tpl').read_text())[1])
+    for setting in json.loads(run(MUSTER, 'config', 'show', '--all', '--json', env=environment))['settings']:
+        section, key = re.match(r'(\w+)\W(?:.*?example\.\w+\.|\d+]?\.)?(\w*)', setting['key']).groups()
+        owner, *exceptions = owners.get(section, ['node'])
+        expect(f'{setting["key"]} is an exception in muster.owners', key in exceptions, setting['owner'] != owner)
+
+
+def check_pod(pod, objects, root):
+    """Runs `muster check` as a node. Returns its configuration."""
+    run(MUSTER, 'check', env=mount(pod, objects, root))
+    container, config = pod['containers'][0], tomllib.loads(objects['ConfigMap', 'muster']['data']['muster.toml'])
     addresses = [it['address'] for it in config['listener']] + [config.get('sites', {}).get('listen', '')]
     bound = {int(address.rpartition(':')[2]) for address in addresses if address.startswith('[::]')}
     expect('the ports of the container', {port['containerPort'] for port in container['ports']}, bound)
@@ -93,8 +111,10 @@ def check(title, *options):
         if pod['metadata']['labels']['app.kubernetes.io/name'] == 'muster':
             with tempfile.TemporaryDirectory() as root:
                 config = check_pod(pod['spec'], objects, Path(root))
+    with tempfile.TemporaryDirectory() as root:
+        check_settings(objects, Path(root))
     print(f'ok: {title}, {len(objects)} objects')
-    return objects, config
+    return objects, config | tomllib.loads(objects['ConfigMap', 'muster']['data']['chart.toml'])
 
 
 run('helm', 'lint', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org')
@@ -107,6 +127,10 @@ results = {file.stem: check(file.stem, '--values', file) for file in sorted((HER
 objects, config = results['everything']
 expect('settings override the chart', config['federation'], {'dns': False})
 expect('the public Service selects', objects['StatefulSet', 'muster']['spec']['template']['metadata']['labels']['muster-edge'], 'false')
+expect('objects without the common label', [key for key, item in objects.items() if 'unit' not in item['metadata']['labels']], [])
+expect('only the autoscaler sets the number of edge pods', objects['StatefulSet', 'muster-edge']['spec'].get('replicas'), None)
+live = render('--set', 'settings.limits.resources_max=16,calls.servers={turn:turn.example.org}')
+expect('the nodes after a change of the cluster\'s settings', live['StatefulSet', 'muster'], render()['StatefulSet', 'muster'])
 expect('the alert rules', objects['PrometheusRule', 'muster']['spec'], yaml.safe_load((SOURCES / 'node/monitoring/alerts.yml').read_text()))
 expect('the dashboard', json.loads(objects['ConfigMap', 'muster-grafana']['data']['muster.json']),
        json.loads((SOURCES / 'node/monitoring/grafana.json').read_text()))

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Installs the chart, scales it 3-5-3, upgrades it and rolls it back, while users chat. It uses the current context of the kubeconfig.
+"""Installs the chart, scales it 3-5-3, upgrades it and rolls it back, while users chat. Then it restores a backup.
 
 Usage: cluster.py IMAGE [HELM-OPTION...]
 
-The test works in a new namespace, and deletes it at the end unless KEEP is set. The users run in a pod with the image PYTHON_IMAGE.
-UPGRADE_IMAGE names the image of the upgrade. Without it the upgrade changes only a setting, which also replaces every pod.
+The test works in a new namespace of the current context, and deletes it at the end unless KEEP is set. The users run in a pod with the image PYTHON_IMAGE.
+UPGRADE_IMAGE names the image of the upgrade. Without it the upgrade changes only a setting of the nodes, which also replaces every pod.
 """
 import base64
 import json
@@ -44,7 +44,7 @@ def deploy(core, edge=0, image=IMAGE, *more):
     repository, tag = image.rsplit(':', 1)
     values = f'domain={DOMAIN},image.repository={repository},core.replicas={core},edge.replicas={edge},service.type=ClusterIP'
     helm('upgrade', '--install', 'muster', SOURCES / 'k8s/chart', '--set', values, '--set-string', f'image.tag={tag}',
-         '--set', 'core.resources.requests.cpu=100m,edge.resources.requests.cpu=100m', *OPTIONS, *more)
+         '--set', 'core.resources.requests.cpu=100m,edge.resources.requests.cpu=100m,backup.enabled=true', TIMEOUT, *OPTIONS, *more)
 
 
 def settle(core, edge=0):
@@ -91,7 +91,7 @@ def scale(chat, pods):
 
 def upgrade_and_roll_back(chat, pods):
     before, resumed = kubectl('get', 'configmap', 'muster', '--output=jsonpath={.data}'), chat.reports()[-1]['resumed']
-    deploy(3, 0, os.environ.get('UPGRADE_IMAGE', IMAGE), '--set', 'settings.limits.resources_max=16')
+    deploy(3, 0, os.environ.get('UPGRADE_IMAGE', IMAGE), '--set', 'settings.limits.logins_at_once_max=99')
     upgraded = settle(3)
     expect('pods that the upgrade has not replaced', pods & upgraded, set())
     expect('every user has resumed', chat.continues('upgrade')['resumed'] >= resumed + USERS, True)
@@ -113,6 +113,35 @@ def keep_a_missing_pod(chat):
     settle(3)
 
 
+def change_a_setting(pods):
+    def limit():
+        return json.loads(muster('config', 'show', 'limits.resources_max', '--json'))['settings'][0]['value']
+
+    default = limit()
+    deploy(3, 0, IMAGE, '--set', 'settings.limits.resources_max=17')
+    until('the node has the limit', lambda: limit() == 17)
+    helm('rollback', 'muster')
+    until('the node has the default', lambda: limit() == default)
+    expect('the pods stay', settle(3), pods)
+
+
+def back_up_and_restore():
+    """The steps of docs/kubernetes.md."""
+    users = muster('user', 'list')
+    kubectl('create', 'job', 'backup-now', '--from=cronjob/muster-backup')
+    kubectl('wait', 'job/backup-now', '--for=condition=Complete', TIMEOUT)
+    muster('user', 'add', f'late@{DOMAIN}', input=PASSWORD)
+    deploy(3, 0, IMAGE, '--set', 'stopped=true')
+    kubectl('wait', 'pod', NODES, '--for=delete', TIMEOUT)
+    kubectl('exec', 'muster-postgres-0', '--', 'psql', '-U', 'postgres', '-c', 'DROP DATABASE muster', '-c', 'CREATE DATABASE muster OWNER muster')
+    deploy(3, 0, IMAGE, '--set', 'restore.file=newest')
+    deploy(3)
+    settle(3)
+    helm('test', 'muster')
+    expect('the restored users', muster('user', 'list'), users)
+    print('ok: backup, restore and helm test')
+
+
 def main():
     # The pods must satisfy the strictest of the Pod Security Standards.
     kubectl('label', 'namespace', NAMESPACE, 'pod-security.kubernetes.io/enforce=restricted')
@@ -120,15 +149,17 @@ def main():
     pods, first_secrets = settle(3), generated_secrets()
     chat = start_chat()
     chat.continues('install')
+    change_a_setting(pods)
     scale(chat, pods)
     upgrade_and_roll_back(chat, pods)
     keep_a_missing_pod(chat)
-    deploy(3, 2)
+    deploy(3, 2, IMAGE, '--set', 'edge.autoscaling.enabled=true')
     settle(3, 2)
     chat.continues('add an edge tier')
     expect('the generated secrets are unchanged', generated_secrets() == first_secrets, True)
     kubectl('exec', 'chat', '--', 'python3', '-c', 'import os; os.kill(1, 15)', check=False)
     chat.ends()
+    back_up_and_restore()
 
 
 print(f'context {run("kubectl", "config", "current-context").strip()}, namespace {NAMESPACE}', flush=True)

@@ -197,16 +197,43 @@ The configuration, as JSON. sections: those of muster.toml. files: the keys that
 {{- end -}}
 {{- end }}
 
+{{/* The owner of the keys of each section, followed by the keys with the other owner. All other sections belong to the node. */}}
+{{- define "muster.owners" -}}
+admin: [node, admins, viewers, totp_required]
+archive: [cluster, search, compressed]
+auth: [node, iterations, token_days_max]
+calls: [cluster]
+component: [cluster]
+domain: [cluster, name, conference, pubsub, upload, web_url, certificate, key]
+federation: [cluster, ca, name_server]
+limits: [cluster, logins_per_second_max, logins_at_once_max]
+peer: [cluster]
+redis_stream: [cluster]
+rooms: [cluster]
+sites: [cluster, listen, addresses]
+upload: [node, file_bytes_max, account_bytes_max, component_bytes_max]
+webhook: [cluster]
+{{- end }}
+
+{{/* The keys of one owner as TOML. Arguments: the root context, and "node" or "cluster". */}}
 {{- define "muster.toml" -}}
-# The settings that all nodes share. The id, zone, roles and address of a node come from its environment.
-{{- range $name, $section := (include "muster.config" . | fromJson).sections }}
-{{- $isList := kindIs "slice" $section }}
+{{- $root := first . }}{{ $owner := last . }}{{ $owners := include "muster.owners" . | fromYaml -}}
+# The settings of the {{ $owner }}. The id, zone, roles and address of a node come from its environment.
+{{- range $name, $section := (include "muster.config" $root | fromJson).sections }}
+{{- $isList := kindIs "slice" $section }}{{ $rule := get $owners $name | default (list "node") }}
 {{- range $isList | ternary $section (list $section) }}
+{{- $own := dict }}
+{{- range $key, $value := . }}
+  {{- $isOwned := ne (eq (first $rule) $owner) (has $key (rest $rule)) }}
+  {{- if or $isOwned (not $root.Values.jobs.applySettings) (eq (print $name "." $key) "domain.name") }}{{ $_ := set $own $key $value }}{{ end }}
+{{- end }}
+{{- with $own }}
 
 {{ printf ($isList | ternary "[[%s]]" "[%s]") $name }}
 {{- range $key, $value := . }}
 {{- if not (kindIs "invalid" $value) }}
 {{ $key }} = {{ include "muster.tomlValue" $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -24,6 +24,7 @@ namespace: {{ $root.Release.Namespace | quote }}
 labels:
   {{- include "muster.selector" $root | nindent 2 }}
   app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
+  {{- with $root.Values.commonLabels }}{{ toYaml . | nindent 2 }}{{ end }}
 {{- end }}
 
 {{/* The tiers that have pods, each with the suffix of its name. */}}
@@ -90,4 +91,20 @@ edge: -edge
 {{- define "muster.bundlesPostgres" -}}
 {{- $storage := .Values.storage -}}
 {{- if and (has "postgres" (list $storage.kind $storage.redis.archives)) (not $storage.postgres.url) }}true{{ end -}}
+{{- end }}
+
+{{/* The labels of the pods of jobs and tests. No Service selects them. */}}
+{{- define "muster.jobSelector" -}}
+app.kubernetes.io/name: muster-job
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Not empty if no node may run. */}}
+{{- define "muster.isStopped" -}}
+{{- if or .Values.stopped .Values.restore.file }}true{{ end -}}
+{{- end }}
+
+{{/* The entries of a map that are not empty, as YAML. Arguments: the indentation, and the map. */}}
+{{- define "muster.nonEmpty" -}}
+{{- range $key, $value := last . }}{{ if $value }}{{ dict $key $value | toYaml | nindent (first $) }}{{ end }}{{ end }}
 {{- end }}

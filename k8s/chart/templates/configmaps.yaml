@@ -4,7 +4,11 @@ metadata:
   {{- include "muster.metadata" (list . "") | nindent 2 }}
 data:
   muster.toml: |
-    {{- include "muster.toml" . | nindent 4 }}
+    {{- include "muster.toml" (list . "node") | nindent 4 }}
+  {{- if .Values.jobs.applySettings }}
+  chart.toml: |
+    {{- include "muster.toml" (list . "cluster") | nindent 4 }}
+  {{- end }}
 ---
 # The nodes that the cluster should have. Running pods read changes, and remove other nodes from the list of members when they are down.
 apiVersion: v1

@@ -1,6 +1,11 @@
 {{- $name := include "muster.name" . }}
 {{- $config := include "muster.config" . | fromJson }}
 {{- $pod := .Values.pod }}
+{{- $toml := include "muster.toml" (list . "node") }}
+{{- $isStopped := include "muster.isStopped" . }}
+{{- with .Values.edge }}{{ if and .autoscaling.enabled (or (not .replicas) (gt (int .replicas) (int .autoscaling.maxReplicas))) }}
+  {{- fail "edge.replicas is the minimum of the autoscaler. Set it between 1 and edge.autoscaling.maxReplicas." }}
+{{- end }}{{ end }}
 {{- range $tierName, $suffix := include "muster.tiers" . | fromYaml }}
 {{- $tier := get $.Values $tierName }}
 {{- $selector := printf "%s\napp.kubernetes.io/component: %s" (include "muster.selector" $) $tierName }}
@@ -14,7 +19,10 @@ metadata:
   {{- include "muster.metadata" (list $ $suffix) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
-  replicas: {{ $tier.replicas }}
+  {{- $isAutoscaled := and ($tier.autoscaling).enabled (not $isStopped) }}
+  {{- if not $isAutoscaled }}
+  replicas: {{ if $isStopped }}0{{ else }}{{ $tier.replicas }}{{ end }}
+  {{- end }}
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -26,9 +34,9 @@ spec:
       labels:
         {{- $selector | nindent 8 }}
         muster-edge: {{ has "edge" $roles | quote }}
-        {{- with $pod.labels }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with merge dict $pod.labels $.Values.commonLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/config: {{ include "muster.toml" $ | sha256sum }}
+        checksum/config: {{ sha256sum $toml }}
         {{- if not $.Values.monitoring.serviceMonitor.enabled }}
         prometheus.io/scrape: "true"
         prometheus.io/port: "5280"
@@ -36,26 +44,11 @@ spec:
         {{- end }}
         {{- with $pod.annotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      serviceAccountName: {{ $name }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "muster.podBasics" $ | nindent 6 }}
       # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
       {{- $node := $config.sections.node }}
       terminationGracePeriodSeconds: {{ add $pod.preStopSeconds ($node.drain_delay_seconds | default 0) $pod.drainSecondsMax 30 }}
-      securityContext:
-        {{- toYaml $pod.securityContext | nindent 8 }}
-      {{- with $.Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ . | quote }}
-        {{- end }}
-      {{- end }}
-      {{- with $pod.priorityClassName }}
-      priorityClassName: {{ . | quote }}
-      {{- end }}
-      {{- range $key, $value := pick $tier "nodeSelector" "tolerations" "affinity" }}
-      {{- if $value }}{{ dict $key $value | toYaml | nindent 6 }}{{ end }}
-      {{- end }}
+      {{- include "muster.nonEmpty" (list 6 (pick $tier "nodeSelector" "tolerations" "affinity")) }}
       {{- if not $tier.affinity }}
       affinity:
         podAntiAffinity:
@@ -76,8 +69,7 @@ spec:
               {{- $selector | nindent 14 }}
       containers:
         - name: muster
-          image: {{ printf "%s:%s" $.Values.image.repository ($.Values.image.tag | default $.Chart.AppVersion | toString) | quote }}
-          imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          {{- include "muster.image" $ | nindent 10 }}
           args: [serve]
           env:
             - name: MUSTER_CONFIG
@@ -144,59 +136,19 @@ spec:
             failureThreshold: 2
           resources:
             {{- toYaml $tier.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/muster}
-            {{- range list "config" "members" "link" ($.Values.tls.acme.enabled | ternary "" "tls") | compact }}
-            - {name: {{ . }}, mountPath: /etc/muster/{{ . }}, readOnly: true}
-            {{- end }}
-            {{- range $index, $secret := keys $config.files | sortAlpha }}
-            - {name: secret-{{ $index }}, mountPath: /etc/muster/secrets/{{ $secret }}, readOnly: true}
-            {{- end }}
-            {{- range $index, $secret := $.Values.extraSecrets }}
-            - {name: extra-{{ $index }}, mountPath: /etc/muster/extra/{{ $secret }}, readOnly: true}
-            {{- end }}
-            {{- if eq $.Values.upload.store "directory" }}
-            - {name: files, mountPath: /srv/muster/files}
-            {{- end }}
-      # Mode 288 is 0440. Muster refuses a secret that all users can read.
-      volumes:
-        # The data directory has nothing that must outlive the pod.
-        - name: data
-          emptyDir: {medium: Memory, sizeLimit: 8Mi}
-        - name: config
-          configMap: {name: {{ $name }}}
-        - name: members
-          configMap: {name: {{ $name }}-members}
-        {{- if not $.Values.tls.acme.enabled }}
-        - name: tls
-          secret: {secretName: {{ include "muster.tlsSecret" $ | quote }}, defaultMode: 288}
-        {{- end }}
-        - name: link
-          secret: {secretName: {{ include "muster.linkSecret" $ | quote }}, defaultMode: 288}
-        {{- range $index, $secret := keys $config.files | sortAlpha }}
-        - name: secret-{{ $index }}
-          secret:
-            secretName: {{ $secret | quote }}
-            defaultMode: 288
-            items:
-              {{- range get $config.files $secret }}
-              - {key: {{ . | quote }}, path: {{ . | quote }}}
-              {{- end }}
-        {{- end }}
-        {{- range $index, $secret := $.Values.extraSecrets }}
-        - name: extra-{{ $index }}
-          secret: {secretName: {{ $secret | quote }}, defaultMode: 288}
-        {{- end }}
-        {{- if eq $.Values.upload.store "directory" }}
-        - name: files
-          persistentVolumeClaim:
-            claimName: {{ required "upload.existingClaim is empty. Name a claim that all pods can write." $.Values.upload.existingClaim | quote }}
-        {{- end }}
+          {{- include "muster.restrictions" $ | nindent 10 }}
+          {{- include "muster.volumes" (list $ (print $toml (toJson $pod.env)) false) | nindent 6 }}
+{{- if $isAutoscaled }}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata:
+  {{- include "muster.metadata" (list $ $suffix) | nindent 2 }}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ $name }}{{ $suffix }}}
+  minReplicas: {{ $tier.replicas }}
+  {{- omit $tier.autoscaling "enabled" | toYaml | nindent 2 }}
+{{- end }}
 {{- if $.Values.disruptionBudget.enabled }}
 ---
 # One pod at a time: its sessions and rooms move to the others before the next pod stops.

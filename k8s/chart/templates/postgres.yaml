@@ -25,6 +25,7 @@ spec:
     metadata:
       labels:
         {{- $selector | nindent 8 }}
+        {{- with .Values.commonLabels }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -41,9 +42,7 @@ spec:
         - name: {{ . | quote }}
         {{- end }}
       {{- end }}
-      {{- range $key, $value := pick $postgres "nodeSelector" "tolerations" }}
-      {{- if $value }}{{ dict $key $value | toYaml | nindent 6 }}{{ end }}
-      {{- end }}
+      {{- include "muster.nonEmpty" (list 6 (pick $postgres "nodeSelector" "tolerations")) }}
       containers:
         - name: postgres
           image: {{ $postgres.image | quote }}
@@ -112,5 +111,8 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "muster.selector" . | nindent 14 }}
+        - podSelector:
+            matchLabels:
+              {{- include "muster.jobSelector" . | nindent 14 }}
 {{- end }}
 {{- end }}

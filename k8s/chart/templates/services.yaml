@@ -13,9 +13,7 @@ spec:
   {{- if ne $service.type "ClusterIP" }}
   externalTrafficPolicy: {{ $service.externalTrafficPolicy }}
   {{- end }}
-  {{- range $key, $value := pick $service "loadBalancerClass" "loadBalancerSourceRanges" "sessionAffinity" }}
-  {{- if $value }}{{ dict $key $value | toYaml | nindent 2 }}{{ end }}
-  {{- end }}
+  {{- include "muster.nonEmpty" (list 2 (pick $service "loadBalancerClass" "loadBalancerSourceRanges" "ipFamilyPolicy" "ipFamilies" "sessionAffinity")) }}
   selector:
     {{- include "muster.edgeSelector" . | nindent 4 }}
   ports:
@@ -85,9 +83,7 @@ spec:
   {{- if ne $sites.type "ClusterIP" }}
   externalTrafficPolicy: {{ $sites.externalTrafficPolicy }}
   {{- end }}
-  {{- range $key, $value := pick $sites "loadBalancerClass" "loadBalancerSourceRanges" }}
-  {{- if $value }}{{ dict $key $value | toYaml | nindent 2 }}{{ end }}
-  {{- end }}
+  {{- include "muster.nonEmpty" (list 2 (pick $sites "loadBalancerClass" "loadBalancerSourceRanges" "ipFamilyPolicy" "ipFamilies")) }}
   selector:
     {{- include "muster.selector" . | nindent 4 }}
   ports:

@@ -65,8 +65,11 @@ const DATED_NAME: &str = "muster-0000-00-00T000000Z.backup";
 /// The files in a directory that have such a name, the oldest first.
 fn dated_backups(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     let entries = directory.read_dir().and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let mut entries = entries.map_err(|error| to_failure(format!("{} cannot be read: {error}", directory.display())))?;
-    entries.retain(|it| it.file_name().to_string_lossy().replace(|c: char| c.is_ascii_digit(), "0") == DATED_NAME);
+    let mut entries =
+        entries.map_err(|error| to_failure(format!("{} cannot be read: {error}", directory.display())))?;
+    entries.retain(|it| {
+        it.file_name().to_string_lossy().replace(|c: char| c.is_ascii_digit(), "0") == DATED_NAME
+    });
     entries.sort_by_key(std::fs::DirEntry::file_name);
     Ok(entries.iter().map(std::fs::DirEntry::path).collect())
 }
@@ -101,7 +104,12 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
         as_owner(&config, || block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure));
     let summary = written?;
     for old in earlier.iter().rev().skip(options.keep.map_or(usize::MAX, |keep| keep.get() - 1)) {
-        std::fs::remove_file(old).map_err(|error| to_failure(format!("the new backup is complete, but {} cannot be removed: {error}", old.display())))?;
+        std::fs::remove_file(old).map_err(|error| {
+            to_failure(format!(
+                "the new backup is complete, but {} cannot be removed: {error}",
+                old.display()
+            ))
+        })?;
     }
     if let Err(error) = recorded {
         eprintln!("warning: the dashboard will not list this backup: {error}");
@@ -194,8 +202,11 @@ pub(super) fn write_atomically<T>(
 }
 
 pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
-    let path = if options.path.is_dir() { dated_backups(&options.path)?.pop() } else { Some(options.path.clone()) };
-    let path = path.ok_or_else(|| to_failure(format!("the directory {} has no backups. Name a file", options.path.display())))?;
+    let path =
+        if options.path.is_dir() { dated_backups(&options.path)?.pop() } else { Some(options.path.clone()) };
+    let path = path.ok_or_else(|| {
+        to_failure(format!("the directory {} has no backups. Name a file", options.path.display()))
+    })?;
     let name = path.display();
     let unreadable = |error: io::Error| to_failure(format!("{name} cannot be read: {error}"));
     let verify = |file: &File| {

@@ -4,14 +4,18 @@ domainSettings:
   accounts:
     ldap: {urls: ["ldaps://ldap.example.org"], base: "dc=example,dc=org", bind_dn: cn=muster, password_file: /etc/muster/extra/ldap/password}
 extraDomains: [{name: example.net, conference: rooms.example.net}]
-edge: {replicas: 2, nodeSelector: {tier: edge}, tolerations: [{key: edge, operator: Exists}]}
-pod: {labels: {team: chat}, annotations: {owner: chat}, env: [{name: MUSTER_LOG__LEVEL, value: debug}], priorityClassName: high}
-image: {pullSecrets: [registry]}
+edge: {replicas: 2, autoscaling: {enabled: true}, nodeSelector: {tier: edge}, tolerations: [{key: edge, operator: Exists}]}
+pod: {labels: {team: chat}, annotations: {owner: chat}, env: [{name: MUSTER_LOG__LEVEL, value: debug}], priorityClassName: high,
+      extraVolumes: [{name: scratch, emptyDir: {}}], extraVolumeMounts: [{name: scratch, mountPath: /scratch}]}
+commonLabels: {unit: sales}
+serviceAccount: {annotations: {role: chat}}
+backup: {enabled: true}
+image: {pullSecrets: [registry], digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
 zones: {required: true}
 tls: {certManager: {issuer: letsencrypt}}
 web: {host: web.example.org}
 ingress: {enabled: true, className: nginx, proxies: [10.244.0.0/16]}
-service: {proxyProtocolFrom: [10.0.0.0/24], loadBalancerSourceRanges: [192.0.2.0/24]}
+service: {proxyProtocolFrom: [10.0.0.0/24], loadBalancerSourceRanges: [192.0.2.0/24], ipFamilyPolicy: PreferDualStack, ipFamilies: [IPv6, IPv4]}
 upload:
   store: s3
   s3: {bucketUrl: "https://s3.example.org/files", accessKey: AKIAEXAMPLE, secretKeySecret: {name: s3}}
