@@ -133,8 +133,7 @@ fn write_backup(config: &Config, options: &Backup, path: &Path, previous: &Path)
         as_owner(config, || {
             // The copy of a bucket needs the limits of uploads, and the components.
             let has_bucket = config.upload.store == crate::config::Store::S3;
-            let config =
-                if has_bucket { super::settings::with_stored(&config) } else { Config::clone(&config) };
+            let config = if has_bucket { super::settings::with_stored(config) } else { config.clone() };
             let output = progress("written", None).wrap_write(output);
             let created = block_on(backup::create(&config, !options.no_files, output))?;
             created.map_err(|error| to_failure(format!("the backup has failed: {error}")))

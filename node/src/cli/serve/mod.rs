@@ -68,7 +68,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     }
     accounts::check(&config).map_err(|error| StartError::Setup(error.into()))?;
     let mut warnings = certificates::file_warnings(&config);
-    warnings.extend(config.origin_warnings().into_iter().chain(machine_warnings(&config)));
+    warnings.extend(config.origin_warnings().chain(machine_warnings(&config)));
     let checked = match check_store(&config) {
         Err(Failure::Other(why)) => {
             Ok(vec![format!("the configuration was not compared with the store: {why}")])
