@@ -23,7 +23,11 @@ impl Stream {
     /// The dialling side of TLS.
     pub(super) async fn connect(context: &LinkContext, tcp: TcpStream) -> Result<Stream, LinkError> {
         let mut stream = Stream::over(context, tcp)?;
-        Pin::new(&mut stream).connect().await.map_err(|e| LinkError::Tls(e.to_string()))?;
+        Pin::new(&mut stream).connect().await.map_err(|error| match error.code() {
+            // A node that dies during the handshake has refused nothing.
+            openssl::ssl::ErrorCode::SYSCALL => LinkError::from(std::io::Error::other(error)),
+            _ => LinkError::Tls(error.to_string()),
+        })?;
         Ok(Stream::Tls(stream, TlsReader::default()))
     }
 

@@ -97,6 +97,8 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
         [&a, &b].map(|it| [it.log_lines("WARN", ""), it.log_lines("ERROR", "")].concat()).concat();
     // One of two nodes is no majority, and a slow machine can delay the renewal of a lease.
     warnings.retain(|line| !line.contains("lost contact with the majority"));
+    // The kill can interrupt a handshake of the new node.
+    warnings.retain(|line| !line.contains("a link between nodes was refused"));
     let expected =
         ["does not accept events", "directory has failed", "store is unavailable", "node has failed"];
     assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");

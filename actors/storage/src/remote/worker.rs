@@ -135,6 +135,7 @@ async fn run<W: Worker>(
 ) {
     let record = |failure: Option<&String>| match failure {
         None => outage::record_success(&state.outage),
+        Some(reason) if reason.contains(W::SERVER) => outage::record_failure(&state.outage, reason),
         Some(reason) => outage::record_failure(&state.outage, format_args!("{}: {reason}", W::SERVER)),
     };
     loop {
