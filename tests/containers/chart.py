@@ -70,7 +70,7 @@ def check_settings(objects, root):
     """Runs the job for the settings with SQLite as its store. The chart must give each key the same owner as Muster."""
     environment = mount(objects['Job', 'muster-settings']['spec']['template']['spec'], objects, root)
     file = Path(environment['MUSTER_CONFIG'])
-    file.write_text(re.sub(r'\[storage]\n(.+\n)+', '', file.read_text()))
+    file.write_text(re.sub(r'\[storage]\n(.+\n)+', '[storage]\npath = "muster.db"\n', file.read_text()))
     run(MUSTER, 'config', 'apply', file.with_name('chart.toml'), env=environment)
     owners = yaml.safe_load(re.search(r'"muster.owners" -}}([^{]*)', (SOURCES / 'k8s/chart/templates/_config.tpl').read_text())[1])
     for setting in json.loads(run(MUSTER, 'config', 'show', '--all', '--json', env=environment))['settings']:
