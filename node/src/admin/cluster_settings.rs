@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use muster_actors::System;
+use muster_actors::requests::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::rpc::{self, query_all};
+use super::rpc::{self, query_all, query_all_within};
 use crate::config::{Config, cluster_keys, reference};
 use crate::runtime::settings::{
     Edit, Editor, SettingChange, SettingsDocument, SettingsError, SettingsOutcome, Stored,
@@ -110,7 +111,7 @@ pub(crate) async fn change(
     edit: &Edit<'_>,
 ) -> Result<SettingsOutcome, SettingsError> {
     let mut outcome = Editor::new(config, &*system.storage()).change(author, edit).await?;
-    for (node, problems) in query_all(system, &rpc::ReadSettings).await {
+    for (node, problems) in query_all_within(system, &rpc::ReadSettings, rpc::ReadSettings::TIME_MAX).await {
         let problems =
             problems.unwrap_or_else(|| vec!["has not confirmed the revision, and will read it later".into()]);
         outcome.failed.extend(problems.iter().map(|problem| format!("{node}: {problem}")));

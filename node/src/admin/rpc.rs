@@ -140,10 +140,19 @@ pub(crate) async fn query_all<R: Request>(
 ) -> BTreeMap<String, Option<R::Response>> {
     /// The timeout of a request. A node that has just died causes this delay.
     const TIME_MAX: Duration = Duration::from_secs(2);
+    query_all_within(system, request, TIME_MAX).await
+}
+
+/// As [`query_all`], with another timeout.
+pub(crate) async fn query_all_within<R: Request>(
+    system: &System,
+    request: &R,
+    time_max: Duration,
+) -> BTreeMap<String, Option<R::Response>> {
     let members = system.members().into_iter().map(|seen| seen.member);
     let queries = members.filter(|member| member.state != State::Down).map(|member| async move {
         let answer =
-            tokio::time::timeout(TIME_MAX, system.requests().ask(member.incarnation.0, request)).await;
+            tokio::time::timeout(time_max, system.requests().ask(member.incarnation.0, request)).await;
         (member.node.to_string(), answer.ok().and_then(Result::ok))
     });
     join_all(queries).await.into_iter().collect()

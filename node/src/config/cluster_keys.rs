@@ -107,7 +107,7 @@ pub(crate) fn refusal(key: &str) -> String {
     let (content, section) = (key.trim_end_matches(FILE_SUFFIX), key.split('.').next().unwrap_or_default());
     if find(content).is_some() {
         format!("{key}: the nodes read no files for the cluster (give the content as {content})")
-    } else if find_any(content).is_some() || section == "listener" {
+    } else if find_any(content).is_some() || section == "listener" || key == "domain.name" {
         format!("{key}: belongs to one node (change it in the file of that node, and restart the node)")
     } else {
         format!("{key}: no such key (`muster config show --all` and /manual/settings list the keys)")

@@ -108,7 +108,16 @@ async fn every_collection_is_restored_except_those_of_processes() {
     // docs/backup.md tells operators what a backup leaves out.
     assert_eq!(
         Vec::from_iter(missing),
-        ["crashes", "join-tokens", "list-entries", "list-state", "list-terms", "lock", "room-occupants"]
+        [
+            "crashes",
+            "file-settings",
+            "join-tokens",
+            "list-entries",
+            "list-state",
+            "list-terms",
+            "lock",
+            "room-occupants"
+        ]
     );
     assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));
     assert_eq!(std::fs::read(new.file()).unwrap(), b"rose");
