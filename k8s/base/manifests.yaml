@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: ad2905490baa1c03804e99576d2b2681
+# k8s/generate has written this file and muster.toml. Checksum: 5e3b0ca4de794e9b32f34c1c88c124a1
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

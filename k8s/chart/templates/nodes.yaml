@@ -2,10 +2,11 @@
 {{- $config := include "muster.config" . | fromJson }}
 {{- $pod := .Values.pod }}
 {{- $toml := include "muster.toml" (list . "node") }}
-{{- $isStopped := include "muster.isStopped" . }}
 {{- with .Values.edge }}{{ if and .autoscaling.enabled (or (not .replicas) (gt (int .replicas) (int .autoscaling.maxReplicas))) }}
   {{- fail "edge.replicas is the minimum of the autoscaler. Set it between 1 and edge.autoscaling.maxReplicas." }}
 {{- end }}{{ end }}
+{{- /* Zero replicas would conflict with an autoscaler or `kubectl scale`, which own that field. */}}
+{{- if not (include "muster.isStopped" .) }}
 {{- range $tierName, $suffix := include "muster.tiers" . | fromYaml }}
 {{- $tier := get $.Values $tierName }}
 {{- $selector := printf "%s\napp.kubernetes.io/component: %s" (include "muster.selector" $) $tierName }}
@@ -19,9 +20,9 @@ metadata:
   {{- include "muster.metadata" (list $ $suffix) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
-  {{- $isAutoscaled := and ($tier.autoscaling).enabled (not $isStopped) }}
+  {{- $isAutoscaled := ($tier.autoscaling).enabled }}
   {{- if not $isAutoscaled }}
-  replicas: {{ if $isStopped }}0{{ else }}{{ $tier.replicas }}{{ end }}
+  replicas: {{ $tier.replicas }}
   {{- end }}
   podManagementPolicy: Parallel
   updateStrategy:
@@ -162,5 +163,6 @@ spec:
   selector:
     matchLabels:
       {{- $selector | nindent 6 }}
+{{- end }}
 {{- end }}
 {{- end }}
