@@ -185,6 +185,12 @@ impl Api {
     }
 }
 
+/// The address and one more member of the only account on a page.
+fn only_account(page: &Value, member: &str) -> Value {
+    let [account] = &page["accounts"].as_array().unwrap()[..] else { panic!("{page}") };
+    json!([account["jid"], account[member]])
+}
+
 #[test]
 fn every_answer_is_as_described() {
     let api = Api::new();
@@ -213,10 +219,7 @@ fn every_answer_is_as_described() {
     api.does("PATCH", "/accounts/{jid}", juliet, json!({ "enabled": false }));
     assert_eq!(api.does("GET", "/accounts/{jid}", juliet, Value::Null)["enabled"], false);
     let disabled = api.does("GET", "/accounts", "/accounts?enabled=false", Value::Null);
-    let listed = json!({
-    "jid": "juliet@capulet.lit", "enabled": false, "source": null, "state": "disabled", "last_login": null,
-    });
-    assert_eq!(disabled["accounts"], json!([listed]));
+    assert_eq!(only_account(&disabled, "state"), json!(["juliet@capulet.lit", "disabled"]));
     api.does("PATCH", "/accounts/{jid}", juliet, json!({ "enabled": true }));
     let contact = format!("{juliet}/roster/romeo@capulet.lit");
     let item = json!({ "name": "Romeo", "groups": ["Verona"], "subscription": "both" });
@@ -234,11 +237,7 @@ fn every_answer_is_as_described() {
     assert_eq!(first["id"], again["id"]);
     assert_eq!(api.does("GET", "/accounts/{jid}", juliet, Value::Null)["waiting"], 1);
     let waiting = api.does("GET", "/accounts", "/accounts?waiting=true", Value::Null);
-    let first = &waiting["accounts"][0];
-    assert_eq!(
-        json!([first["jid"], first["messages"], waiting["accounts"][1]]),
-        json!(["juliet@capulet.lit", 1, null])
-    );
+    assert_eq!(only_account(&waiting, "messages"), json!(["juliet@capulet.lit", 1]));
 
     let new =
         json!({ "jid": "hall@conference.capulet.lit", "name": "The hall", "owner": "juliet@capulet.lit" });

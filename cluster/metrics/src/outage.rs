@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A service that fails and works in turn causes so many warnings in one [`PERIOD`].
 const WARNINGS_MAX: u32 = 3;
@@ -17,7 +18,7 @@ type Service = (&'static str, String);
 /// The services that fail, or have failed within the last period. A process has one log, and so one table.
 fn services() -> MutexGuard<'static, BTreeMap<Service, State>> {
     static SERVICES: Mutex<BTreeMap<Service, State>> = Mutex::new(BTreeMap::new());
-    SERVICES.lock().unwrap_or_else(PoisonError::into_inner)
+    SERVICES.lock()
 }
 
 struct State {
