@@ -19,7 +19,7 @@ use super::{BackupError, Summary, is_of_processes, refused, secret};
 use crate::config::Config;
 use crate::runtime::file_store::FileDirectory;
 
-const CONFIGURATION: &str = "The configuration and the files that it names, such as TLS keys, API tokens and passwords. Save them separately.";
+const CONFIGURATION: &str = "The configuration file of each node and the files that it names, such as TLS keys. Save them separately.";
 const PROCESSES: &str = "Sessions, temporary rooms, the audit log, the list of nodes, join tokens, and the keys and certificates of links. New nodes have their own.";
 
 /// A backup in progress.
