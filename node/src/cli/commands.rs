@@ -284,7 +284,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the webhooks, without their secrets
     "webhook list" [""] call: "GET /webhooks", list: "webhooks";
     /// Add a webhook, and print its signing secret. `muster config set` changes it later
-    "webhook add NAME URL" ["shop https://shop.example.org/muster --events message --addresses bot@example.org"]
+    "webhook add NAME URL" ["shop https://example.org/hook --events message --addresses bot@example.org"]
         call: "POST /webhooks", omit: "secret", done: "{secret}", hint: "The signing secret of {name} is shown only now.";
     /// Remove a webhook
     "webhook remove NAME" ["shop"] call: "DELETE /webhooks/{name}", ask: "Remove the webhook {name}?", done: "{name}: removed";

@@ -163,7 +163,7 @@ fn show(definition: &Definition, mut values: Value, response: &Value) {
     } else if !definition.piped.is_empty() && !std::io::stdout().is_terminal() {
         entries.iter().for_each(|one| say!("{}", render::fill(definition.piped, one, Schema(&Value::Null))));
     } else if entries.is_empty() {
-        eprintln!("There are no {}.", definition.list);
+        eprintln!("The list is empty.");
     } else {
         say!("{}", render::table(entries, entry, definition.columns));
     }

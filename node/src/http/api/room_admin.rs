@@ -149,7 +149,9 @@ pub(super) async fn configuration(shared: Data<Shared>, jid: Path<String>) -> Ap
 
 /// A room ignores unknown fields and some impossible values, for the sake of old clients. The API refuses them.
 fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, ApiError> {
-    let refuse = |why: &str| ApiError::bad_request(format!("{name:?} {why}; see GET on this path"));
+    let refuse = |why: &str| {
+        ApiError::bad_request(format!("{name:?} {why}; see `muster room settings`, or GET on this path"))
+    };
     let field = offered.iter().find(|field| field.var == name).ok_or_else(|| refuse("is not a field"))?;
     let is_list =
         matches!(field.kind, Some(FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti));
