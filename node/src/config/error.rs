@@ -99,7 +99,7 @@ impl ConfigErrors {
             let (table, name) = key.rsplit_once('.').unwrap_or_default();
             // These keys decide what their neighbours mean.
             let is_neighbour =
-                ["kind", "store", "tls"].contains(&name) && path.starts_with(&format!("{table}."));
+                ["address", "kind", "store", "tls"].contains(&name) && path.starts_with(&format!("{table}."));
             !self.is_written(path) || is_neighbour || format!("{key}.").starts_with(&format!("{path}."))
         })
     }

@@ -109,6 +109,8 @@ async fn every_collection_is_restored_except_those_of_processes() {
     assert_eq!(
         Vec::from_iter(missing),
         [
+            "audit-log",
+            "backup-runs",
             "crashes",
             "file-settings",
             "join-tokens",
