@@ -82,7 +82,8 @@ impl<'a> Index<'a> {
         let (mut terms, mut unknown) = (BTreeSet::new(), Vec::new());
         for word in words(&phrase).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX)
         {
-            match self.nearest(&term(word)) {
+            // A typing error can look like an ending, so the whole word is tried too.
+            match self.nearest(&term(word)).or_else(|| self.nearest(word)) {
                 Some(term) => terms.extend([term]),
                 None => unknown.push(word),
             }
