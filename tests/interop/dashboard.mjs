@@ -21,7 +21,7 @@ const header = (namespace, to) => `<stream:stream xmlns='${namespace}' xmlns:str
 const args = process.getuid() === 0 ? ["--no-sandbox"] : [];
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
 const page = await browser.newPage({ viewport: { width: 1200, height: 800 } });
-page.setDefaultTimeout(60_000);
+page.setDefaultTimeout(Number(process.env.WAIT_MS ?? 60_000));
 const faults = [];
 page.on("pageerror", (error) => faults.push(error));
 

@@ -29,7 +29,8 @@ export async function call(method, path, body) {
   return content;
 }
 
-const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
+/** A key or an address at the start keeps its case. */
+const sentence = (text) => text.replace(/^[a-z](?=[a-z]*[ :,])/, (first) => first.toUpperCase()) + (/[.!?]$/.test(text) ? "" : ".");
 
 export const get = (path) => call("GET", path);
 

@@ -6,7 +6,7 @@ import { action, ask, heading, say, table, views } from "./parts.js";
 import { date } from "./words.js";
 
 /** A value as the API accepts it in text. */
-const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value, null, 1).replace(/\n */g, " "));
+const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value));
 const written = (value) => (value === null ? "none" : asText(value) || "empty");
 
 const head = (view, ...buttons) => [
@@ -123,7 +123,7 @@ function history(main) {
   const row = (one) => h("tr", { "data-key": one.number },
     h("th", { scope: "row" }, String(one.number)),
     h("td", { class: "state-cell" }, date(one.at / 1000)),
-    h("td", { class: "long name" }, one.author),
+    h("td", { class: "wide" }, one.author),
     h("td", { class: "wide" }, one.changes.map((change) => h("div", null, `${change.key}: `, h("span", { class: "soft" }, value(change.old), " → "), value(change.new)))),
     h("td", { class: "actions" }, action("nodes", "Undo", () => undo(one), "", `revision ${one.number}`)));
 
