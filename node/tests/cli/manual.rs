@@ -48,7 +48,8 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
     let address = scene.config().admin_listener().unwrap().address;
     let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
     let get = |path: &str| {
-        let mut response = agent.get(format!("http://{address}{path}")).call().unwrap();
+        let mut response =
+            agent.get(format!("http://{address}{path}")).header("connection", "close").call().unwrap();
         (path.to_owned(), response.body_mut().read_to_string().unwrap())
     };
     let pages = embedded::ASSETS.manual;
