@@ -3,6 +3,8 @@
 //! No source can take over an account of another source, because equal names do not prove that two users are one person.
 //! An administrator states that by a link.
 
+use std::collections::BTreeMap;
+
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror};
 use muster_proto::authorization::{Principal, Scope, Target};
@@ -13,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::users::{UserError, Users};
+use crate::config::AccountSources;
 use crate::runtime::accounts::{NO_ID, SUBJECT_BYTES_MAX};
 
 /// The number of accounts in one request.
@@ -94,6 +97,8 @@ pub(crate) struct Linker<'a> {
     pub(crate) users: &'a Users,
     pub(crate) principal: Principal<'a>,
     pub(crate) request: &'a LinkRequest,
+    /// The settings of the sources, by domain.
+    pub(crate) settings: BTreeMap<String, AccountSources>,
 }
 
 fn refusal(jid: &BareJid, why: &'static str) -> UserError {
@@ -188,6 +193,10 @@ impl Linker<'_> {
             return Err(refusal(jid, "the subject is empty or too long"));
         }
         let (providers, domain) = (&self.users.host.providers, jid.domain().as_str());
+        let oidc = self.settings.get(domain).and_then(|sources| sources.oidc.as_ref());
+        if let Some(oidc) = oidc.filter(|_| self.request.source != SourceName::Jwt) {
+            subject = subject.map(|subject| oidc.user_id(&subject));
+        }
         let (sources, bearer) = (providers.sources(domain), providers.capabilities(domain).bearer);
         let find = |kind| sources.iter().find(|source| source.kind() == kind);
         let absent = || refusal(jid, "the domain does not have that source; add it to the settings first");

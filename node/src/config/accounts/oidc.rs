@@ -32,6 +32,11 @@ muster_proto::with_defaults! {
 }
 
 impl Oidc {
+    /// The stored id of a user. A subject is unique only at its issuer (OpenID Connect Core §5.7).
+    pub(crate) fn user_id(&self, subject: &str) -> String {
+        format!("{} {subject}", self.issuer)
+    }
+
     pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) {
         let key = |name: &str| format!("{path}.{name}");
         check_url(&self.issuer, &key("issuer"), "https://login.example.org/realms/company", errors);

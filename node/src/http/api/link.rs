@@ -54,7 +54,7 @@ pub(super) async fn link(
     let at_home = async |(home, accounts): (Result<Option<SiteId>, String>, Vec<LinkEntry>)| {
         let part = LinkRequest { accounts, ..request };
         let results = match home {
-            Ok(None) => Ok(link_here(&users, &http, &caller, &part).await),
+            Ok(None) => Ok(link_here(&shared, &users, &http, &caller, &part).await),
             Ok(Some(site)) => link_at(&system, site, &http, &caller, &part).await,
             Err(why) => Err(ApiError::unavailable(why)),
         };
@@ -79,12 +79,13 @@ fn binding(account: &Credentials) -> String {
 }
 
 async fn link_here(
+    shared: &Shared,
     users: &Users,
     http: &HttpRequest,
     caller: &Caller,
     request: &LinkRequest,
 ) -> Vec<LinkedAccount> {
-    let linker = &Linker { users, principal: caller.principal(), request };
+    let linker = &Linker { users, principal: caller.principal(), request, settings: shared.stored_domains.account_sources() };
     let results = stream::iter(&request.accounts).map(|entry| async move {
         let audit = |old: &Credentials, new: &Credentials, confirmed: bool| {
             let (who, account, from, to) = (caller.name(), &entry.jid, binding(old), binding(new));

@@ -170,7 +170,7 @@ impl OpenIdProvider {
         token: &str,
         domain: &str,
     ) -> Result<User, BearerError> {
-        let Oidc { issuer, name_claim, .. } = &self.settings;
+        let Oidc { name_claim, .. } = &self.settings;
         let subject = claims.subject()?.ok_or_else(|| invalid("the token lacks the claim sub"))?;
         let account = match metadata.userinfo_endpoint.as_ref().filter(|_| claims.text(name_claim).is_none())
         {
@@ -184,7 +184,7 @@ impl OpenIdProvider {
                 info.as_ref().unwrap_or(claims).account(name_claim, domain)?
             }
         };
-        Ok((account, format!("{issuer} {subject}")))
+        Ok((account, self.settings.user_id(&subject)))
     }
 
     pub(super) async fn authorization_url(&self, flow: &CodeFlow) -> Result<String, BearerError> {
