@@ -78,8 +78,9 @@ impl AuditEntry {
         let is_of_other_site = field("site").is_some_and(|site| {
             site != options.site_name(None) && site != options.site_name(SiteId::PRIMARY)
         });
-        // Logins have the field `right`, changes by users have `account`, and failed joins have `error`.
-        if ["right", "account", "error"].into_iter().any(|name| field(name).is_some())
+        // Logins have the field `right`, and failed joins have `error`. Changes by users name no administrator.
+        if field("right").or(field("error")).is_some()
+            || (field("account").is_some() && field("who").is_none())
             || field("credential") == Some(SITE_CERTIFICATE)
             || field("status") == Some("403")
             || field("path")

@@ -280,9 +280,14 @@ pub(super) async fn create(
         (false, None) => {
             caller.record_change(json!({ "source": source, "subject": subject }).to_string());
             let request = &LinkRequest { source, ..LinkRequest::default() };
-            Linker { users: &users, principal: caller.principal(), request, settings: shared.stored_domains.account_sources() }
-                .create(&LinkEntry { jid, subject })
-                .await?
+            Linker {
+                users: &users,
+                principal: caller.principal(),
+                request,
+                settings: shared.stored_domains.account_sources(),
+            }
+            .create(&LinkEntry { jid, subject })
+            .await?
         }
         _ => return Err(ApiError::bad_request("give either a password, or a source other than local")),
     };

@@ -85,7 +85,12 @@ async fn link_here(
     caller: &Caller,
     request: &LinkRequest,
 ) -> Vec<LinkedAccount> {
-    let linker = &Linker { users, principal: caller.principal(), request, settings: shared.stored_domains.account_sources() };
+    let linker = &Linker {
+        users,
+        principal: caller.principal(),
+        request,
+        settings: shared.stored_domains.account_sources(),
+    };
     let results = stream::iter(&request.accounts).map(|entry| async move {
         let audit = |old: &Credentials, new: &Credentials, confirmed: bool| {
             let (who, account, from, to) = (caller.name(), &entry.jid, binding(old), binding(new));
