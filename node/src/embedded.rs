@@ -93,7 +93,9 @@ macro_rules! files {
     };
 }
 
-const PICTURES: &[(&str, &[u8])] = files!("../../docs/": "dashboard.png" "sites.png");
+const PICTURES: &[(&str, &[u8])] = files!("../../docs/":
+    "dashboard.png" "first-steps.png" "invitation.png" "settings.png" "sites.png" "users.png"
+);
 
 const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"

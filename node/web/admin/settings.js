@@ -9,6 +9,13 @@ import { date } from "./words.js";
 const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value));
 const written = (value) => (value === null ? "none" : asText(value) || "empty");
 
+/** The value of a setting. A size has the largest unit that keeps it exact. */
+function withUnit({ key, value }) {
+  const units = Object.entries({ GB: 1e9, GiB: 2 ** 30, MB: 1e6, MiB: 2 ** 20, KiB: 2 ** 10 });
+  const unit = /bytes\w*$/.test(key) && value > 0 && units.find(([, size]) => value % size === 0);
+  return unit ? `${value / unit[1]}${unit[0]}` : value;
+}
+
 const head = (view, ...buttons) => [
   heading("Settings", buttons),
   views("Settings", `#/settings${view}`, ["#/settings", "Cluster"], ["#/settings/history", "History"], ["#/settings/nodes", "Nodes"]),
@@ -70,7 +77,7 @@ function ofCluster(main) {
     title: one.key, text: one.description,
     fields: [{
       label: one.is_secret ? "New secret" : "Value", name: "value", spellcheck: "false", required: one.is_secret, rows: one.is_secret && 3,
-      value: one.is_secret || one.value === null ? "" : asText(one.value), options: typeof one.value === "boolean" && { true: "true", false: "false" },
+      value: one.is_secret || one.value === null ? "" : asText(withUnit(one)), options: typeof one.value === "boolean" && { true: "true", false: "false" },
       hint: !one.is_secret && `Default: ${written(one.default)}.${/bytes|seconds|days/.test(one.key) ? " You can write a unit, as in 50MB or 10m." : ""}`,
     }],
   }, ({ value }) => ({ [one.key]: value }), revision);
@@ -91,7 +98,7 @@ function ofCluster(main) {
     path: "/settings", top: head("", action("nodes", "Add or change settings", changeSeveral)), isSet, isAll: true,
     intro: () => "All nodes share these settings. A change needs no restart, and you can undo it in the history.",
     values: (one, { revision }) => h("dd", null,
-      h("span", null, h("code", null, written(one.value)), " ", isSet(one) ? h("span", { class: "badge" }, `revision ${one.revision}`) : h("small", null, "default")),
+      h("span", null, h("code", null, written(withUnit(one))), " ", isSet(one) ? h("span", { class: "badge" }, `revision ${one.revision}`) : h("small", null, "default")),
       may("nodes") && h("span", { class: "buttons" },
         isSet(one) && action("nodes", "Reset", () => reset(one, revision), "quiet", one.key),
         action("nodes", "Change", () => change(one, revision), "", one.key))),
