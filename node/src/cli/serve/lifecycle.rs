@@ -66,15 +66,10 @@ pub(crate) async fn run(
     // The caller may have gone already.
     let _ = bound.send(addresses);
 
-    let start = System::start_with(setup, async |store, providers, options| {
-        shared.settings.open(store.clone(), providers.clone(), options).await;
-        shared.stored_domains.open(store, providers).await;
-    });
     let system = tokio::select! {
-        system = start => system?,
+        system = start_system(setup, &shared) => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
-    shared.settings.follow(system.clone());
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
         let _answering = answer_requests(&system, &config, &shared);
@@ -104,6 +99,17 @@ pub(crate) async fn run(
         server.stop(false).await;
     }
     end
+}
+
+/// Starts the actors with the stored settings and domains.
+async fn start_system(setup: muster_actors::Setup, shared: &Shared) -> Result<System, StartError> {
+    let start = System::start_with(setup, async |store, providers, options| {
+        shared.settings.open(store.clone(), providers.clone(), options).await;
+        shared.stored_domains.open(store, providers).await;
+    });
+    let system = start.await?;
+    shared.settings.follow(system.clone());
+    Ok(system)
 }
 
 /// Without the home registry, logins, calls of the API and background tasks would act at the wrong site.
