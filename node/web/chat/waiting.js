@@ -30,7 +30,7 @@ export function markWaitingMessages({ api, state }, hosts) {
   });
   setInterval(() => state.chatboxes?.forEach(check), CHECK_MS);
 
-  const view = customElements.get("converse-chat-message").prototype;
+  const view = api.elements.registry["converse-chat-message"].prototype;
   const { renderMessageText } = view;
   view.renderMessageText = function () {
     const site = isOpen(this.model) && this.model.get("awaited_site");
