@@ -4,6 +4,7 @@ mod added_kind;
 mod crowds;
 mod groups;
 mod guests;
+mod handovers;
 mod impaired;
 mod limits;
 mod links;

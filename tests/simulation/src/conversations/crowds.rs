@@ -270,3 +270,18 @@ fn a_drain_of_many_connections_loses_no_session() {
         assert_eq!((is_empty.get(), crowd.resumed.get()), (Some(true), crowd.count));
     });
 }
+
+#[test]
+fn a_new_node_is_not_ready_before_its_own_entities_have_replicas() {
+    simulate(0, Script { nodes: Some(2), ..Script::default() }, false, async |scene, script, mut rng| {
+        start(&scene, 0, script.slow, &mut rng).await;
+        let _crowd = Crowd::start(&scene, 900, false).await;
+        let new = scene.nodes.add();
+        (0..new).for_each(|place| scene.network.set_distance(new, place, Duration::from_millis(400)));
+        scene.nodes.start(new);
+        while !scene.nodes.is_ready(new) {
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(scene.nodes.status(new).unwrap().load.lacking, 0);
+    });
+}

@@ -49,3 +49,28 @@ fn one_slow_link_delays_only_the_rooms_that_use_it() {
         far.expect("<body>late").await;
     });
 }
+
+#[test]
+fn the_pacer_slows_down_only_the_busy_rooms_that_use_a_slow_link() {
+    for uses_link in [false, true] {
+        simulate(0, Script { nodes: Some(3), ..Script::default() }, false, async move |scene, _, mut rng| {
+            start(&scene, ACCOUNTS, Duration::ZERO, &mut rng).await;
+            sleep(Duration::from_secs(10)).await;
+            let service = format!("conference.{DOMAIN}");
+            let room = format!("{}@{service}", owned_by(&scene, 0, &service)[0]);
+            let (near, far) = (owned_by(&scene, 0, DOMAIN), owned_by(&scene, 2, DOMAIN));
+            let mut users = Vec::new();
+            for name in near[..8].iter().chain(&far[..usize::from(uses_link)]) {
+                let user = User::connect(&scene, 0, name, "r").await.unwrap();
+                user.enter(&room, name).await;
+                users.push(user);
+            }
+            scene.network.slow(0, 2, DELAY);
+            for number in 0..160 {
+                users[number % 8].say(&room, &number.to_string());
+                sleep(Duration::from_millis(1)).await;
+            }
+            assert_eq!(users[0].within(DELAY / 4, &["<body>159"]).await.is_none(), uses_link);
+        });
+    }
+}

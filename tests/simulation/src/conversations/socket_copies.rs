@@ -75,7 +75,10 @@ impl Device {
 }
 
 /// Runs a test on `N` nodes. It gets their places: the owner of `u1`, its backup node, and the others.
-fn around_owner<const N: usize>(seed: u64, test: impl AsyncFnOnce(FaultTargets, [HostId; N]) + 'static) {
+pub(super) fn around_owner<const N: usize>(
+    seed: u64,
+    test: impl AsyncFnOnce(FaultTargets, [HostId; N]) + 'static,
+) {
     on_nodes(seed, Script { nodes: Some(N), ..Script::default() }, 2, async move |scene, _| {
         scene.network.remove_jitter();
         let ring =
