@@ -59,6 +59,7 @@ pub fn assemble(parts: ContextParts, more: Vec<KindSpec>, of_sites: &[KindSpec])
     let context = NodeContext::new(parts, |context, executors| {
         Kinds::new(kinds.map(|kind| kind.registry(context.clone(), executors)))
     });
+    context.requests.register::<crate::handover::old_owners::HandoverEnd>(&context);
     context.requests.register::<crate::nodes::Broadcast>(&context);
     context.requests.register::<crate::nodes::CountSessions>(&context);
     context.requests.register::<crate::nodes::ReloadGroup>(&context);

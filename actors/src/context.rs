@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Encoded, Fitness, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::{GroupId, Totals};
@@ -67,6 +68,8 @@ pub trait Sockets: std::any::Any + Send + Sync {
     fn begin_failover(&self, lost: Vec<bool>);
     /// Tells these connections to repeat their events to the new owners.
     fn finish_failover(&self);
+    /// Completes when all connections have repeated their events.
+    fn failovers_handled(&self) -> BoxFuture<'_, ()>;
     /// Connects to another server for the entity of its domain.
     fn connect_to_server(&self, context: &Arc<NodeContext>, connect: Connect);
 }

@@ -391,7 +391,8 @@ impl System {
         let others_have =
             status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
         let is_behind = self.context.membership.epoch() < status.epoch;
-        let is_done = !is_behind && others_have && self.context.handovers.arriving_count() == 0;
+        let missing = self.context.handovers.arriving_count() + self.context.repair.under_replicated_slots();
+        let is_done = !is_behind && others_have && missing == 0;
         is_done || self.since.elapsed() > SETTLE_TIME_MAX
     }
 
@@ -494,6 +495,9 @@ impl System {
             tick.tick().await;
             self.stop_outdated_site();
             self.context.check_slot_timeouts();
+            if let Some(announcement) = self.context.announce_handover_end() {
+                actix_rt::spawn(muster_cluster::critical::task("handover-end", announcement));
+            }
             self.context.drop_unclaimed_replicas();
             self.context.kinds.iter().for_each(|it| it.replicas.compress_quiet(&self.context.executors));
             self.context.report_queue_state();

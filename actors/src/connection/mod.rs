@@ -420,7 +420,7 @@ impl Handler<Envelope<SocketCall>> for Socket {
     fn handle(&mut self, envelope: Envelope<SocketCall>, ctx: &mut Context<Self>) {
         match envelope.body {
             SocketCall::Owner(message) => self.on_session_message(message, ctx),
-            SocketCall::Failover(failover) => self.handle_failover(&failover, ctx),
+            SocketCall::Failover(failover, _open) => self.handle_failover(&failover, ctx),
             SocketCall::End(error) => {
                 self.parse_last_messages(ctx);
                 self.end(error, ctx);

@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use muster_cluster::map::HashMap;
 use muster_proto::machine::{Connect, SocketCopy, SocketId, ToSocket, UnreplicatedOutput};
 use muster_proto::options::Limits;
 use muster_proto::stream::{StreamCondition, StreamError};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::copies::KeptCopy;
@@ -29,8 +31,8 @@ const MAILBOX_MAX: usize = 65_536;
 pub enum SocketCall {
     /// From the session of its account.
     Owner(ToSocket),
-    /// The owner of some slots has died.
-    Failover(Arc<Failover>),
+    /// The owner of some slots has died. The socket drops the receiver when it has repeated its events.
+    Failover(Arc<Failover>, watch::Receiver<()>),
     /// The node closes the connection.
     End(StreamError),
     /// Check whether the client has been silent since the last check.
@@ -43,6 +45,8 @@ pub struct SocketRegistry {
     last: AtomicU64,
     count: AtomicUsize,
     idle_checks: Mutex<CheckSchedule>,
+    /// Has a receiver for each [`SocketCall::Failover`] that waits.
+    open_failovers: watch::Sender<()>,
     /// Handles the clients of this node while it has no lease.
     pub fence: Fence,
     /// How other servers are reached, if they are.
@@ -101,6 +105,7 @@ impl SocketRegistry {
         };
         Self {
             shards: executors.iter().map(shard).collect(),
+            open_failovers: watch::Sender::new(()),
             fence: Fence::new(fenced_time_max),
             dialer: OnceLock::new(),
             last: AtomicU64::new(0),
@@ -294,7 +299,11 @@ impl Sockets for SocketRegistry {
     fn finish_failover(&self) {
         let failover = self.last_failover(0).clone();
         failover.is_finished.store(true, Ordering::Release);
-        self.broadcast(|| SocketCall::Failover(failover.clone()));
+        self.broadcast(|| SocketCall::Failover(failover.clone(), self.open_failovers.subscribe()));
+    }
+
+    fn failovers_handled(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.open_failovers.closed())
     }
 
     fn connect_to_server(&self, context: &Arc<NodeContext>, connect: Connect) {

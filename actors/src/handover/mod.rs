@@ -8,6 +8,7 @@
 //! drops the unhandled messages of the dead node. If the new owner dies, the remaining entities go to the next one.
 
 mod lost_state;
+pub(crate) mod old_owners;
 mod recovery;
 mod view_acks;
 
@@ -27,7 +28,7 @@ use crate::message::{LostState, NodeMessage};
 use crate::moving_slots::arrival::{Arrival, ReceivedPart};
 use crate::moving_slots::departure::EntityId;
 use crate::moving_slots::table_diff::TableDiff;
-use crate::moving_slots::{SLOTS, SlotKey};
+use crate::moving_slots::SlotKey;
 use crate::other_sites::NodeEvent;
 
 /// Handles a message of that node which has waited for a table.
@@ -67,9 +68,9 @@ impl NodeContext {
         let old = self.membership.table();
         let diff = TableDiff::between(&old, &new, self.membership.me());
         self.quarantine.note_table(&old, &new);
-        if !diff.owner_died.is_empty() {
-            self.sockets.begin_failover(slots_of_sessions(&diff.owner_died));
-        }
+        let lost_sessions = self.track_old_owners(&diff, new.epoch());
+        let is_failover = lost_sessions.is_some();
+        lost_sessions.into_iter().for_each(|lost| self.sockets.begin_failover(lost));
         self.expect_slots(&diff, new.epoch());
         let promoted = self.fail_over(&diff);
         let may_be_lost = self.may_lack_replicas(old.view(), &diff);
@@ -84,7 +85,7 @@ impl NodeContext {
         }
         self.release_slots(&diff.leaving);
         self.redirect_departures(&diff.dead);
-        self.handle_deaths(&diff);
+        self.handle_deaths(&diff, is_failover);
         // A repair with other sites does no harm if nothing was lost.
         if diff.starts_empty || may_be_lost || !diff.state_lost.is_empty() {
             self.sites.notify(NodeEvent::StateLost);
@@ -188,13 +189,13 @@ impl NodeContext {
         }
     }
 
-    fn handle_deaths(self: &Arc<Self>, diff: &TableDiff) {
+    fn handle_deaths(self: &Arc<Self>, diff: &TableDiff, is_failover: bool) {
         self.recover_orphans(&diff.dead);
         for node in &diff.dead {
             tracing::info!(incarnation = node, "a node is gone; the sessions of its connections were told");
             self.send_to_all_entities(&Input::NodeLost(*node));
         }
-        if !diff.owner_died.is_empty() {
+        if is_failover {
             self.sockets.finish_failover();
         }
         if !diff.state_lost.is_empty() {
@@ -259,6 +260,7 @@ impl NodeContext {
             self.handovers.arriving.lock().get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
         };
         self.report_arrived_slots(slots.iter().map(|slot| (role, *slot)).filter(is_last_part));
+        let mut misplaced = Vec::new();
         for slot in slots {
             let slot_key = (role, *slot);
             let comes = self
@@ -276,9 +278,10 @@ impl NodeContext {
                 Some(ReceivedPart::OtherSource) if is_requested => {}
                 Some(ReceivedPart::OtherSource) => self.start_slot(slot_key),
                 None if self.membership.owns(role, Slot(*slot)) => {}
-                None => self.forward_slot(slot_key),
+                None => misplaced.push(slot_key),
             }
         }
+        self.forward_slots(misplaced);
     }
 
     /// Handles the waiting calls of an arrived slot, in order.
@@ -328,13 +331,4 @@ impl NodeContext {
         self.request_late_slots();
         self.report_departed_slots();
     }
-}
-
-/// For each slot, whether its sessions are among these.
-fn slots_of_sessions(slot_keys: &HashSet<SlotKey>) -> Vec<bool> {
-    let mut slots = vec![false; usize::from(SLOTS)];
-    for (role, slot) in slot_keys {
-        slots[usize::from(*slot)] |= *role == Role::Sessions;
-    }
-    slots
 }

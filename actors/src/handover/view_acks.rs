@@ -3,15 +3,17 @@
 //! forwarded message can come after the report.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
+use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Role, Slot};
+use muster_cluster::{Role, Slot, critical};
 use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::context::NodeContext;
+use crate::executor::Executor;
 use crate::message::NodeMessage;
 use crate::metrics::count_dropped;
 use crate::moving_slots::SlotKey;
@@ -20,23 +22,22 @@ use crate::registry::EntityRegistry;
 
 impl NodeContext {
     /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
-    /// one.
+    /// one. The report follows the events that sockets repeat after a failover.
     pub(super) fn send_view_ack(self: &Arc<Self>, epoch: u64) {
-        let waits = Arc::new(AtomicUsize::new(self.executors.len()));
-        for executor in &self.executors {
-            let (context, waits) = (self.clone(), waits.clone());
-            executor.run(move || {
-                if waits.fetch_sub(1, Ordering::AcqRel) == 1 {
-                    for node in context.membership.others() {
-                        #[cfg(feature = "next-version")]
-                        drop(context.send(node, NodeMessage::Steps(epoch)));
-                        if context.send(node, NodeMessage::ViewAck { epoch }).is_err() {
-                            count_dropped("view_ack");
-                        }
-                    }
+        let context = self.clone();
+        actix_rt::spawn(critical::task("view-ack", async move {
+            context.sockets.failovers_handled().await;
+            join_all(context.executors.iter().map(Executor::barrier)).await;
+            for node in context.membership.others() {
+                #[cfg(feature = "next-version")]
+                drop(context.send(node, NodeMessage::Steps(epoch)));
+                if context.send(node, NodeMessage::ViewAck { epoch }).is_err() {
+                    count_dropped("view_ack");
                 }
-            });
-        }
+            }
+            context.handovers.view_acks.sent.fetch_max(epoch, Ordering::AcqRel);
+            context.start_arrived_slots();
+        }));
     }
 
     /// Another node reports that it has applied the view of that epoch.
@@ -50,9 +51,10 @@ impl NodeContext {
         self.start_arrived_slots();
     }
 
-    /// The lowest epoch that any other node has applied.
+    /// The lowest epoch that any node has reported, including this one.
     pub(super) fn lowest_applied_epoch(&self) -> u64 {
-        self.handovers.view_acks.lowest_applied_epoch(&self.membership.others())
+        let view_acks = &self.handovers.view_acks;
+        view_acks.lowest_applied_epoch(&self.membership.others()).min(view_acks.sent.load(Ordering::Acquire))
     }
 
     /// The function that reports completed departures.
@@ -119,15 +121,16 @@ impl NodeContext {
         }
     }
 
-    /// Forwards a slot that an older view has moved here, and that the current view assigns to another node.
-    pub(super) fn forward_slot(self: &Arc<Self>, (role, slot): SlotKey) {
-        let Some(to) = self.membership.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0)
-        else {
+    /// Forwards slots that an older view has moved here, and that the current view assigns to other nodes.
+    pub(super) fn forward_slots(self: &Arc<Self>, slot_keys: Vec<SlotKey>) {
+        let table = self.membership.table();
+        let with_owner = |it: SlotKey| Some((it, table.owner(it.0, Slot(it.1))?.incarnation.0));
+        let leaving: HashMap<SlotKey, u64> = slot_keys.into_iter().filter_map(with_owner).collect();
+        if leaving.is_empty() {
             return;
-        };
-        self.handovers.leaving.begin_or_extend((role, slot), to);
-        let leaving = HashMap::from_iter([((role, slot), to)]);
+        }
+        leaving.iter().for_each(|(slot_key, to)| self.handovers.leaving.begin_or_extend(*slot_key, *to));
         self.tell_to_leave(&leaving);
-        self.handovers.leaving.all_are_notified([(role, slot)].into_iter(), |_| false, self.on_departure());
+        self.handovers.leaving.all_are_notified(leaving.into_keys(), |_| false, self.on_departure());
     }
 }

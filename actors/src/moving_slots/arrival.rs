@@ -1,14 +1,16 @@
 //! A slot that moves to this node: its previous owner, the time, and the messages that wait for it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use muster_cluster::map::HashSet;
+use muster_proto::machine::{Input, SocketId};
 use tokio::time::Instant;
 
 use super::table_diff::SlotSource;
 use super::view_acks::{MessageSource, VIEW_ACK_TIME_MAX};
 use super::{Handovers, ParkedCall, SlotKey};
+use crate::call::Call;
 
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
@@ -201,8 +203,32 @@ impl Arrival {
     pub(crate) fn take(&mut self) -> Vec<ParkedCall> {
         let stays = self.periods.iter_mut();
         let in_stays = stays.flat_map(|period| period.forwarded.drain(..).chain(period.waiting.drain(..)));
-        self.earlier.drain(..).chain(in_stays).map(|(_, waiting)| waiting).collect()
+        order_events(self.earlier.drain(..).chain(in_stays).map(|(_, waiting)| waiting))
     }
+}
+
+/// Sorts the events of each socket, and removes their duplicates. Other calls keep their positions.
+///
+/// A socket repeats the events that a dead previous owner has lost only after it has sent later ones here.
+fn order_events(calls: impl Iterator<Item = ParkedCall>) -> Vec<ParkedCall> {
+    let mut events: BTreeMap<SocketId, BTreeMap<u64, ParkedCall>> = BTreeMap::new();
+    let mut positions = Vec::new();
+    for call in calls {
+        let origin = match &call.2 {
+            Call::Input(Input::Login { socket, .. }, _) => Some((*socket, 0)),
+            Call::Input(Input::Client { .. } | Input::SmEvent { .. }, delivery) => delivery.origin,
+            _ => None,
+        };
+        match origin {
+            Some((socket, number)) => {
+                events.entry(socket).or_default().insert(number, call);
+                positions.push(Err(socket));
+            }
+            None => positions.push(Ok(call)),
+        }
+    }
+    let mut next_event = |socket| Some(events.get_mut(&socket)?.pop_first()?.1);
+    positions.into_iter().filter_map(|it| it.map_or_else(&mut next_event, Some)).collect()
 }
 
 impl OwnershipPeriod {
@@ -255,7 +281,6 @@ mod tests {
     use muster_cluster::Role;
 
     use super::*;
-    use crate::call::Call;
     use crate::kinds::KindId;
 
     fn park(arrival: &mut Arrival, by: Option<(u64, u64)>, what: &'static str) {

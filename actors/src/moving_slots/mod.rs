@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::Role;
-use muster_cluster::map::HashMap;
+use muster_cluster::map::{HashMap, HashSet};
 use muster_proto::machine::Input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -48,6 +48,8 @@ pub struct Handovers {
     /// The time of the last handover message from each node.
     last_received: Mutex<HashMap<u64, Instant>>,
     pub(crate) leaving: Departures,
+    /// The members that have not announced the end of their handovers.
+    pub(crate) old_owners: Mutex<HashMap<u64, GivenSlots>>,
     /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
     pub(crate) replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
     /// Messages whose senders had a newer view than this node, in order.
@@ -58,6 +60,14 @@ pub struct Handovers {
     pub(crate) view_acks: view_acks::ViewAcks,
     /// The last view that this node has applied completely.
     pub(crate) applied_epoch: AtomicU64,
+}
+
+/// The slots of sessions that one node hands over.
+#[derive(Default)]
+pub(crate) struct GivenSlots {
+    /// The epoch of the last view that has moved one of them.
+    pub(crate) epoch: u64,
+    pub(crate) slots: HashSet<u16>,
 }
 
 #[derive(Default)]
@@ -133,6 +143,7 @@ impl Handovers {
         self.arriving_count.store(0, Ordering::Release);
         self.last_received.lock().clear();
         self.leaving.clear();
+        self.old_owners.lock().clear();
         *self.early.lock() = EarlyMessages::default();
         self.replica_sources.lock().clear();
         self.view_acks.clear();

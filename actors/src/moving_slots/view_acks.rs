@@ -1,6 +1,7 @@
 //! The views that other nodes have applied, and the origin of the message that a thread handles.
 
 use std::cell::Cell;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use muster_cluster::Role;
@@ -19,6 +20,8 @@ pub(crate) const VIEW_ACK_TIME_MAX: Duration = Duration::from_secs(4);
 pub(crate) struct ViewAcks {
     /// The highest epoch that each node has applied, by incarnation.
     pub(crate) nodes: Mutex<HashMap<u64, u64>>,
+    /// The highest epoch that this node has reported.
+    pub(crate) sent: AtomicU64,
     pub(crate) departed: Mutex<Vec<DepartedSlots>>,
 }
 

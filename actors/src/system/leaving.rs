@@ -79,6 +79,10 @@ impl System {
         is_empty &= progress.wait_while("deliveries", || context.deliveries.count()).await;
         // The new owners may not have replicas yet.
         is_empty &= progress.wait_while("copies", || self.needed_replicas()).await;
+        // Otherwise the other nodes would take the end of this one for a death during a handover.
+        if let Some(announcement) = context.announce_handover_end() {
+            announcement.await;
+        }
         if is_empty {
             tracing::info!("drained");
         }
