@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use futures_util::future::Either;
 use muster_cluster::{Incarnation, Role, Slot, hash64};
 use muster_proto::machine::{Effect, Machine};
 use muster_proto::stanza::{Condition, Stanza};
@@ -40,32 +41,41 @@ pub(super) struct PostponedInputs {
     pub(super) size: SnapshotSize,
 }
 
-/// The nodes to which a room has sent since the step with its last fan-out, in ascending order.
+/// The nodes to which a room has sent since the step with its last fan-out.
 #[derive(Default)]
-struct UsedLinks(Vec<u64>);
+struct UsedLinks {
+    /// The owners of the receiving accounts, in ascending order.
+    nodes: Vec<u64>,
+    /// Some receivers are no accounts, so the list lacks their nodes.
+    has_external: bool,
+}
 
 impl UsedLinks {
     fn record<M: Machine>(&mut self, context: &NodeContext, effects: &[Effect<M>]) {
         let (table, is_fanout) =
             (context.membership.table(), effects.iter().any(|it| matches!(it, Effect::Fanout { .. })));
-        self.0.retain(|node| !is_fanout && !context.membership.is_dead(*node));
+        self.has_external &= !is_fanout;
+        self.nodes.retain(|node| !is_fanout && !context.membership.is_dead(*node));
         let receivers = effects.iter().flat_map(|effect| match effect {
             Effect::Route(stanza) => stanza.to.as_slice(),
             Effect::Fanout { to, .. } => &to[..],
             _ => &[],
         });
-        for receiver in receivers.filter(|receiver| context.is_account(receiver)) {
-            if let Some(owner) = table.owner(Role::Sessions, Slot::of(receiver.as_bare_str().as_bytes()))
-                && let Err(index) = self.0.binary_search(&owner.incarnation.0)
+        for receiver in receivers {
+            if !context.is_account(receiver) {
+                self.has_external = true;
+            } else if let Some(owner) =
+                table.owner(Role::Sessions, Slot::of(receiver.as_bare_str().as_bytes()))
+                && let Err(index) = self.nodes.binary_search(&owner.incarnation.0)
             {
-                self.0.insert(index, owner.incarnation.0);
+                self.nodes.insert(index, owner.incarnation.0);
             }
         }
     }
 
     /// Whether one of the links, or that to the backup node, would be half full with so many more bytes.
     fn is_congested(&self, context: &NodeContext, backup: Option<u64>, more: usize) -> bool {
-        self.0.iter().copied().chain(backup).any(|node| {
+        self.nodes.iter().copied().chain(backup).any(|node| {
             context.deliveries.is_half_full(node)
                 || context.cluster().is_some_and(|cluster| cluster.is_link_congested(Incarnation(node), more))
         })
@@ -118,11 +128,22 @@ impl<M: EntityKind> EntityActor<M> {
             postponed.links.record(&self.context, effects);
         }
         postponed.copies += effects.iter().map(copies).sum::<usize>();
-        if postponed.copies >= COPIES_AT_ONCE && !postponed.is_waiting {
-            let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
-            if let Some(admitted) = self.context.overload.pacer.pace(cost) {
-                self.wait_for(admitted, ctx);
-            }
+        if postponed.copies < COPIES_AT_ONCE || postponed.is_waiting {
+            return;
+        }
+        let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
+        let (pacer, membership) = (&self.context.overload.pacer, &self.context.membership);
+        let admitted = if postponed.links.has_external || membership.is_alone() {
+            pacer.pace(cost).map(Either::Left)
+        } else {
+            let mut nodes = postponed.links.nodes.clone();
+            nodes.extend(membership.backup(M::ROLE, self.slot).into_iter().chain([membership.me()]));
+            nodes.sort_unstable();
+            nodes.dedup();
+            pacer.pace_on(&nodes, cost).map(Either::Right)
+        };
+        if let Some(admitted) = admitted {
+            self.wait_for(admitted, ctx);
         }
     }
 

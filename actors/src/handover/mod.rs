@@ -25,10 +25,10 @@ use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::message::{LostState, NodeMessage};
+use crate::moving_slots::SlotKey;
 use crate::moving_slots::arrival::{Arrival, ReceivedPart};
 use crate::moving_slots::departure::EntityId;
 use crate::moving_slots::table_diff::TableDiff;
-use crate::moving_slots::SlotKey;
 use crate::other_sites::NodeEvent;
 
 /// Handles a message of that node which has waited for a table.

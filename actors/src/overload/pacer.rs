@@ -5,13 +5,14 @@
 //!
 //! | class | work | credit belongs to | barrier passes | protects |
 //! |---|---|---|---|---|
-//! | [`BULK`] | bursts of clients, copies of busy rooms | the node | this node and others | ordinary users |
+//! | [`BULK`] | bursts of clients | the node | this node and others | ordinary users |
+//! | [`BULK`] | copies of busy rooms | each node that the room uses | that node | ordinary users |
 //! | [`READS`] | each read from a socket with a session | the thread | this node | logins and resumptions |
 //!
 //! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads of ordinary users.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +116,8 @@ impl Round {
 
 /// The credit of a node for bulk work.
 pub struct Pacer {
-    bulk: Mutex<BulkRound>,
+    /// The credit for work on one node, or on unknown nodes.
+    bulk: Mutex<BTreeMap<Option<u64>, BulkRound>>,
     executors: Vec<Executor>,
     membership: Arc<Membership>,
     requests: Arc<Requests>,
@@ -156,17 +158,33 @@ impl Pacer {
         membership: Arc<Membership>,
         requests: Arc<Requests>,
     ) -> Self {
-        Self { bulk: Mutex::new(BulkRound::new(executors.len())), executors, membership, requests }
+        Self { bulk: Mutex::default(), executors, membership, requests }
     }
 
     /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it waits for the future.
     pub fn pace(self: &Arc<Self>, cost: usize) -> Option<impl Future<Output = ()> + use<>> {
-        let mut bulk = self.bulk.lock();
+        let admitted = self.acquire(None, cost)?;
+        Some(async { drop(timeout(WAIT_MAX, admitted).await) })
+    }
+
+    /// As [`Self::pace`], for work that reaches only these nodes. The delays of other nodes do not slow it down.
+    pub fn pace_on(self: &Arc<Self>, nodes: &[u64], cost: usize) -> Option<impl Future<Output = ()> + use<>> {
+        let admitted: Vec<_> = nodes.iter().filter_map(|node| self.acquire(Some(*node), cost)).collect();
+        (!admitted.is_empty()).then_some(async { drop(timeout(WAIT_MAX, join_all(admitted)).await) })
+    }
+
+    fn acquire(self: &Arc<Self>, node: Option<u64>, cost: usize) -> Option<oneshot::Receiver<()>> {
+        let mut rounds = self.bulk.lock();
+        if !rounds.contains_key(&node) {
+            rounds
+                .retain(|node, it| it.round.is_running || node.is_none_or(|it| !self.membership.is_dead(it)));
+        }
+        let bulk = rounds.entry(node).or_insert_with(|| BulkRound::new(self.executors.len()));
         let admitted = bulk.acquire(cost, Instant::now())?;
         if !std::mem::replace(&mut bulk.round.is_running, true) {
-            actix_rt::spawn(critical::task("pacer", self.clone().run_bulk_rounds()));
+            actix_rt::spawn(critical::task("pacer", self.clone().run_bulk_rounds(node)));
         }
-        Some(async { drop(timeout(WAIT_MAX, admitted).await) })
+        Some(admitted)
     }
 
     /// Takes credit for one read, like [`Self::pace`]. The barrier starts when half of the credit is left, so no read waits
@@ -194,21 +212,27 @@ impl Pacer {
         }
     }
 
+    /// This node and some others.
+    fn sample_nodes(&self) -> Vec<u64> {
+        let mut nodes = self.membership.others();
+        while nodes.len() > NODES_MAX {
+            nodes.swap_remove(simulation::random() as usize % nodes.len());
+        }
+        nodes.push(self.membership.me());
+        nodes
+    }
+
     /// Runs rounds until no producer waits.
-    async fn run_bulk_rounds(self: Arc<Self>) {
+    async fn run_bulk_rounds(self: Arc<Self>, node: Option<u64>) {
         loop {
-            let mut nodes = self.membership.others();
-            while nodes.len() > NODES_MAX {
-                nodes.swap_remove(simulation::random() as usize % nodes.len());
-            }
-            nodes.push(self.membership.me());
+            let nodes = node.map_or_else(|| self.sample_nodes(), |node| vec![node]);
             let delays =
                 join_all(nodes.into_iter().map(|node| self.requests.queueing_delay(node, DELAY_MAX))).await;
             let delay = delays.into_iter().max().unwrap_or_default();
             if delay > BULK.delay_target {
                 crate::metrics::muster_bursts_slowed_total().increment(1);
             }
-            if !self.bulk.lock().next(delay, Instant::now()) {
+            if !self.bulk.lock().get_mut(&node).is_some_and(|bulk| bulk.next(delay, Instant::now())) {
                 return;
             }
         }
