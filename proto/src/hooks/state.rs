@@ -1,7 +1,7 @@
 //! Replicated state that features own. The core does not interpret it.
 //!
 //! State and changes are JSON, on links and in the store. [`crate::wire`] says how a version adds a field.
-//! A node that does not know a feature keeps its state unchanged.
+//! Only a change that is a stanza has the encoding of links. A node that does not know a feature keeps its state unchanged.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::machine::ClusterTime;
+use crate::stanza::Stanza;
 use crate::store::catalogue::Damaged;
 use crate::store::{Query, Select, StoreError, Write};
 
@@ -110,6 +111,8 @@ enum StateUpdate {
     Change(Box<str>),
     /// The whole state as JSON; `None`: the default state.
     Replace(Option<Box<str>>),
+    /// The change `Some(stanza)`.
+    Stanza(Stanza),
 }
 
 impl FeatureChange {
@@ -119,10 +122,9 @@ impl FeatureChange {
         Self { name: S::NAME.into(), what: StateUpdate::Change(json.into()), decoded: Decoded::default() }
     }
 
-    /// As [`FeatureChange::new`], for a frequent change. The owner applies this value and does not parse the JSON.
-    pub fn owned<S: State>(change: S::Change) -> Self {
-        let encoded = Self::new::<S>(&change);
-        Self { decoded: Decoded(Some(Box::new(change))), ..encoded }
+    /// As [`FeatureChange::new`], for the change `Some(stanza)`. No node writes or parses JSON for it.
+    pub fn stanza<S: State<Change = Option<Stanza>>>(stanza: Stanza) -> Self {
+        Self { name: S::NAME.into(), what: StateUpdate::Stanza(stanza), decoded: Decoded::default() }
     }
 
     /// Replaces the state as a whole.
@@ -144,12 +146,12 @@ impl<'de> Deserialize<'de> for FeatureChange {
             what: StateUpdate,
         }
         let RawChange { name, what } = RawChange::deserialize(deserializer)?;
-        let mut decoded = Decoded::default();
-        if let StateUpdate::Change(change) = &what {
-            let kind = kind(&name).ok_or_else(|| D::Error::custom("a change of an unknown feature"))?;
-            decoded =
-                (kind.decode)(change).ok_or_else(|| D::Error::custom("an unknown change of a feature"))?;
-        }
+        let decoded = match &what {
+            StateUpdate::Change(change) => kind(&name).and_then(|kind| (kind.decode)(change)),
+            StateUpdate::Stanza(_) => kind(&name).map(|_| Decoded::default()),
+            StateUpdate::Replace(_) => Some(Decoded::default()),
+        };
+        let decoded = decoded.ok_or_else(|| D::Error::custom("an unknown change of a feature"))?;
         Ok(Self { name, what, decoded })
     }
 }
@@ -195,6 +197,7 @@ impl States {
         let new = match what {
             StateUpdate::Change(change) => Entry::changed(old, &name, &change, decoded),
             StateUpdate::Replace(json) => json.map(|json| Entry::read(&name, &json)),
+            StateUpdate::Stanza(stanza) => Entry::changed(old, &name, "", Decoded(Some(Box::new(Some(stanza))))),
         };
         if let Some(new) = new {
             self.0.insert(index.unwrap_or(self.0.len()), new);

@@ -114,16 +114,12 @@ fn can_delay(cx: &Cx<'_, '_>, sid: u64, stanza: &Stanza) -> bool {
     count <= DELAYED_MAX && bytes <= DELAYED_BYTES_MAX
 }
 
-/// Commits the change directly, because [`Cx::change_client`] would copy all held stanzas.
-fn change_delayed(cx: &mut Cx<'_, '_>, sid: u64, change: Option<Stanza>) {
-    cx.commit(Change::ClientFeature(sid, FeatureChange::owned::<Delayed>(change)));
-}
-
 /// Delivers the stanzas that were held back for a client.
 fn flush(cx: &mut Cx<'_, '_>, sid: u64) {
     let delayed = delayed(cx, sid).to_vec();
     if !delayed.is_empty() {
-        change_delayed(cx, sid, None);
+        // `Cx::change_client` would copy all held stanzas.
+        cx.commit(Change::ClientFeature(sid, FeatureChange::new::<Delayed>(&None)));
     }
     for stanza in delayed {
         cx.session.write_held(sid, stanza, cx.step);
@@ -138,7 +134,7 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         Urgency::Never => Verdict::Drop,
         Urgency::Later if can_delay(cx, sid, stanza) => {
             cx.step.out.derivable += usize::from(cx.session.can_probe_for(sid, stanza, cx.step));
-            change_delayed(cx, sid, Some(stanza.clone()));
+            cx.commit(Change::ClientFeature(sid, FeatureChange::stanza::<Delayed>(stanza.clone())));
             Verdict::Drop
         }
         Urgency::Later | Urgency::Now => {
