@@ -1,7 +1,7 @@
 //! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
-//! A compressed entry is [`ZSTANDARD`] or [`PACKED`], its tag in four bytes, and the message in that format. Other entries are XML, which
-//! begins with `<`. All kinds can be in one archive, and every node reads them, whatever its own setting is.
+//! A compressed entry is [`ZSTANDARD`] or [`PACKED`], its tag in four bytes, and the message in that format. A [`SHORT`] entry has no tag.
+//! Other entries are XML, which begins with `<`. All kinds can be in one archive, and every node reads them, whatever its own setting is.
 
 use std::cell::RefCell;
 use std::io;
@@ -22,7 +22,9 @@ pub(super) const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::H
 const ZSTANDARD: u8 = 1;
 /// The first byte of an entry in the format of [`packing`].
 const PACKED: u8 = 2;
-/// Zstandard is not tried for a message that is packed into so few bytes.
+/// As [`PACKED`], without the tag. Unpacking such a message for its tag takes little time.
+const SHORT: u8 = 3;
+/// A message that is packed into so few bytes is [`SHORT`], and Zstandard is not tried.
 const SHORT_BYTES_MAX: usize = 128;
 /// The bytes before the message.
 const HEADER_BYTES: usize = 5;
@@ -62,22 +64,26 @@ pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
         [ZSTANDARD | PACKED, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
             Some(u32::from_be_bytes([*a, *b, *c, *d]))
         }
+        // The tag does not depend on the id.
+        [SHORT, packed @ ..] if log.collection == collection::ARCHIVE => {
+ log.tag(&packing::unpack(&log.owner, 0, packed)?)
+}
         _ => log.tag(entry),
     }
 }
 
 fn is_compressed(entry: &[u8]) -> bool {
-    matches!(entry, [ZSTANDARD | PACKED, ..])
+    matches!(entry, [ZSTANDARD | PACKED | SHORT, ..])
 }
 
 /// The entry in the shorter format.
 fn compress(log: &Key, id: u64, xml: &[u8]) -> io::Result<Vec<u8>> {
-    let tag = log.tag(xml).unwrap_or_default().to_be_bytes();
-    let entry = |format: u8, message: &[u8]| [&[format][..], &tag[..], message].concat();
     let packed = match packing::pack(&log.owner, id, xml) {
-        Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok(entry(PACKED, &packed)),
+        Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok([&[SHORT], &packed[..]].concat()),
         packed => packed,
     };
+    let tag = log.tag(xml).unwrap_or_default().to_be_bytes();
+    let entry = |format: u8, message: &[u8]| [&[format][..], &tag[..], message].concat();
     let frame = compress_frame(xml)?;
     Ok(match packed {
         Some(packed) if packed.len() < frame.len() => entry(PACKED, &packed),
@@ -86,8 +92,9 @@ fn compress(log: &Key, id: u64, xml: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn decompress(owner: &str, id: u64, entry: &[u8]) -> io::Result<Vec<u8>> {
-    let frame = entry.get(HEADER_BYTES..).ok_or(io::ErrorKind::InvalidData)?;
-    if entry[0] == PACKED {
+    let start = if entry[0] == SHORT { 1 } else { HEADER_BYTES };
+    let frame = entry.get(start..).ok_or(io::ErrorKind::InvalidData)?;
+    if entry[0] != ZSTANDARD {
         return packing::unpack(owner, id, frame).ok_or_else(|| io::ErrorKind::InvalidData.into());
     }
     decompress_frame(frame)
@@ -229,7 +236,8 @@ mod tests {
             }
             let all = || Page { limit: 9, ..Page::default() };
             let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else { panic!() };
-            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, PACKED));
+            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, SHORT));
+            assert_eq!(tag(&log(), &stored[1].1), log().tag(XML));
             assert!(stored[1].1.len() < XML.len() / 2, "{}", stored[1].1.len());
             let store = CompressedArchives::new(memory, false);
             let expected = Reply::Page((1..4).map(|id| (id, XML.to_vec())).collect());
@@ -245,7 +253,7 @@ mod tests {
         let log = Key::new(collection::ARCHIVE, "romeo@x");
         let store = CompressedArchives::new(Arc::new(Memory::default()), false);
         contract::run(async {
-            for (repeats, format) in [(1, PACKED), (20, ZSTANDARD), (100, ZSTANDARD)] {
+            for (repeats, format) in [(1, SHORT), (20, ZSTANDARD), (100, ZSTANDARD)] {
                 let entry = compress(&log, 1, &XML.repeat(repeats)).unwrap();
                 assert_eq!(entry[0], format);
                 store

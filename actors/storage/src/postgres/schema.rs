@@ -22,6 +22,7 @@ pub(super) const LOCK: &str = "FROM register WHERE key = 'schema' FOR UPDATE";
 ///
 /// `archive_keys` gives each archive a number within its slot. So the primary key of `archives` has 16 bytes. Only up to this
 /// size does PostgreSQL split an index page after the newest message of an archive. Longer keys leave the pages half empty.
+/// An archive grows only at its end, so its older pages need no free space.
 /// No number is negative: the condition of `archive_keys_by_number` only keeps lookups by owner from that index.
 ///
 /// `archives_by_tag` has periods of 268 seconds in the place of ids. PostgreSQL 13 and later store equal keys once, so a message
@@ -38,7 +39,7 @@ const TABLES: &str = "
         PRIMARY KEY (slot, owner, collection));
     CREATE UNIQUE INDEX archive_keys_by_number ON archive_keys (slot, number) WHERE number >= 0;
     CREATE TABLE archives (id BIGINT NOT NULL, slot INT NOT NULL, archive INT NOT NULL, tag INT, value BYTEA NOT NULL,
-        PRIMARY KEY (slot, archive, id)) PARTITION BY RANGE (id);
+        PRIMARY KEY (slot, archive, id) WITH (fillfactor = 100)) PARTITION BY RANGE (id);
     CREATE INDEX archives_by_tag ON archives (slot, archive, tag, ((id >> 28)::INT)) WHERE tag IS NOT NULL;
     CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
     CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL, at TIMESTAMPTZ NOT NULL,
