@@ -87,6 +87,8 @@ pub struct DeliveryContext {
     pub is_request: bool,
     /// A former owner has begun that request.
     pub is_repeated: bool,
+    /// The input is a client's acknowledgement that may wait for other traffic on its link.
+    pub may_wait: bool,
     /// The number of owners that died before they confirmed the input to this node.
     pub deaths: u8,
     /// Identifies the input in the crash log, while inputs are recorded.

@@ -118,7 +118,7 @@ impl Socket {
         self.read_rate.element(clock::now());
         if !is_timer_set {
             later(ctx, ACK_DELAY_MAX, |socket: &mut Self, _| {
-                socket.send_delayed_ack(|kept| kept.is_timer_set = false)
+                socket.send_delayed_ack(true, |kept| kept.is_timer_set = false)
             });
         }
         true
@@ -126,15 +126,15 @@ impl Socket {
 
     /// Sends the delayed acknowledgement, and does not delay the next one.
     pub(super) fn hasten_acks(&self) {
-        self.send_delayed_ack(|kept| kept.is_ack_awaited = true);
+        self.send_delayed_ack(false, |kept| kept.is_ack_awaited = true);
     }
 
-    fn send_delayed_ack(&self, edit: fn(&mut KeptCopy)) {
+    fn send_delayed_ack(&self, may_wait: bool, edit: fn(&mut KeptCopy)) {
         let h = self.with_copy(|kept| {
             edit(kept);
             kept.copy.acked.filter(|_| std::mem::take(&mut kept.delayed).0 > 0)
         });
-        self.send_ack(h.flatten());
+        self.send_ack(h.flatten(), may_wait);
     }
 }
 

@@ -117,6 +117,8 @@ pub struct Socket {
     is_resend_requested: bool,
     /// A timer runs that asks the client for an acknowledgement.
     is_ack_timer_set: bool,
+    /// That timer has asked, and no stanza has followed. So the answer is not urgent.
+    is_quiet: bool,
     /// The peer has sent data since the last idle check.
     has_received: bool,
     gate: ReadGate,
@@ -185,6 +187,7 @@ impl Socket {
             written: None,
             is_resend_requested: false,
             is_ack_timer_set: false,
+            is_quiet: false,
             has_received: false,
             gate: ReadGate::default(),
             read_rate: ReadRate::default(),

@@ -56,11 +56,13 @@ impl Socket {
             WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => return,
             WriteOutcome::OutOfOrder => return self.reattach(),
         }
+        self.is_quiet = false;
         if self.stream.needs_ack_request() && !std::mem::replace(&mut self.is_ack_timer_set, true) {
             let is_component = self.listener.profile == Profile::Component;
             let after = if is_component { COMPONENT_ACK_REQUEST_DELAY } else { ACK_REQUEST_DELAY };
             later(ctx, after, |socket, ctx| {
                 socket.is_ack_timer_set = false;
+                socket.is_quiet = socket.stream.needs_ack_request();
                 socket.feed(Input::Timeout(Timeout::Ack), ctx);
                 socket.wake();
             });

@@ -181,11 +181,11 @@ impl Socket {
             && self.stream.is_client()
     }
 
-    /// Sends an acknowledgement of the client that the session does not confirm.
-    pub(super) fn send_ack(&self, h: Option<u32>) {
+    /// Sends an acknowledgement of the client that the session does not confirm. See [`DeliveryContext::may_wait`].
+    pub(super) fn send_ack(&self, h: Option<u32>, may_wait: bool) {
         if let (Some(h), Some(sid), Some(account)) = (h, self.sid, self.stream.account()) {
             let input = Input::SmEvent { sid: sid.get(), socket: self.id, event: SmEvent::Acked(h) };
-            self.call_entity(account, input, DeliveryContext::default());
+            self.call_entity(account, input, DeliveryContext { may_wait, ..DeliveryContext::default() });
         }
     }
 
@@ -193,7 +193,7 @@ impl Socket {
     pub(super) fn send_event(&mut self, event: SessionEvent) {
         if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
             self.read_rate.element(clock::now());
-            return self.send_ack(self.stream.last_written());
+            return self.send_ack(self.stream.last_written(), self.is_quiet);
         }
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
         self.events_sent += 1;
@@ -279,7 +279,7 @@ impl Socket {
             self.count_death();
             self.reattach();
             self.resend(ctx);
-            return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()));
+            return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()), false);
         }
         if self.attached {
             self.send_session_request(None);

@@ -30,7 +30,8 @@ impl NodeContext {
                 refuse_delivery(number);
             }
             "Batch" => {
-                let Some((acks, sockets, numbers)) = message.head::<BatchHead>() else { return };
+                let Some((mut acks, sockets, numbers)) = message.head::<BatchHead>() else { return };
+                acks.take_inputs().for_each(|input| super::handle_or_defer(self, from, input));
                 sockets.into_iter().for_each(|socket| self.interrupt(socket));
                 numbers.into_iter().for_each(refuse_delivery);
                 super::handle_acks(self, from, &acks);

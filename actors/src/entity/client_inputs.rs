@@ -278,6 +278,8 @@ impl<M: EntityKind> EntityActor<M> {
                 NextAction::Handle(index, input, done) => {
                     let (completion, open) = CompletionState::new();
                     self.unacked.begin(sid, index, open);
+                    // The report shares a frame with the acknowledgement.
+                    self.unacked.hasten_report(sid, index, self.context.membership.me());
                     self.step(ctx, DeliveryContext::new(completion, None), |machine, step| {
                         done.into_iter().for_each(|done| report(machine, done, false, step));
                         super::handle(machine, input, step);

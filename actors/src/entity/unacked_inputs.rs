@@ -146,6 +146,14 @@ impl<I> UnackedInputs<I> {
         }
     }
 
+    /// Informs a socket on another node than `me` as soon as that input is safe, unless a later input has arrived.
+    pub fn hasten_report(&mut self, sid: u64, index: u64, me: u64) {
+        let is_last = self.entry(sid, index + 1).is_none();
+        if let Some(entry) = self.entry(sid, index) {
+            entry.is_due |= is_last && entry.origin.0.node != me;
+        }
+    }
+
     /// Whether that input still waits.
     pub fn is_waiting(&mut self, sid: u64, index: u64) -> bool {
         self.entry(sid, index).is_some_and(|entry| matches!(entry.state, State::Waits(_)))

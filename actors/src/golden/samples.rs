@@ -35,7 +35,7 @@ use super::Record;
 use crate::completion::IdempotencyKey;
 use crate::journal::{DeliveryJournal, Difference, Item, JournalDelta, PendingEffects};
 use crate::kinds::EntityKind;
-use crate::message::batch::{Acks, Batch};
+use crate::message::batch::{Acks, Batch, ClientAck};
 use crate::message::body::DecodedBody;
 use crate::message::{Attempt, LostState, NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
@@ -235,6 +235,7 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         Change::Archived(1_700_000_000_000_002),
         from_json(json!({ "Feature": blocks() })),
         from_json(json!({ "ClientFeature": [2, unknown()] })),
+        from_json(json!({ "ClientFeature": [2, { "name": "delayed", "what": { "Stanza": presence() } }] })),
         Change::Shared(vec![ListUpdate::New(list(ROMEO)), ListUpdate::New(list(JULIET))]),
         Change::Shared(vec![
             ListUpdate::Kept(1),
@@ -426,7 +427,7 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
 fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
     let mut batch = Batch::default();
     assert!(batch.add(message(1)).is_none() && batch.add(message(300)).is_none());
-    batch.acks = Acks { deliveries: vec![(300, 2)], replicas: vec![(Session::ID, bare(JULIET), 300)] };
+    batch.acks = Acks { deliveries: vec![(300, 2)], replicas: vec![(Session::ID, bare(JULIET), 300)], clients: vec![ClientAck { epoch: 12, address: bare(JULIET), sid: 2, socket: SOCKET, h: 13 }] };
     NodeMessage::Batch(batch)
 }
 

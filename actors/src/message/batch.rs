@@ -5,13 +5,13 @@
 
 use jid::BareJid;
 use muster_proto::machine::{Input, SocketId, ToSocket};
-use muster_proto::session::SmEvent;
+use muster_proto::session::{Session, SmEvent};
 use muster_proto::stanza::{PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, NodeMessage, RoutedMessage};
 use crate::completion::IdempotencyKey;
-use crate::kinds::KindId;
+use crate::kinds::{EntityKind, KindId};
 
 /// The acknowledgements that are due on a link.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,23 @@ pub struct Acks {
     pub deliveries: Vec<(u64, u8)>,
     /// The last change that each of these replicas has.
     pub replicas: Vec<(KindId, BareJid, u64)>,
+    /// The receiver handles these before the messages of the batch.
+    pub clients: Vec<ClientAck>,
+}
+
+/// A client's acknowledgement for which its session does not wait.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientAck {
+    /// The epoch of the sender's view.
+    pub epoch: u64,
+    /// The account of the client.
+    pub address: BareJid,
+    /// The number of its session.
+    pub sid: u64,
+    /// Its connection.
+    pub socket: SocketId,
+    /// The number of the last stanza that the client has handled.
+    pub h: u32,
 }
 
 impl Acks {
@@ -37,6 +54,14 @@ impl Acks {
             Some(known) => known.2 = lsn,
             None => self.replicas.push((kind, address, lsn)),
         }
+    }
+
+    /// Removes the acknowledgements of clients, as single messages.
+    pub(crate) fn take_inputs(&mut self) -> impl Iterator<Item = NodeMessage> {
+        self.clients.drain(..).map(|ClientAck { epoch, address, sid, socket, h }| {
+            let input = Input::SmEvent { sid, socket, event: SmEvent::Acked(h) };
+            NodeMessage::Input { epoch, origin: None, kind: Session::ID, address, input }
+        })
     }
 
     /// The numbers of the deliveries that are safe.
@@ -186,6 +211,7 @@ impl Batch {
 
     /// Removes the messages, and passes each to `take` in order. `None`: the batch is invalid, and messages are missing.
     pub(crate) fn unpack(&mut self, mut take: impl FnMut(NodeMessage)) -> Option<()> {
+        self.acks.take_inputs().for_each(&mut take);
         for index in 0..self.outputs.len() {
             let (earlier, rest) = self.outputs.split_at_mut(index);
             let Some(original) = rest[0].original else { continue };
@@ -224,6 +250,7 @@ impl Batch {
     pub(super) fn clear(&mut self) {
         self.acks.deliveries.clear();
         self.acks.replicas.clear();
+        self.acks.clients.clear();
         self.entity = None;
         self.sockets.clear();
         self.numbers.clear();

@@ -4,7 +4,7 @@ use jid::BareJid;
 use muster_cluster::{Cluster, Draft, DraftLink, Incarnation};
 
 use super::NodeMessage;
-use super::batch::{Acks, Batch};
+use super::batch::{Acks, Batch, ClientAck};
 use crate::kinds::KindId;
 use crate::metrics::count_dropped;
 
@@ -25,7 +25,8 @@ struct BatchDraft {
 impl Draft for BatchDraft {
     fn flush(&mut self, link: &mut DraftLink<'_>, is_forced: bool) {
         self.is_timer_set &= !is_forced;
-        if self.is_urgent || is_forced {
+        // The end of a connection must not overtake the acknowledgement of its client.
+        if self.is_urgent || is_forced || !self.batch.acks.clients.is_empty() {
             self.send(link);
         }
     }
@@ -53,7 +54,7 @@ impl BatchDraft {
     /// Decides when the batch leaves, after an addition.
     fn schedule(&mut self, link: &mut DraftLink<'_>, is_urgent: bool) {
         let acks = &self.batch.acks;
-        if self.batch.count() + acks.deliveries.len() + acks.replicas.len() >= ENTRIES_MAX
+        if self.batch.count() + acks.deliveries.len() + acks.replicas.len() + acks.clients.len() >= ENTRIES_MAX
             || self.bytes >= BYTES_MAX
         {
             self.send(link);
@@ -103,6 +104,11 @@ impl Link<'_> {
     /// Confirms that the replica here has every change up to `lsn`.
     pub fn confirm_replica(self, kind: KindId, address: BareJid, lsn: u64) {
         self.acknowledge(true, |acks| acks.add_replica(kind, address, lsn));
+    }
+
+    /// Sends the acknowledgement of a client with the next message.
+    pub fn forward_ack(self, ack: ClientAck) {
+        self.acknowledge(false, |acks| acks.clients.push(ack));
     }
 
     fn acknowledge(self, is_urgent: bool, add: impl FnOnce(&mut Acks)) {

@@ -13,7 +13,7 @@ use muster_cluster::{RoutingTable, Slot, hash64};
 use muster_proto::external::partition;
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
-use muster_proto::session::Session;
+use muster_proto::session::{Session, SmEvent};
 use muster_proto::site::Location;
 use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
@@ -22,6 +22,7 @@ use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::kinds::{EntityKind, KindId};
+use crate::message::batch::ClientAck;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::metrics::count_dropped;
 use crate::moving_slots::ParkResult;
@@ -270,6 +271,10 @@ impl NodeContext {
             Input::Stanza(_) | Input::Order(_) | Input::Outbox(_) | Input::Closed { .. } => {
                 let routed = RoutedMessage::Input(kind, address, input);
                 return self.deliver_or_refuse(owner, table, routed, delivery);
+            }
+            Input::SmEvent { sid, socket, event: SmEvent::Acked(h) } if delivery.may_wait => {
+                let ack = ClientAck { epoch: self.membership.epoch(), address, sid, socket, h };
+                return self.link(owner).forward_ack(ack);
             }
             // Each node tells its own entities.
             Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return,
