@@ -1,6 +1,7 @@
 //! Replaces repeated markup and addresses in one frame with references.
 //!
-//! The unit is a *token*: an address, or a part of a tag with a whole attribute value. Text between tags is never replaced.
+//! The unit is a *token*: an address, whole numbers of a record, or a part of a tag with a whole attribute value.
+//! Text between tags is never replaced.
 //! As in HPACK (RFC 7541 §7.1), the size of a frame does not show whether somebody has guessed a part of a value.
 //!
 //! A shortened payload is [`MARK`] and a list of segments. A segment has a length and so many literal bytes. Then it has the
@@ -21,6 +22,8 @@ const PAYLOAD_BYTES: Range<usize> = 256..1 << 20;
 const TOKEN_BYTES_MIN: usize = 6;
 /// After a large payload, the buffer of a thread shrinks to this size, in bytes.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
+/// Numbers are searched in so many bytes after a tag or an address.
+const NUMBER_BYTES_MAX: usize = 64;
 const INDEX_BITS: u32 = 11;
 
 /// Frequent markup. It is a part of the format, so a change needs a new version of the records.
@@ -125,6 +128,42 @@ fn read_segments(mut segments: &[u8], all: &mut Vec<u8>) -> Option<()> {
 /// Finds tokens in any bytes. They are in order and do not overlap.
 fn for_each_token(bytes: &[u8], mut take: impl FnMut(Range<usize>)) {
     let mut done = 0;
+    for_each_tag_or_address(bytes, |token| {
+        if done < token.start && number_length(bytes[done]).is_some() {
+            split_numbers(&bytes[..token.start.min(done + NUMBER_BYTES_MAX)], done, &mut take);
+        }
+        done = token.end;
+        take(token);
+    });
+}
+
+/// The length of the number that begins with this byte in a record. `None`: the byte can belong to XML.
+fn number_length(first: u8) -> Option<usize> {
+    match first {
+        0..b'\t' => Some(1),
+        0xfb..=0xfd => Some(1 + (2 << (first - 0xfb))),
+        _ => None,
+    }
+}
+
+/// Finds adjacent numbers from `start` on. A number of 64 bits is a time or an id, and begins a new token.
+fn split_numbers(bytes: &[u8], mut start: usize, take: &mut impl FnMut(Range<usize>)) {
+    let after = |at: usize| Some(at + number_length(*bytes.get(at)?)?).filter(|end| *end <= bytes.len());
+    while start < bytes.len() {
+        let Some(mut end) = after(start) else {
+            start += 1;
+            continue;
+        };
+        while let Some(next) = after(end).filter(|next| next - end <= size_of::<u64>()) {
+            end = next;
+        }
+        take(start..end);
+        start = end;
+    }
+}
+
+fn for_each_tag_or_address(bytes: &[u8], mut take: impl FnMut(Range<usize>)) {
+    let mut done = 0;
     while let Some(found) = memchr2(b'<', b'@', &bytes[done..]).map(|offset| done + offset) {
         if bytes[found] == b'<' {
             done = split_tag(bytes, found, &mut take);
@@ -188,10 +227,10 @@ mod tests {
     use super::*;
 
     /// Shortens a payload, and checks that a receiver restores it.
-    fn shortened(payload: &str) -> Vec<u8> {
-        let mut frame = format!("header{payload}").into_bytes();
+    fn shortened(payload: &impl AsRef<[u8]>) -> Vec<u8> {
+        let mut frame = [&b"header"[..], payload.as_ref()].concat();
         shorten(&mut frame, 6);
-        with_expanded(&frame[6..], |read| assert_eq!(read, payload.as_bytes()));
+        with_expanded(&frame[6..], |read| assert_eq!(read, payload.as_ref()));
         frame.split_off(6)
     }
 
@@ -200,6 +239,13 @@ mod tests {
         let stanza =
             "\x01\x12juliet@capulet.lit\0<mood xmlns='urn:example' since='yesterday'><happy/></mood>";
         assert!(shortened(&stanza.repeat(50)).len() < stanza.len() + 50 * 10);
+    }
+
+    #[test]
+    fn repeated_numbers_cross_once_and_strings_between_them_stay() {
+        let size = |record: &[u8]| shortened(&record.repeat(50)).len();
+        assert!(size(b"<photo/>\xfd12345678\0\x05\xfdabcdefgh\xfc1234") < 50 * 10);
+        assert!(size(b"<photo/>\x01\x1aabcdefghijklmnopqrstuvwxyz\0") > 50 * 26);
     }
 
     #[test]
