@@ -129,7 +129,7 @@ impl Socket {
         self.send_delayed_ack(false, |kept| kept.is_ack_awaited = true);
     }
 
-    fn send_delayed_ack(&self, may_wait: bool, edit: fn(&mut KeptCopy)) {
+    pub(super) fn send_delayed_ack(&self, may_wait: bool, edit: fn(&mut KeptCopy)) {
         let h = self.with_copy(|kept| {
             edit(kept);
             kept.copy.acked.filter(|_| std::mem::take(&mut kept.delayed).0 > 0)

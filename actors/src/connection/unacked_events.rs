@@ -196,6 +196,10 @@ impl Socket {
             return self.send_ack(self.stream.last_written(), self.is_quiet);
         }
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
+        // The event can cause a replicated step, which would carry the stanzas that the client has acknowledged.
+        if matches!(event, SessionEvent::SmEvent(SmEvent::Stanza(..) | SmEvent::Active(_))) {
+            self.send_delayed_ack(false, |_| ());
+        }
         self.events_sent += 1;
         match event.stanza() {
             Some(stanza) => self.read_rate.stanza(stanza.content_bytes()),

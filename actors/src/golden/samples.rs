@@ -427,7 +427,11 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
 fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
     let mut batch = Batch::default();
     assert!(batch.add(message(1)).is_none() && batch.add(message(300)).is_none());
-    batch.acks = Acks { deliveries: vec![(300, 2)], replicas: vec![(Session::ID, bare(JULIET), 300)], clients: vec![ClientAck { epoch: 12, address: bare(JULIET), sid: 2, socket: SOCKET, h: 13 }] };
+    batch.acks = Acks {
+        deliveries: vec![(300, 2)],
+        replicas: vec![(Session::ID, bare(JULIET), 300)],
+        clients: vec![ClientAck { epoch: 12, address: bare(JULIET), sid: 2, socket: SOCKET, h: 13 }],
+    };
     NodeMessage::Batch(batch)
 }
 

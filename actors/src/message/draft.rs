@@ -54,7 +54,8 @@ impl BatchDraft {
     /// Decides when the batch leaves, after an addition.
     fn schedule(&mut self, link: &mut DraftLink<'_>, is_urgent: bool) {
         let acks = &self.batch.acks;
-        if self.batch.count() + acks.deliveries.len() + acks.replicas.len() + acks.clients.len() >= ENTRIES_MAX
+        if self.batch.count() + acks.deliveries.len() + acks.replicas.len() + acks.clients.len()
+            >= ENTRIES_MAX
             || self.bytes >= BYTES_MAX
         {
             self.send(link);

@@ -233,7 +233,7 @@ impl<C: Serialize> ReplicaSender<C> {
         }
     }
 
-    /// Whether the replica keeps too many acknowledged stanzas.
+    /// Whether the replica keeps too many acknowledged stanzas, or lacks too many keys.
     pub fn is_stale(&self) -> bool {
         self.unsent.as_ref().is_some_and(|unsent| unsent.is_stale())
     }

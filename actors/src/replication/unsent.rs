@@ -9,7 +9,9 @@ use crate::journal::{JournalDelta, PendingEffects};
 /// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The number of deferred inputs. The owner and the nodes of the sockets keep a key for each.
-const DEFERRED_INPUTS_MAX: usize = 64;
+const DEFERRED_INPUTS_MAX: usize = 256;
+/// More inputs stay deferred only for a moment. Meanwhile a client acknowledges a burst, which then needs no replication.
+const STALE_INPUTS_MAX: usize = 64;
 /// The size of all changes that were deferred since the last frame, in bytes.
 pub(crate) const DEFERRED_BYTES_MAX: usize = 256 * 1024;
 /// The bytes of acknowledged stanzas that a replica may keep for longer than a moment.
@@ -66,9 +68,9 @@ impl<C> Unsent<C> {
         self.seen.len() >= DEFERRED_INPUTS_MAX || self.deferred_bytes >= DEFERRED_BYTES_MAX
     }
 
-    /// Whether the replica keeps too many acknowledged stanzas.
+    /// Whether the replica keeps too many acknowledged stanzas, or lacks too many keys.
     pub(crate) fn is_stale(&self) -> bool {
-        self.stale_bytes > STALE_BYTES_MAX
+        self.stale_bytes > STALE_BYTES_MAX || self.seen.len() > STALE_INPUTS_MAX
     }
 
     /// Whether there are deferred changes, and nothing needs them now.

@@ -66,8 +66,8 @@ pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
         }
         // The tag does not depend on the id.
         [SHORT, packed @ ..] if log.collection == collection::ARCHIVE => {
- log.tag(&packing::unpack(&log.owner, 0, packed)?)
-}
+            log.tag(&packing::unpack(&log.owner, 0, packed)?)
+        }
         _ => log.tag(entry),
     }
 }

@@ -197,7 +197,9 @@ impl States {
         let new = match what {
             StateUpdate::Change(change) => Entry::changed(old, &name, &change, decoded),
             StateUpdate::Replace(json) => json.map(|json| Entry::read(&name, &json)),
-            StateUpdate::Stanza(stanza) => Entry::changed(old, &name, "", Decoded(Some(Box::new(Some(stanza))))),
+            StateUpdate::Stanza(stanza) => {
+                Entry::changed(old, &name, "", Decoded(Some(Box::new(Some(stanza)))))
+            }
         };
         if let Some(new) = new {
             self.0.insert(index.unwrap_or(self.0.len()), new);

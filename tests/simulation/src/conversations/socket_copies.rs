@@ -221,6 +221,42 @@ fn an_inactive_phone_learns_the_presence_that_died_with_its_owner() {
 }
 
 #[test]
+fn an_acknowledged_burst_does_not_reach_the_backup_node_and_survives_the_owner() {
+    for wait in [SETTLE / 8, SETTLE] {
+        around_owner(0, async move |scene, [owner, backup, third]| {
+            let sender = User::connect(&scene, backup, "u0", "s").await.unwrap();
+            let mut device = Device::log_in(&scene, third).await;
+            sleep(SETTLE).await;
+            take_received();
+            send_headlines(&sender, 0..100);
+            device.read(0..100).await;
+            assert!(take_received().get("Changes").is_none_or(|(_, bytes)| *bytes < 1_000));
+            sleep(wait).await;
+            scene.nodes.kill(owner, false);
+            device.resume(&scene, backup).await;
+            send_headlines(&sender, 100..101);
+            device.read(100..101).await;
+        });
+    }
+}
+
+#[test]
+fn the_end_of_a_stream_does_not_overtake_a_waiting_acknowledgement() {
+    around_owner(0, async |scene, [_, backup, third]| {
+        let sender = User::connect(&scene, backup, "u0", "s").await.unwrap();
+        let mut device = Device::log_in(&scene, third).await;
+        sleep(SETTLE).await;
+        sender.chat(&format!("u1@{DOMAIN}"), "7");
+        sleep(SETTLE).await;
+        device.read(7..8).await;
+        device.connection.send("</stream:stream>").await.unwrap();
+        sleep(SETTLE).await;
+        sender.chat(&format!("u1@{DOMAIN}"), "8");
+        Device::log_in(&scene, third).await.read(8..9).await;
+    });
+}
+
+#[test]
 fn a_resumption_is_checked_against_the_count_of_the_copy() {
     around_owner(0, async |scene, [owner, backup, third]| {
         let sender = User::connect(&scene, backup, "u0", "s").await.unwrap();
