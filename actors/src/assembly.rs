@@ -64,6 +64,6 @@ pub fn assemble(parts: ContextParts, more: Vec<KindSpec>, of_sites: &[KindSpec])
     context.requests.register::<crate::nodes::CountSessions>(&context);
     context.requests.register::<crate::nodes::ReloadGroup>(&context);
     context.requests.register::<crate::account_service::operate::Operate>(&context);
-    context.requests.register::<crate::account_service::sweep::SweepAddresses>(&context);
+    context.requests.register::<crate::account_service::sweep::SweepPages>(&context);
     context
 }

@@ -1,11 +1,12 @@
-//! Divides the daily pass by slot: each node examines its own accounts and rooms.
+//! Divides the daily pass among the nodes. In a step, each node lists and examines one page of addresses.
+//!
+//! A node tells the next one where its page ends, before it examines the page. So only positions cross the links.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use jid::BareJid;
+use futures_util::future::join;
+use muster_cluster::State;
 use muster_proto::archive::sweep;
 use muster_proto::machine::Read;
 use muster_proto::options::HostKind;
@@ -17,23 +18,34 @@ use super::{AccountService, Process};
 use crate::context::NodeContext;
 use crate::requests::Request;
 
-/// The addresses of one node in one step of a pass.
+/// The remaining pages of one step.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SweepAddresses {
-    addresses: Vec<BareJid>,
-    are_rooms: bool,
+pub(crate) struct SweepPages {
+    host: String,
+    has_rooms: bool,
+    /// The receiver's page begins after this address.
+    after: String,
+    /// The nodes for the further pages.
+    nodes: Vec<u64>,
 }
 
-impl Request for SweepAddresses {
-    const NAME: &'static str = "sweep-addresses";
+impl Request for SweepPages {
+    const NAME: &'static str = "sweep-pages";
     const TIME_MAX: Duration = Duration::from_secs(300);
     type State = NodeContext;
-    type Response = ();
+    /// The position after the last page. `None`: the list has ended.
+    type Response = Option<String>;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        let kind = if self.are_rooms { HostKind::Rooms } else { HostKind::Users };
-        sweep::visit(&context.accounts(), &self.addresses, kind).await.map_err(|error| error.to_string())
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Option<String>, String> {
+        context.accounts().sweep_pages(self).await.map_err(|error| error.to_string())
     }
+}
+
+/// The other nodes that neither join nor drain.
+fn other_nodes(context: &NodeContext) -> Vec<u64> {
+    let table = context.membership.table();
+    let up = table.view().members.iter().filter(|member| member.state == State::Up);
+    up.map(|member| member.incarnation.0).filter(|node| *node != context.membership.me()).collect()
 }
 
 impl AccountService {
@@ -42,31 +54,27 @@ impl AccountService {
     /// # Errors
     /// The store, the provider or a node has failed. The next call repeats the step.
     pub async fn sweep_step(&self, (name, kind): (&str, HostKind)) -> Result<bool, StoreError> {
-        let node = if let Process::Node(context) = &self.process { Some(context) } else { None };
-        let nodes = 1 + node.map_or(0, |context| context.membership.others().len());
-        let read = async |read: Read| self.providers.read(read).await;
-        let share = async |addresses: Vec<BareJid>| match node {
-            Some(context) => ask_owners(context, addresses, kind == HostKind::Rooms).await,
-            None => sweep::visit(self, &addresses, kind).await,
-        };
-        sweep::step(self, (name, kind), read, nodes, share).await
+        let nodes =
+            if let Process::Node(context) = &self.process { other_nodes(context) } else { Vec::new() };
+        let (host, has_rooms) = (name.to_owned(), kind == HostKind::Rooms);
+        let visit_after = async move |after| self.sweep_pages(SweepPages { host, has_rooms, after, nodes }).await;
+        sweep::step(self, (name, kind), visit_after).await
     }
-}
 
-async fn ask_owners(
-    context: &NodeContext,
-    addresses: Vec<BareJid>,
-    are_rooms: bool,
-) -> Result<(), StoreError> {
-    let (table, mut shares) = (context.membership.table(), BTreeMap::<u64, Vec<BareJid>>::new());
-    for address in addresses {
-        let (role, slot) = context.slot_of(&address);
-        let owner = table.owner(role, slot).map_or(context.membership.me(), |owner| owner.incarnation.0);
-        shares.entry(owner).or_default().push(address);
+    async fn sweep_pages(&self, pages: SweepPages) -> Result<Option<String>, StoreError> {
+        let SweepPages { host, has_rooms, after, mut nodes } = pages;
+        let kind = if has_rooms { HostKind::Rooms } else { HostKind::Users };
+        let read = async |read: Read| self.providers.read(read).await;
+        let (addresses, next) = sweep::list((&host, kind), after, read).await?;
+        let further = async move {
+            match (&self.process, nodes.pop(), next) {
+                (Process::Node(context), Some(node), Some(after)) => {
+                    context.requests.ask(node, &SweepPages { host, has_rooms, after, nodes }).await
+                }
+                (_, _, next) => Ok(next),
+            }
+        };
+        let (next, visited) = join(further, sweep::visit(self, &addresses, kind)).await;
+        visited.and(next.map_err(|error| StoreError::Unavailable(error.to_string())))
     }
-    let asked = shares
-        .into_iter()
-        .map(|(node, addresses)| context.requests.ask(node, &SweepAddresses { addresses, are_rooms }));
-    let failure = join_all(asked).await.into_iter().find_map(Result::err);
-    failure.map_or(Ok(()), |error| Err(StoreError::Unavailable(error.to_string())))
 }

@@ -52,17 +52,14 @@ pub fn is_needed(options: &Options) -> bool {
 
 /// Examines the next addresses of a host, if a pass is in progress or due. Returns whether more addresses follow.
 ///
-/// `read` answers queries for the store and for the provider of accounts. `share` divides addresses among `nodes` nodes, which
-/// [`visit`] them.
+/// `visit_after` lets nodes [`list`] and [`visit`] the addresses after a position, and returns the next position.
 ///
 /// # Errors
 /// The store or the provider has failed. The next call repeats the step.
 pub async fn step(
     host: &impl AccountEnvironment,
     (name, kind): (&str, HostKind),
-    read: impl AsyncFnOnce(Read) -> Result<Reply, StoreError>,
-    nodes: usize,
-    share: impl AsyncFnOnce(Vec<BareJid>) -> Result<(), StoreError>,
+    visit_after: impl AsyncFnOnce(String) -> Result<Option<String>, StoreError>,
 ) -> Result<bool, StoreError> {
     let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
     if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
@@ -74,17 +71,28 @@ pub async fn step(
     let mut progress =
         stored.filter(is_current).unwrap_or(Progress { limits, started: now, after: Some(String::new()) });
     let Some(after) = progress.after.take() else { return Ok(false) };
-    let limit = STEP * nodes;
-    let range = FieldRange { after, limit, ..FieldRange::default() };
+    progress.after = visit_after(after).await?;
+    host.write(vec![ARCHIVE_SWEEP.put(name, &progress)]).await?;
+    Ok(progress.after.is_some())
+}
+
+/// One page of a host's addresses, and the position of the next page. `read` asks the store or the provider of accounts.
+///
+/// # Errors
+/// The store or the provider has failed.
+pub async fn list(
+    (name, kind): (&str, HostKind),
+    after: String,
+    read: impl AsyncFnOnce(Read) -> Result<Reply, StoreError>,
+) -> Result<(Vec<BareJid>, Option<String>), StoreError> {
+    let range = FieldRange { after, limit: STEP, ..FieldRange::default() };
     let list = match kind {
         HostKind::Users => AccountQuery::List(name.to_owned(), Selection::All, range).into(),
         _ => Query::Names(ROOMS.key(name), range).into(),
     };
     let mut page = read(list).await?.into_map()?;
-    share(page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect()).await?;
-    progress.after = (page.len() >= limit).then(|| page.pop()).flatten().map(|(last, _)| last);
-    host.write(vec![ARCHIVE_SWEEP.put(name, &progress)]).await?;
-    Ok(progress.after.is_some())
+    let addresses = page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect();
+    Ok((addresses, (page.len() >= STEP).then(|| page.pop()).flatten().map(|(last, _)| last)))
 }
 
 /// Examines these addresses at the rate of one node.

@@ -187,8 +187,10 @@ fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
         Read::Accounts(query) => host.query(stored::query(query)).await,
         Read::List(_) => panic!("the pass reads no index of a list"),
     };
-    let share = async |addresses: Vec<jid::BareJid>| sweep::visit(&host, &addresses, kind).await;
-    finish(sweep::step(&host, (name, kind), read, 1, share))
+    finish(sweep::step(&host, (name, kind), async |after| {
+        let (addresses, next) = sweep::list((name, kind), after, read).await?;
+        sweep::visit(&host, &addresses, kind).await.map(|()| next)
+    }))
 }
 
 /// Adds an account that is not in memory. Its archive has entries with these ids.
