@@ -3,6 +3,7 @@
 mod receivers;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
@@ -304,10 +305,20 @@ impl DeliveryJournal {
         self.all_pending.iter()
     }
 
-    /// Frees spare capacity.
-    pub fn shrink(&mut self) {
+    /// Frees spare capacity. A room can stay quiet for days, so its journal also removes silent sources.
+    /// Returns the time after which another call can free more.
+    pub fn shrink(&mut self, time: JournalTime) -> Option<Duration> {
+        let has_many = |journal: &Self| time.fans_out && journal.sources.len() >= PRUNE_THRESHOLD;
+        if has_many(self) && !time.keeps_sources {
+            self.remove_silent(seconds(time.now));
+        }
         self.sources.shrink_to_fit();
         self.all_pending.shrink_to_fit();
+        has_many(self).then_some(Duration::from_secs(SILENT_SECONDS))
+    }
+
+    fn remove_silent(&mut self, now: u32) {
+        self.sources.retain(|source| u64::from(now.saturating_sub(source.at)) <= SILENT_SECONDS);
     }
 
     /// Whether a new journal would repeat numbers of this one, because a burst of steps has overtaken the clock.
@@ -437,8 +448,7 @@ impl DeliveryJournal {
             && self.sources.len() >= PRUNE_THRESHOLD
             && self.sources.len() == self.sources.capacity()
         {
-            let silent = u32::try_from(SILENT_SECONDS).unwrap_or(u32::MAX);
-            self.sources.retain(|source| now.saturating_sub(source.at) <= silent);
+            self.remove_silent(now);
             self.sources.shrink_to(self.sources.len() + 2 * GROWTH_MAX);
         }
         if self.sources.len() >= SOURCES_MAX {
@@ -533,6 +543,17 @@ mod tests {
 
     fn key(source: u64, number: u32) -> IdempotencyKey {
         IdempotencyKey { source: source * ADJACENT_SOURCES, number }
+    }
+
+    #[test]
+    fn a_quiet_room_forgets_only_silent_sources() {
+        let after = |seconds: u64| JournalTime::from(ClusterTime(NOW.0 + seconds * 1_000)).with_fanout(true);
+        let mut journal = DeliveryJournal::default();
+        assert!((0..20).all(|source| !journal.record(key(source, 1), after(source / 19))));
+        assert!(journal.shrink(after(SILENT_SECONDS)).is_some());
+        assert!(journal.shrink(JournalTime { keeps_sources: true, ..after(SILENT_SECONDS + 1) }).is_some());
+        assert_eq!(journal.shrink(after(SILENT_SECONDS + 1)), None);
+        assert!(journal.contains(key(19, 1)) && journal.sources.capacity() == 1);
     }
 
     #[test]

@@ -38,7 +38,7 @@ struct Shard {
     applying: Mutex<()>,
     /// Whether some replicas may be stale. If not, no search is needed.
     some_stale: AtomicBool,
-    /// The time of the last change of each replica that will be compressed.
+    /// The time of the last change of each replica that will be compressed, or the time at which its journal can shrink.
     to_compress: Mutex<HashMap<BareJid, Instant>>,
 }
 
@@ -65,13 +65,15 @@ impl Shard {
     }
 
     /// Compresses these replicas. The entities of the thread run between two of them.
-    async fn compress(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>) {
+    async fn compress(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>, time: JournalTime) {
         for (address, _) in quiet {
-            if let Some(Replica { snapshot, .. }) = self.machines().get_mut(&address)
-                && let Some(compressed) = snapshot.machine.compressed()
-            {
-                snapshot.machine = compressed;
-                snapshot.journal.shrink();
+            if let Some(Replica { snapshot, .. }) = self.machines().get_mut(&address) {
+                if let Some(compressed) = snapshot.machine.compressed() {
+                    snapshot.machine = compressed;
+                }
+                if let Some(wait) = snapshot.journal.shrink(time) {
+                    self.to_compress.lock().entry(address).or_insert(Instant::now() + wait);
+                }
             }
             tokio::task::yield_now().await;
         }
@@ -181,14 +183,14 @@ impl Replicas {
     }
 
     /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
-    pub fn compress_quiet(&self, executors: &[Executor]) {
+    pub fn compress_quiet(&self, executors: &[Executor], time: JournalTime) {
         let now = Instant::now();
         for (shard, executor) in self.shards.iter().zip(executors) {
             let quiet: Vec<_> =
                 shard.to_compress.lock().extract_if(|_, at| *at + QUIET_TIME <= now).collect();
             if !quiet.is_empty() {
                 let shard = shard.clone();
-                executor.run(move || drop(actix_rt::spawn(shard.compress(quiet))));
+                executor.run(move || drop(actix_rt::spawn(shard.compress(quiet, time))));
             }
         }
     }

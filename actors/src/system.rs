@@ -499,7 +499,12 @@ impl System {
                 actix_rt::spawn(muster_cluster::critical::task("handover-end", announcement));
             }
             self.context.drop_unclaimed_replicas();
-            self.context.kinds.iter().for_each(|it| it.replicas.compress_quiet(&self.context.executors));
+            let time = self.context.store_outage.journal_time(self.context.now());
+            for registry in self.context.kinds.iter() {
+                registry
+                    .replicas
+                    .compress_quiet(&self.context.executors, time.with_fanout(registry.kind.fans_out));
+            }
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
             self.context.sites.notify(NodeEvent::Tick);

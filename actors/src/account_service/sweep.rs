@@ -57,7 +57,8 @@ impl AccountService {
         let nodes =
             if let Process::Node(context) = &self.process { other_nodes(context) } else { Vec::new() };
         let (host, has_rooms) = (name.to_owned(), kind == HostKind::Rooms);
-        let visit_after = async move |after| self.sweep_pages(SweepPages { host, has_rooms, after, nodes }).await;
+        let visit_after =
+            async move |after| self.sweep_pages(SweepPages { host, has_rooms, after, nodes }).await;
         sweep::step(self, (name, kind), visit_after).await
     }
 

@@ -48,7 +48,16 @@ impl<M: EntityKind> EntityActor<M> {
             Some(compressed) => self.state = State::Compressed(compressed, restore),
             None => restore(machine.as_mut()),
         }
-        self.journal.shrink();
+        let time = self.context.store_outage.journal_time(self.context.now()).with_fanout(M::FANS_OUT);
+        if let Some(wait) = self.journal.shrink(time)
+            && !self.is_shrink_timer_set
+        {
+            self.is_shrink_timer_set = true;
+            later(ctx, wait, |owner: &mut Self, ctx: &mut Context<Self>| {
+                owner.is_shrink_timer_set = false;
+                owner.compress_later(ctx);
+            });
+        }
     }
 
     /// Makes a compressed machine ready.

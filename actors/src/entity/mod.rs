@@ -108,6 +108,8 @@ pub struct EntityActor<M: EntityKind> {
     leaving: Option<(u64, Instant)>,
     lingering: bool,
     compress_timer: compression::CompressTimer,
+    /// Whether the timer that shrinks the journal again runs.
+    is_shrink_timer_set: bool,
     /// Whether the journal may have the key of an input that [outlasts sessions](input::outlasts_sessions).
     needs_keys: bool,
     /// Whether the timer that reports safe inputs runs.
@@ -200,6 +202,7 @@ impl<M: EntityKind> EntityActor<M> {
             leaving: None,
             lingering: false,
             compress_timer: compression::CompressTimer::Off,
+            is_shrink_timer_set: false,
             needs_keys: dedup_until.is_some(),
             is_report_timer_set: false,
             is_blocked: false,

@@ -126,9 +126,9 @@ impl Source {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
                 let lock = match self.returns.ends_with("STABLE") {
- true => format!("PERFORM {}(_shards);", citus::lock_function().0),
- false => citus::LOCK.to_owned(),
- };
+                    true => format!("PERFORM {}(_shards);", citus::lock_function().0),
+                    false => citus::LOCK.to_owned(),
+                };
                 let body = self.body.replace("$statement", &placement.on_shard(&cases));
                 format!("{lock} {} {body}", citus::CHECK)
             }
@@ -179,7 +179,7 @@ impl Function {
             let mut create = format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK);
             if placement.is_some() {
                 let (lock, text) = citus::lock_function();
- let _ = write!(
+                let _ = write!(
                     create,
                     "; CREATE OR REPLACE FUNCTION {lock}{text}; SELECT create_distributed_function('{lock}'::regproc::oid);
                     SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')"
@@ -188,20 +188,19 @@ impl Function {
             client.batch_execute(&create).await?;
         }
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
-        Ok(Self {
-            name,
-            placeholders: placeholders.join(", "),
-            started,
-            placement,
-            parameters,
-        })
+        Ok(Self { name, placeholders: placeholders.join(", "), started, placement, parameters })
     }
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.
     ///
     /// With Citus, each worker has a transaction, and the order holds within a shard. Joined calls must have one shard.
     /// `client` delegates the calls for a worker that `workers` lacks.
-    pub(super) async fn execute(&self, client: &Client, workers: &BTreeMap<i32, Client>, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
+    pub(super) async fn execute(
+        &self,
+        client: &Client,
+        workers: &BTreeMap<i32, Client>,
+        calls: &[Call<'_>],
+    ) -> Result<Vec<Row>, Error> {
         if calls.is_empty() {
             return Ok(Vec::new());
         }

@@ -40,7 +40,16 @@ impl PostgresSession {
         let identity = started ^ placement.as_deref().map_or(0, Placement::identity);
         let read = Function::create(&client, &queries::SOURCE, started, placement.clone()).await?;
         let write = Function::create(&client, &writes::SOURCE, started, placement.clone()).await?;
-        Ok(Self { client, started, identity, placement, workers: BTreeMap::new(), view: parking_lot::Mutex::default(), read, write })
+        Ok(Self {
+            client,
+            started,
+            identity,
+            placement,
+            workers: BTreeMap::new(),
+            view: parking_lot::Mutex::default(),
+            read,
+            write,
+        })
     }
 }
 

@@ -16,7 +16,8 @@ fn each_node_takes_one_page_in_a_step_of_the_daily_pass() {
         let archives = || (0..8).map(|number| ARCHIVE.key(format!("u{number}@{DOMAIN}")));
         let old = archives().map(|key| Write::Append(key, 1, "<message xmlns='jabber:client'/>".into()));
         // Each page has two of these accounts.
-        let names = (0..8).flat_map(|n| (1..sweep::STEP / 2).map(move |k| format!("u{n}x{k}")).chain([format!("u{n}")]));
+        let names = (0..8)
+            .flat_map(|n| (1..sweep::STEP / 2).map(move |k| format!("u{n}x{k}")).chain([format!("u{n}")]));
         let listed = names.map(|name| ACCOUNTS.set(DOMAIN, &format!("{name}@{DOMAIN}"), &()));
         scene.store.put(Batch::unfenced(old.chain(listed).collect())).await;
         for (node, examined) in [(0, 6), (1, 8)] {
