@@ -53,7 +53,7 @@ async def enter(node, numbers):
 async def talk(is_speaker, texts, victim=None):
     """Each client gets each text once. The speaker kills the process `victim` when the first message has returned."""
     for client in clients:
-        client.expect({f'>{text}</': 1 for text in texts})
+        client.expect({f'{text}</body>': 1 for text in texts})
     if is_speaker:
         clients[0].send(''.join(f"<message to='{ROOM}' type='groupchat'><body>{text}</body></message>" for text in texts))
     if is_speaker and victim:
