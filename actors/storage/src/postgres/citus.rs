@@ -1,7 +1,7 @@
 //! Citus distributes the tables by slot. It also places, moves and splits their shards.
 //!
-//! A group of requests takes one call for each Citus worker. Calls go directly to the workers, if the node can connect to them.
-//! Otherwise the coordinator delegates them. It always delegates the reads of marks, which reveal a replaced worker.
+//! A group of requests takes one call for each Citus worker. Writes go directly to the workers, if the node can connect to them.
+//! The coordinator delegates all other calls, so a query never reaches a replaced worker or the old copy of a shard.
 //! The function names the tables of the shards, because Citus would plan most statements again for each execution.
 //! The function first checks that its worker still has these shards. After a refusal, a new session reads the placement again.
 
@@ -38,13 +38,6 @@ pub(super) const CHECK: &str = "IF cardinality(_shards) <> (SELECT count(*) FROM
         WHERE shardid = ANY (_shards) AND groupid + 0 = (SELECT groupid FROM pg_dist_local_group)) THEN
         RAISE connection_exception USING MESSAGE = 'a shard has moved to another worker';
     END IF;";
-
-/// The name and the definition of a function that runs [`LOCK`] and [`CHECK`].
-/// The function for queries calls it, because its own snapshot does not show a move that ends during the wait.
-pub(super) fn lock_function() -> (String, String) {
-    let text = format!("(_shards BIGINT[]) RETURNS VOID LANGUAGE plpgsql AS $$BEGIN {LOCK} {CHECK} END$$");
-    (format!("muster_lock_{:016x}", muster_cluster::hash64(text.as_bytes())), text)
-}
 
 /// The parts of all tables for one range of hashes.
 pub(super) struct Shard {

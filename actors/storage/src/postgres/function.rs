@@ -125,10 +125,7 @@ impl Source {
         let body = match placement {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
-                let lock = match self.returns.ends_with("STABLE") {
-                    true => format!("PERFORM {}(_shards);", citus::lock_function().0),
-                    false => citus::LOCK.to_owned(),
-                };
+                let lock = if self.returns.ends_with("STABLE") { "" } else { citus::LOCK };
                 let body = self.body.replace("$statement", &placement.on_shard(&cases));
                 format!("{lock} {} {body}", citus::CHECK)
             }
@@ -154,6 +151,8 @@ pub(super) struct Function {
     started: i64,
     placement: Option<Arc<Placement>>,
     parameters: Vec<&'static Parameter>,
+    /// Connections to workers of Citus, by group id. The coordinator delegates the calls for all others.
+    pub(super) workers: BTreeMap<i32, Client>,
 }
 
 impl Function {
@@ -178,29 +177,28 @@ impl Function {
         if run(client, "SELECT to_regproc($1) IS NULL", &[Value::Text(&name)]).await?[0].get(0) {
             let mut create = format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK);
             if placement.is_some() {
-                let (lock, text) = citus::lock_function();
                 let _ = write!(
                     create,
-                    "; CREATE OR REPLACE FUNCTION {lock}{text}; SELECT create_distributed_function('{lock}'::regproc::oid);
-                    SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')"
+                    "; SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')"
                 );
             }
             client.batch_execute(&create).await?;
         }
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
-        Ok(Self { name, placeholders: placeholders.join(", "), started, placement, parameters })
+        Ok(Self {
+            name,
+            placeholders: placeholders.join(", "),
+            started,
+            placement,
+            parameters,
+            workers: BTreeMap::new(),
+        })
     }
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.
     ///
     /// With Citus, each worker has a transaction, and the order holds within a shard. Joined calls must have one shard.
-    /// `client` delegates the calls for a worker that `workers` lacks.
-    pub(super) async fn execute(
-        &self,
-        client: &Client,
-        workers: &BTreeMap<i32, Client>,
-        calls: &[Call<'_>],
-    ) -> Result<Vec<Row>, Error> {
+    pub(super) async fn execute(&self, client: &Client, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
         if calls.is_empty() {
             return Ok(Vec::new());
         }
@@ -217,7 +215,7 @@ impl Function {
             let (slot, mut shards) = (calls[0].slot, Vec::from_iter(calls.iter().map(|call| call.shard)));
             shards.dedup();
             let first = format!("{}, {slot}, ARRAY{shards:?}::BIGINT[]", placement.shard(slot).started);
-            match workers.get(&placement.shard(slot).worker) {
+            match self.workers.get(&placement.shard(slot).worker) {
                 Some(client) => direct.push(self.select(client, first, calls)),
                 None => rows.extend(self.select(client, first, calls).await?),
             }

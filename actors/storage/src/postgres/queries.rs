@@ -1,6 +1,5 @@
 //! The SQL of each query. Owners and fields are `BYTEA`, because they can contain any character, and are sorted by their bytes.
 
-use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use muster_store::{Page, Query, Reply, Size, StoreError};
@@ -108,13 +107,13 @@ pub(super) async fn read(session: &PostgresSession, queries: &[&Query]) -> Resul
         }
     }
     let mut found: Vec<_> = queries.iter().map(|_| Vec::new()).collect();
-    for row in session.read.execute(&session.client, &session.workers, &calls).await? {
+    for row in session.read.execute(&session.client, &calls).await? {
         found[row.get::<_, i32>(0).unsigned_abs() as usize].push(row);
     }
     Ok(found)
 }
 
-/// The numbers of these marks. A missing mark has 0. With Citus, the coordinator chooses the servers.
+/// The numbers of these marks. A missing mark has 0.
 pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result<Vec<u64>, Error> {
     let (mut calls, mut numbers) = (Vec::new(), vec![0; keys.len()]);
     for (request, &(slot, writer)) in keys.iter().enumerate() {
@@ -126,7 +125,7 @@ pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result
             ..Call::default()
         });
     }
-    for row in session.read.execute(&session.client, &BTreeMap::new(), &calls).await? {
+    for row in session.read.execute(&session.client, &calls).await? {
         numbers[row.get::<_, i32>(0).unsigned_abs() as usize] = row.get::<_, i64>(2).unsigned_abs();
     }
     Ok(numbers)

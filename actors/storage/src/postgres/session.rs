@@ -1,6 +1,5 @@
 //! A connection that serves requests, and the parameters of statements.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt;
@@ -24,8 +23,6 @@ pub(super) struct PostgresSession {
     pub(super) identity: i64,
     /// `None`: the tables are not distributed.
     pub(super) placement: Option<Arc<Placement>>,
-    /// Connections to workers of Citus, by group id.
-    pub(super) workers: BTreeMap<i32, Client>,
     /// The view that this connection has read last.
     pub(super) view: parking_lot::Mutex<Vec<u8>>,
     pub(super) read: Function,
@@ -40,16 +37,7 @@ impl PostgresSession {
         let identity = started ^ placement.as_deref().map_or(0, Placement::identity);
         let read = Function::create(&client, &queries::SOURCE, started, placement.clone()).await?;
         let write = Function::create(&client, &writes::SOURCE, started, placement.clone()).await?;
-        Ok(Self {
-            client,
-            started,
-            identity,
-            placement,
-            workers: BTreeMap::new(),
-            view: parking_lot::Mutex::default(),
-            read,
-            write,
-        })
+        Ok(Self { client, started, identity, placement, view: parking_lot::Mutex::default(), read, write })
     }
 }
 

@@ -151,8 +151,8 @@ impl StoreWorker {
         if let Some(placement) = &session.placement {
             let workers = time::timeout_at(deadline, placement.connect(&self.server, &session.client));
             match workers.await.map_err(|_| LATE)? {
-                Ok(workers) => session.workers = workers,
-                Err(reason) => tracing::info!(%reason, "requests pass the coordinator of Citus"),
+                Ok(workers) => session.write.workers = workers,
+                Err(reason) => tracing::info!(%reason, "writes pass the coordinator of Citus"),
             }
         }
         *self.server.identity.write() = session.identity;

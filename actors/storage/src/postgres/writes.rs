@@ -98,13 +98,13 @@ pub(super) async fn write(
         None => calls(batches),
         Some(placement) => calls_by_shard(placement, batches),
     };
-    let stale = match session.write.execute(&session.client, &session.workers, &calls).await {
+    let stale = match session.write.execute(&session.client, &calls).await {
         // No partition exists for an id, for example for that of an imported message.
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
             let appended = calls.iter().filter(|call| call.statement == Sql::Archive as usize);
             let ids: Vec<_> = appended.map(|call| call.id).collect();
             partitions::create(session, &ids).await?;
-            session.write.execute(&session.client, &session.workers, &calls).await?
+            session.write.execute(&session.client, &calls).await?
         }
         stale => stale?,
     };
