@@ -260,10 +260,6 @@ MIGRATION = $(TARGET)/interop/venv/bin/python -B tests/import/migration.py $(or 
 test-browser: quick
 	tests/interop/browser $(QUICK)
 
-.PHONY: pictures
-pictures: quick ## Make the screenshots of the manual again
-	tests/interop/pictures $(QUICK)
-
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites

@@ -207,3 +207,7 @@ long-bench-threads: $(if $(MUSTER),,build) generator needs-postgres ## NODES=3 w
 .PHONY: long-drain
 long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 1000
 	$(LOAD_RUN) --pipelined --drain --sessions $(or $(N),200000) --rate $(or $(RATE),2000)
+
+.PHONY: long-pictures
+long-pictures: quick ## Make the screenshots of the manual again
+	tests/interop/pictures $(QUICK)

@@ -380,9 +380,10 @@ mod tests {
         };
         for lsn in [2, 3] {
             let quiet = replicas.shards[0].to_compress.lock().drain().collect();
-            actix::System::new().block_on(replicas.shards[0].clone().compress(quiet));
+            let time = muster_proto::machine::ClusterTime(1).into();
+            actix::System::new().block_on(replicas.shards[0].clone().compress(quiet, time));
             assert_eq!(read(), None, "the replica is compressed");
-            let journal = (JournalDelta::default(), muster_proto::machine::ClusterTime(1).into());
+            let journal = (JournalDelta::default(), time);
             let changes = vec![Change::OfflineStored(lsn)];
             assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, journal));
             session.apply(Change::OfflineStored(lsn));
