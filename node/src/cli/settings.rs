@@ -175,6 +175,10 @@ fn with_contents(values: Values, directory: &Path) -> Result<Values, Failure> {
 
 impl ChangeOptions {
     fn patch(&self, changes: Values, file: Option<String>) -> Result<(), Failure> {
+        let is_source = |key: &str| key.rsplit('.').take(2).any(|part| part == "accounts");
+        if !self.dry_run && changes.iter().any(|(key, value)| value.is_null() && is_source(key)) {
+            output::confirm("Remove this source of accounts? Its users then cannot log in.")?;
+        }
         let patch = SettingsPatch { changes, file, dry_run: self.dry_run, revision: None };
         let remote = |node: &Remote| node.patch("/settings", &patch);
         report(

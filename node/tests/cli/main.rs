@@ -95,6 +95,16 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+fn the_check_fails_like_the_start_for_a_used_port_and_an_unusable_store() {
+    let (port, store) = (Scene::new(""), Scene::new(""));
+    let _other_program = std::net::TcpListener::bind(port.config().listeners[0].address).unwrap();
+    store.file("db", &"not a database\n".repeat(100));
+    for scene in [port, store] {
+        assert_eq!(scene.refuses(&["check"], "").0, scene.refuses(&["serve"], "").0);
+    }
+}
+
+#[test]
 fn a_bad_configuration_ends_with_64_and_names_line_and_fix() {
     let scene = Scene::new("[nodes]\n");
     for command in ["check", "serve"] {

@@ -124,7 +124,7 @@ fn account(node: Option<&Remote>, address: &BareJid) -> Step {
     let answer = node.map(|node| node.get(&format!("/accounts/{}", uri::encode(address.as_str()))));
     let result = match answer {
         Some(Ok(Response::Success(account))) if account["source"] != "ldap" => Err(
-            "a local account or one of another source has this name, so the directory is not asked; remove or rename one",
+            "a local account or one of another source has this name, so the directory is not asked; `muster user link --to ldap` moves the account",
         ),
         Some(Ok(Response::Success(account))) if account["enabled"] == false => Err("it is disabled"),
         Some(Ok(Response::Success(_))) => Ok("it belongs to the directory"),

@@ -68,7 +68,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     }
     accounts::check(&config).map_err(|error| StartError::Setup(error.into()))?;
     let mut warnings = certificates::file_warnings(&config);
-    warnings.extend(config.origin_warnings().chain(machine_warnings(&config)));
+    warnings.extend(config.origin_warnings());
     let checked = match check_store(&config) {
         Err(Failure::Other(why)) => {
             Ok(vec![format!("the configuration was not compared with the store: {why}")])
@@ -78,6 +78,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     let checked = checked.map(|more| warnings.extend(more));
     warnings.iter().for_each(|warning| say!("warning: {warning}"));
     checked?;
+    check_machine(&config)?;
     super::output::print(&serde_json::json!({ "warnings": warnings }), || {
         say!("{}: no errors", file.config.display())
     });
@@ -96,6 +97,15 @@ fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
     // The view is in the main store. Opening the store for archives could create its file.
     let mut config = config.clone();
     config.storage.archive = None;
+    // A node waits for a store that is down, but not for one that refuses it.
+    super::block_on(async {
+        let storage = storage::open(&config.storage).await.map_err(|error| match error.is_temporary() {
+            true => to_failure(error),
+            false => StartError::from(muster_actors::StartError::from(error)).into(),
+        })?;
+        storage.close().await;
+        Ok::<_, Failure>(())
+    })??;
     with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
         Ok(()) => check_settings(&config, &*storage).await,
         Err(muster_cluster::StartError::Conflict(Conflict::StandAlone(node)))
@@ -114,8 +124,8 @@ async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Resu
     Ok(usable.problems.into_iter().chain(note).collect())
 }
 
-/// The directories and ports that would prevent a start here and now. They are no errors, because the file can be for another machine.
-fn machine_warnings(config: &Config) -> Vec<String> {
+/// Finds a directory or a port that would prevent a start here and now.
+fn check_machine(config: &Config) -> Result<(), StartError> {
     let uploads = Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
     let existing = [&config.node.data].into_iter().chain(uploads).filter(|directory| directory.exists());
     let directories = existing.filter_map(|directory| {
@@ -133,7 +143,7 @@ fn machine_warnings(config: &Config) -> Vec<String> {
         let is_certain = matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable);
         is_certain.then_some(StartError::Bind { address: it.address, kind: it.kind, error })
     });
-    directories.chain(ports).map(|error| format!("the node would not start now: {error}")).collect()
+    directories.chain(ports).next().map_or(Ok(()), Err)
 }
 
 /// Whether opening the store would create its file.

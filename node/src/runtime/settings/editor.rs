@@ -181,6 +181,9 @@ impl<'a> Editor<'a> {
                 let mut changes =
                     patch.file.as_deref().filter(|name| !name.is_empty()).map(set_by).unwrap_or_default();
                 changes.extend(self.resolve(patch.changes.clone(), values)?);
+                let is_changed = |key: &&String| values.get(*key).unwrap_or(&Value::Null) != &changes[*key];
+                let kept = values.keys().filter(|key| !changes.contains_key(*key));
+                check_destinations(changes.keys().filter(is_changed), &kept)?;
                 Ok(changes)
             }
             Edit::Undo(number) => self.reverse(document, values, *number),
@@ -246,6 +249,15 @@ impl<'a> Editor<'a> {
     ) -> Result<Values, SettingsError> {
         let revision = document.revisions.iter().rfind(|it| number.is_none_or(|number| it.number == number));
         let revision = revision.ok_or_else(|| Unknown("the history has no such revision".into()))?;
+        // The first later change of a key has its value at the time of this revision.
+        let later = document.revisions.iter().rev().take_while(|it| it.number > revision.number);
+        let mut changed = std::collections::BTreeMap::new();
+        changed.extend(later.flat_map(|it| &it.values));
+        changed.retain(|key, [old, _]| {
+            old.as_ref().and_then(|it| it.open(&self.sealing, key)).as_ref() != values.get(*key)
+        });
+        check_destinations(changed.keys().copied(), &revision.values.keys())?;
+        check_destinations(revision.values.keys(), &changed.keys().copied())?;
         let reverse = |(key, stored): (&String, &[Option<Stored>; 2])| {
             let open = |it: &Stored| it.open(&self.sealing, key).unwrap_or_default();
             match stored.each_ref().map(|it| it.as_ref().map(open)) {
@@ -267,4 +279,22 @@ impl<'a> Editor<'a> {
 fn unset(prefix: &str, values: &Values) -> Values {
     let keys = values.keys().filter(|key| cluster_keys::is_within(key, prefix));
     keys.map(|key| (key.clone(), Value::Null)).collect()
+}
+
+/// Refuses to send a secret among the `kept` keys to a server that a `changed` key chooses. The caller could read it there.
+fn check_destinations<'a>(
+    changed: impl Iterator<Item = &'a String>,
+    kept: &(impl Iterator<Item = &'a String> + Clone),
+) -> Result<(), SettingsError> {
+    let is = |key: &str, ends: &[&str]| ends.iter().any(|end| key.ends_with(end));
+    for key in changed.filter(|key| is(key, &[".url", ".urls", ".issuer", ".ca"])) {
+        let mut secrets =
+            kept.clone().filter(|it| is(it, &[".password", ".client_secret", ".accounts.http.secret"]));
+        if let Some(secret) = secrets.find(|it| cluster_keys::group(it) == cluster_keys::group(key)) {
+            return Err(Invalid(format!(
+                "{key}: another server would get {secret} (set both keys in one change)"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -102,3 +102,21 @@ async fn the_history_is_bounded() {
     assert!(matches!(editor.change("test", &Edit::Undo(Some(1))).await, Err(SettingsError::Unknown(_))));
     assert!(matches!(editor.change("test", &Edit::Undo(Some(2))).await, Err(SettingsError::Conflict(_))));
 }
+
+#[tokio::test]
+async fn a_stored_password_cannot_be_sent_to_another_server() {
+    let (store, config) = (Memory::default(), node("a", ""));
+    let editor = Editor::new(&config, &store);
+    let change = async |keys: Value| set(&editor, None, json!({ "domain.accounts.ldap": keys })).await;
+    change(json!({ "urls": "ldaps://own.lit", "base": "dc=lit", "bind_dn": "cn=m", "password": "real" }))
+        .await
+        .unwrap();
+    let refused = change(json!({ "urls": "ldaps://other.lit" })).await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("another server")));
+    let replaced = change(json!({ "password": "known" })).await.unwrap();
+    change(json!({ "urls": "ldaps://other.lit", "password": "known" })).await.unwrap();
+    assert!(editor.change("test", &Edit::Undo(Some(replaced))).await.is_err());
+    for revision in [replaced + 1, replaced] {
+        editor.change("test", &Edit::Undo(Some(revision))).await.unwrap();
+    }
+}
