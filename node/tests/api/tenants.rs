@@ -45,6 +45,7 @@ const SIZES: &[Limit] = &[
     (IMPORT, 10_000, "10000 lines", |_, n| json!(format!("{USER} secret\n").repeat(n))),
     (IMPORT, 1_000_000, "password hash", |_, n| keys(n, 16)),
     (IMPORT, 256, "password hash", |_, n| keys(1, n)),
+    ("POST /accounts/link", 100, "100 accounts", |_, n| link(n)),
     (CONTACT, 1_023, "1023 bytes", |_, n| json!({ "name": text(n) })),
     (CONTACT, 100, "100 groups", |_, n| json!({ "groups": names(n, "") })),
     (GROUP, 255, "255 bytes", |_, n| json!({ "name": text(n) })),
@@ -111,6 +112,11 @@ fn padded(bytes: usize, build: impl Fn(String) -> Value) -> Value {
 fn keys(iterations: usize, salt_bytes: usize) -> Value {
     let [salt, key] = [salt_bytes, 20].map(|bytes| STANDARD.encode(text(bytes)));
     json!(format!("{USER} SCRAM-SHA-1${iterations}:{salt}${key}:{key}"))
+}
+
+fn link(count: usize) -> Value {
+    let accounts = Vec::from_iter(names(count, "@a.test").iter().map(|jid| json!({ "jid": jid })));
+    json!({ "source": "local", "accounts": accounts })
 }
 
 fn rsa(bits: usize) -> PKey<Private> {
