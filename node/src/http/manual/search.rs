@@ -83,7 +83,9 @@ impl<'a> Index<'a> {
         for word in words(&phrase).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX)
         {
             // A typing error can look like an ending, so the whole word is tried too.
-            match self.nearest(&term(word)).or_else(|| self.nearest(word)) {
+            // It can also keep the stemmer from turning a final y into i.
+            let forms = [term(word), word.to_owned(), word.replace('y', "i")];
+            match forms.iter().find_map(|form| self.nearest(form)) {
                 Some(term) => terms.extend([term]),
                 None => unknown.push(word),
             }
