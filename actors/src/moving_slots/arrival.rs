@@ -255,11 +255,12 @@ impl Handovers {
         }
     }
 
-    /// Slots that exceed their time limit.
+    /// Slots that exceed their time limit. After the last arrival, this call frees the table.
     pub(crate) fn late(&self, now: Instant) -> Vec<SlotKey> {
-        let (arriving, mut last_received) = (self.arriving.lock(), self.last_received.lock());
+        let (mut arriving, mut last_received) = (self.arriving.lock(), self.last_received.lock());
         if arriving.is_empty() {
             last_received.clear();
+            arriving.shrink_to_fit();
         }
         let is_late = |arrival: &Arrival| {
             let OwnershipPeriod { from, epoch, .. } = arrival.last();

@@ -198,6 +198,9 @@ fn end(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, slot_key: SlotKey
     if queue.is_empty() {
         departures.remove(&slot_key);
     }
+    if departures.is_empty() {
+        departures.shrink_to_fit();
+    }
     went
 }
 
@@ -218,6 +221,13 @@ mod tests {
 
     fn address(name: &str) -> EntityId {
         (KindId(0), BareJid::new(name).unwrap())
+    }
+
+    #[test]
+    fn the_last_departure_frees_the_table() {
+        let leaving = departures(&[2]);
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, ignore);
+        assert_eq!(leaving.0.lock().capacity(), 0);
     }
 
     #[test]
