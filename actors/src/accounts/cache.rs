@@ -16,6 +16,9 @@ use crate::overload::eviction::EvictionOrder;
 /// Called with the account whose credentials have changed.
 type ChangeListener = Box<dyn Fn(&str) + Send + Sync>;
 
+/// Credentials as JSON. They take one allocation, and absent fields take no memory.
+type EncodedCredentials = Box<[u8]>;
+
 /// The limits of the credential cache. By default nothing is cached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheLimits {
@@ -37,7 +40,7 @@ pub(crate) struct CredentialCache {
 /// The entries, each with the time and the number of its last confirmation.
 #[derive(Default)]
 struct CacheEntries {
-    accounts: HashMap<Arc<str>, (Credentials, Instant, u64)>,
+    accounts: HashMap<Arc<str>, (EncodedCredentials, Instant, u64)>,
     order: EvictionOrder,
     confirmations: u64,
 }
@@ -95,9 +98,11 @@ impl CredentialCache {
             Err(StoreError::Unavailable(_)) => {
                 let entries = self.entries.lock();
                 let cached = entries.accounts.get(account);
-                if let Some((found, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max) {
+                if let Some((json, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max)
+                    && let Ok(found) = serde_json::from_slice::<Credentials>(json)
+                {
                     crate::metrics::muster_logins_with_cached_keys_total().increment(1);
-                    return Ok(Some(found.clone()));
+                    return Ok(Some(found));
                 }
             }
             Err(StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_)) => {}
@@ -131,10 +136,11 @@ impl CacheEntries {
             return;
         }
         self.remove(account);
+        let Ok(json) = serde_json::to_vec(found) else { return };
         self.confirmations += 1;
         let name = Arc::<str>::from(account);
         self.order.insert(name.clone(), self.confirmations, 1);
-        self.accounts.insert(name, (found.clone(), Instant::now(), self.confirmations));
+        self.accounts.insert(name, (json.as_slice().into(), Instant::now(), self.confirmations));
         if self.accounts.len() > accounts_max
             && let Some(oldest) = self.order.first()
         {
