@@ -12,12 +12,14 @@ use muster_proto::hooks::FEATURES;
 use muster_proto::machine::ClusterTime;
 use muster_proto::session::Session;
 use muster_proto::session::sleeping::{self, PARTITIONS, SLEEPING, UNINDEXED};
+use muster_proto::stanza::Stanza;
 use muster_proto::store::{Store, StoreError};
 use tokio::time::sleep;
 
 use super::System;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::router::entity_requests::until_safe;
 use crate::tasks::Next;
 
 /// The interval at which a node looks for due slots. That needs no query.
@@ -26,9 +28,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_MILLIS: u64 = 3_600_000;
 /// The number of accounts in one query.
 const PAGE_SIZE: usize = 64;
-/// The pause for an account that does its own check: 200 in a second.
+/// The pause for an account that does its own check: at most 200 in a second.
 const LOAD_PAUSE: Duration = Duration::from_millis(5);
-/// The pause for an account whose summary is enough: 500 in a second.
+/// The pause for an account whose summary is enough: at most 500 in a second.
 const PING_PAUSE: Duration = Duration::from_millis(2);
 
 /// The last check of one partition of the index.
@@ -108,24 +110,38 @@ async fn check_partition(
         // A page begins in a due slot, so a node skips the long lists of other nodes.
         pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
         let Some(fields) = pages.next_names(&*context.storage).await? else { break };
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut stanzas) = (Duration::ZERO, Vec::new());
         for (slot, account) in fields.iter().filter_map(|field| sleeping::read_field(field)) {
             due = due.split_off(&slot);
             if due.contains(&slot) && owns(slot) {
-                pause += check_account(context, slot, &account).await?;
+                pause += check_account(context, slot, &account, &mut stanzas).await?;
             }
         }
+        route_and_wait(context, stanzas).await;
         sleep(pause).await;
     }
     (last.epoch, last.slots) = (epoch, own);
     Ok(())
 }
 
-/// Begins the check of an account, and returns the pause for it.
+/// Waits until the stanzas are handled, so that a busy cluster checks more slowly.
+async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>) {
+    let handled = until_safe(|done| {
+        for stanza in stanzas {
+            context.route(stanza, DeliveryContext::new(done.clone(), None));
+        }
+        done.settle();
+    });
+    // One slow account or room must not stop the check of the others.
+    let _ = handled.await;
+}
+
+/// Adds the stanzas that check an account, and returns the pause for it.
 async fn check_account(
     context: &Arc<NodeContext>,
     slot: u16,
     account: &BareJid,
+    stanzas: &mut Vec<Stanza>,
 ) -> Result<Duration, StoreError> {
     let (store, registry) = (&*context.storage, context.kinds.of::<Session>());
     if !context.is_account(account) || !context.options.is_here(account) {
@@ -137,10 +153,10 @@ async fn check_account(
             Store::write(store, vec![sleeping::index_write(account, false)]).await?;
         }
     } else if let Some(pings) = registry.pings(slot, account, context.clocks().date) {
-        pings.into_iter().for_each(|ping| context.route(ping, DeliveryContext::default()));
+        stanzas.extend(pings);
         return Ok(PING_PAUSE);
     } else {
-        context.route(sleeping::check_request(account), DeliveryContext::default());
+        stanzas.push(sleeping::check_request(account));
     }
     Ok(LOAD_PAUSE)
 }
