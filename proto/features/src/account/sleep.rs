@@ -201,7 +201,7 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
     stored::write(cx);
 }
 
-/// The hourly check: ends the sleepers whose time has passed, and asks the rooms of the others.
+/// The hourly check: ends the sleepers whose time has passed, and asks the rooms that can have lost the others.
 fn on_check(cx: &mut Cx<'_, '_>) {
     if sleepers(cx.session).is_empty() && cx.session.resources.is_empty() {
         return cx.step.persist(vec![sleeping::index_write(&cx.session.address, false)]);
@@ -209,7 +209,7 @@ fn on_check(cx: &mut Cx<'_, '_>) {
     reconcile(cx);
     for sid in select(cx.session, |_| true) {
         let Some(sleeper) = find(cx.session, sid) else { continue };
-        sleeper.occupancies.addresses().for_each(|address| cx.step.route(self_ping(&sleeper.jid, address)));
+        sleeper.occupancies.unstored_addresses().for_each(|to| cx.step.route(self_ping(&sleeper.jid, to)));
         let schedule = sleeper.schedule;
         if schedule.is_woken {
             cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: false, ..schedule }));

@@ -27,6 +27,9 @@ pub(super) struct Occupancy {
     pub(super) nick: String,
     /// The room is members-only or non-anonymous.
     pub(super) is_private: bool,
+    /// The room is persistent and belongs to this site. It stores the device, so the hourly check does not load it.
+    #[serde(default)]
+    pub(super) is_stored: bool,
 }
 
 /// The rooms of a device.
@@ -87,6 +90,11 @@ impl Occupancies {
         self.0.iter().filter_map(|(room, occupancy)| occupancy.address(room))
     }
 
+    /// The addresses in the rooms that can lose the device without telling it.
+    pub(super) fn unstored_addresses(&self) -> impl Iterator<Item = FullJid> {
+        self.0.iter().filter(|(_, it)| !it.is_stored).filter_map(|(room, occupancy)| occupancy.address(room))
+    }
+
     /// The occupancies that the client has not given up. A room may not have confirmed a departure.
     pub(super) fn occupied_by(&self, client: &Resource) -> Self {
         Self(client.directed.iter().filter_map(|to| Some((to.to_bare(), self.of(to)?.clone()))).collect())
@@ -137,7 +145,7 @@ impl OwnPresence {
                 let nick = from.resource().filter(|_| has("110"))?.to_string();
                 // Each occupant of a members-only room has an affiliation. Status 100: the room is non-anonymous.
                 let is_private = has("100") || item("affiliation").is_some_and(|it| it != "none");
-                Self::Joined(Occupancy { nick, is_private })
+                Self::Joined(Occupancy { nick, is_private, is_stored: false })
             }
             (Some(occupancy), Some(nick)) if has("303") => {
                 Self::Renamed(Occupancy { nick: nick.into(), ..*occupancy })
@@ -160,12 +168,13 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Optio
         let occupied = occupancies.occupied_by(client);
         occupancies.rooms().filter(move |room| occupied.get(room).is_none())
     });
-    let (is_stored, is_inside) = (push::registration_of(cx.session, client).is_some(), occupancy.is_some());
+    let (is_registered, is_inside) =
+        (push::registration_of(cx.session, client).is_some(), occupancy.is_some());
     let changes: Vec<_> = stale.map(|room| (room.clone(), None)).chain([(room.clone(), occupancy)]).collect();
     for change in changes {
         cx.commit(session::Change::ClientFeature(sid, FeatureChange::new::<Occupancies>(&change)));
     }
-    if is_stored {
+    if is_registered {
         stored::write_later(cx);
         if is_inside {
             stored::ask_to_keep(cx, sid, room);
@@ -248,7 +257,11 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
         return;
     }
     let is_private = has("muc_membersonly") || has("muc_nonanonymous");
-    let differs = |occupancy: &&Occupancy| occupancy.is_private != is_private;
+    let options = cx.step.options;
+    let is_stored = has("muc_persistent")
+        && options.conference(room.domain().as_str()).is_some()
+        && options.is_here(room);
+    let differs = |it: &&Occupancy| (it.is_private, it.is_stored) != (is_private, is_stored);
     let corrected = |(sid, occupancies): (u64, &Occupancies)| {
         Some((sid, occupancies.get(room).filter(differs)?.nick.clone()))
     };
@@ -263,7 +276,7 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
         }));
     }
     for (sid, nick) in changes {
-        let occupancy = Some(Occupancy { nick, is_private });
+        let occupancy = Some(Occupancy { nick, is_private, is_stored });
         match cx.session.resource(sid) {
             Some(_) => set(cx, sid, room.clone(), occupancy),
             None => set_occupancy(cx, sid, room.clone(), occupancy),

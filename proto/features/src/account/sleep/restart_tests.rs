@@ -134,6 +134,20 @@ fn a_loaded_account_wakes_the_phone_if_its_temporary_room_has_ended() {
 }
 
 #[test]
+fn the_check_asks_a_local_room_only_while_it_is_temporary() {
+    let mut scene = Scene::asleep(&[("persistentroom", "0")]);
+    for (persistent, pings) in [("1", 0), ("0", 1), ("1", 0)] {
+        scene.configure(&[("persistentroom", persistent)]);
+        let summary = summary::of(scene.world.session(JULIET).unwrap()).unwrap();
+        assert_eq!(summary.pings(Timestamp(1)).unwrap().len(), pings);
+    }
+    scene.world.wait(5);
+    scene.world.lose(Arc::new(|_| true));
+    scene.check();
+    assert!(scene.sleeping() == 1 && scene.world.room(HALL).is_none());
+}
+
+#[test]
 fn a_room_of_another_server_notifies_after_a_restart() {
     let mut scene = Scene::asleep_at_the_inn();
     scene.world.lose(Arc::new(|_| true));

@@ -15,12 +15,13 @@ struct Rooms {
     devices: usize,
     /// From this date on, the account must do its own check.
     until: Timestamp,
-    /// The address of each sleeper, and its rooms. Each line is an occupant address, which can follow [`WANTS_ALL`].
+    /// The address of each sleeper, and its rooms. Each line is an occupant address, which can follow [`WANTS_ALL`] and [`STORED`].
     sleepers: Box<[(FullJid, Box<str>)]>,
 }
 
-/// No address contains this character.
+// No address contains these characters.
 const WANTS_ALL: char = '\t';
+const STORED: char = '\0';
 
 /// One device in one room.
 struct SleepingOccupant<'a> {
@@ -31,6 +32,8 @@ struct SleepingOccupant<'a> {
     nick: &'a str,
     /// A message needs no mention to cause a notification.
     wants_all: bool,
+    /// The room needs no self-ping.
+    is_stored: bool,
 }
 
 /// Describes an account without clients. `None`: no device sleeps.
@@ -42,9 +45,10 @@ pub(super) fn of(session: &Session) -> Option<Box<dyn Summary>> {
         let mut lines = String::new();
         for address in sleeper.occupancies.addresses() {
             let room = address.to_bare();
-            let wants_all = sleeper.occupancies.get(&room).is_some_and(|it| it.is_private)
-                || push::wants_all(session, sleeper.registration, &room);
+            let Some(occupancy) = sleeper.occupancies.get(&room) else { continue };
+            let wants_all = occupancy.is_private || push::wants_all(session, sleeper.registration, &room);
             lines.extend(wants_all.then_some(WANTS_ALL));
+            lines.extend(occupancy.is_stored.then_some(STORED));
             lines.extend([address.as_str(), "\n"]);
         }
         (sleeper.jid.clone(), lines.into_boxed_str())
@@ -57,9 +61,10 @@ impl Rooms {
     fn occupants(&self) -> impl Iterator<Item = SleepingOccupant<'_>> {
         self.sleepers.iter().flat_map(|(device, lines)| {
             lines.lines().filter_map(move |line| {
-                let address = line.trim_start_matches(WANTS_ALL);
+                let address = line.trim_start_matches([WANTS_ALL, STORED]);
                 let (room, nick) = address.split_once('/')?;
-                Some(SleepingOccupant { device, address, room, nick, wants_all: line.starts_with(WANTS_ALL) })
+                let (wants_all, is_stored) = (line.starts_with(WANTS_ALL), line.contains(STORED));
+                Some(SleepingOccupant { device, address, room, nick, wants_all, is_stored })
             })
         })
     }
@@ -77,7 +82,8 @@ impl Summary for Rooms {
     }
 
     fn pings(&self, date: Timestamp) -> Option<Vec<Stanza>> {
-        let pings = self.occupants().map(|it| Some(self_ping(it.device, it.address.parse().ok()?)));
+        let unstored = self.occupants().filter(|it| !it.is_stored);
+        let pings = unstored.map(|it| Some(self_ping(it.device, it.address.parse().ok()?)));
         if date < self.until { pings.collect() } else { None }
     }
 }
