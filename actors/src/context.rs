@@ -113,6 +113,8 @@ pub struct NodeContext {
     pub diagnostics: Arc<Diagnostics>,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
+    /// The threads that only run links. Without any, links run on the threads of actors.
+    pub link_executors: Vec<Executor>,
     /// Makes the node read the settings of administrators again.
     pub settings_outdated: Refresher<String>,
     /// The background tasks.
@@ -154,6 +156,8 @@ pub struct ContextParts {
     pub providers: Arc<AccountProviders>,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
+    /// See [`NodeContext::link_executors`].
+    pub link_executors: Vec<Executor>,
     /// See [`NodeContext::sockets`].
     pub sockets: Box<dyn Sockets>,
     /// See [`ReplicaRepair::copies_min`].
@@ -191,6 +195,7 @@ impl NodeContext {
                 panic_guard,
                 quarantine: Quarantine::default(),
                 executors: parts.executors,
+                link_executors: parts.link_executors,
                 settings_outdated: Refresher::default(),
                 tasks: parts.tasks,
                 group_reloads: GroupReloads::default(),

@@ -59,6 +59,8 @@ use crate::overload::rate_limits::Admission;
 use crate::storage::{self, Storage};
 use crate::tasks::Tasks;
 
+/// From this number of workers on, links get threads of their own. One link then has more work than one worker.
+const LINK_THREADS_WORKERS_MIN: usize = 16;
 /// Interval at which gauges, gossip and late slots are updated.
 const TICK: Duration = Duration::from_millis(500);
 /// How long a new node may delay its readiness until its slots and all replicas have arrived.
@@ -165,9 +167,11 @@ impl System {
         }
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         prepare(storage.clone(), providers.clone(), &mut setup.options).await;
-        let arbiters =
-            (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
-        let executors: Vec<_> = arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect();
+        let workers = setup.arbiters.max(1);
+        let links = if workers >= LINK_THREADS_WORKERS_MIN { workers / 2 } else { 0 };
+        let arbiters = (0..workers + links).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
+        let mut executors: Vec<_> = arbiters.iter().map(|it| Executor::Arbiter(it.handle())).collect();
+        let link_executors = executors.split_off(workers);
         let parts = ContextParts {
             sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits, setup.fenced_time_max)),
             options: setup.options,
@@ -175,6 +179,7 @@ impl System {
             storage: storage.clone(),
             providers,
             executors,
+            link_executors,
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
             tasks: setup.tasks,
@@ -194,7 +199,7 @@ impl System {
         dispatcher.open(&context);
         context.broadcast_credential_changes();
         let mut threads = Vec::new();
-        for executor in &context.executors {
+        for executor in if links == 0 { &context.executors } else { &context.link_executors } {
             threads.extend(executor.thread().await);
         }
         let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
@@ -225,6 +230,7 @@ impl System {
             storage: storage.clone(),
             providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
             executors,
+            link_executors: Vec::new(),
             copies_min: 1,
             log_jids: true,
             tasks: Tasks::default(),

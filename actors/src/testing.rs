@@ -83,6 +83,7 @@ pub async fn context_with_kinds(
         providers: crate::AccountProviders::of_store(storage.clone()),
         storage,
         executors,
+        link_executors: Vec::new(),
         copies_min: 1,
         log_jids: true,
     };

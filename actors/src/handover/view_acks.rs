@@ -27,6 +27,7 @@ impl NodeContext {
         let context = self.clone();
         actix_rt::spawn(critical::task("view-ack", async move {
             context.sockets.failovers_handled().await;
+            join_all(context.link_executors.iter().map(Executor::barrier)).await;
             join_all(context.executors.iter().map(Executor::barrier)).await;
             for node in context.membership.others() {
                 #[cfg(feature = "next-version")]

@@ -72,7 +72,7 @@ impl System {
 
     async fn measure_fitness(&self, probe: &mut WriteProbe) -> Fitness {
         let (began, storage) = (Instant::now(), &*self.context.storage);
-        for executor in &self.context.executors {
+        for executor in self.context.executors.iter().chain(&self.context.link_executors) {
             executor.barrier().await;
         }
         if self.cluster.needs_write_probe() || storage.queue_state() != QueueState::Normal {
