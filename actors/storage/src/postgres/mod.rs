@@ -33,6 +33,9 @@ use server::Server;
 pub use standbys::{Standbys, standbys};
 use worker::StoreWorker;
 
+/// With Citus, a group takes one transaction on each worker. So a node collects messages for so many commit delays.
+const CITUS_DELAY_FACTOR: u32 = 3;
+
 /// Connects, creates or updates the schema, and starts the threads.
 ///
 /// # Errors
@@ -54,7 +57,8 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     };
     let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
-    Ok(store.with_commit_delay(Duration::from_millis(config.commit_delay_ms)))
+    let factor = if store.is_sharded() { CITUS_DELAY_FACTOR } else { 1 };
+    Ok(store.with_commit_delay(factor * Duration::from_millis(config.commit_delay_ms)))
 }
 
 /// Reads the clock of the primary.

@@ -94,6 +94,11 @@ pub(super) enum RequestBody {
 }
 
 impl RemoteStore {
+    /// Whether the slots are on several servers.
+    pub(super) fn is_sharded(&self) -> bool {
+        !self.workers.allows_multi_slot
+    }
+
     /// Sets the time for [`Backend::commit_delay`]. Zero means no delay.
     pub(super) fn with_commit_delay(mut self, time: Duration) -> Self {
         self.commit_delay = (!time.is_zero()).then(|| CommitDelay { time, runtime: self.runtime.clone() });
