@@ -218,7 +218,7 @@ async fn start_nodes(
         let config = files::configure(plan, plan.first(), storage)?;
         let ids: Vec<_> = plan.nodes.iter().map(|node| node.id.as_str()).collect();
         server.prepare_store(&config, &ids, &ldap::demo_users(plan, passwords)).await?;
-        nodes.start(plan, storage)?;
+        nodes.start(server, plan, storage).await?;
     }
     for plan in plans {
         nodes.wait_until_ready(server, plan).await?;

@@ -16,6 +16,9 @@ use crate::shell;
 /// The timeout for the cluster to become ready. It grows with each node, because each join changes the view.
 const READY_TIME_MAX: Duration = Duration::from_secs(90);
 const READY_TIME_PER_NODE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The nodes that start at the same time. With dozens on a few cores, all TLS handshakes of their links would time out.
+const STARTING_NODES_MAX: usize = 5;
 /// Lines of a log that are shown when its process ends too early.
 const LOG_LINES: usize = 12;
 
@@ -31,8 +34,16 @@ struct Process {
 
 impl Nodes {
     /// Starts every node with this `[storage]` section.
-    pub(super) fn start(&mut self, plan: &Plan, storage: &str) -> Result<()> {
-        for node in &plan.nodes {
+    pub(super) async fn start(&mut self, server: &dyn Server, plan: &Plan, storage: &str) -> Result<()> {
+        for (number, node) in plan.nodes.iter().enumerate() {
+            if let Some(earlier) = number.checked_sub(STARTING_NODES_MAX) {
+                let deadline = Instant::now() + READY_TIME_PER_NODE;
+                // The earlier node may need this one for a majority.
+                while server.check_ready(plan.nodes[earlier].http).is_err() && Instant::now() < deadline {
+                    self.check()?;
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
             configure(plan, node, storage)?;
             let child = launch(&node.directory);
             let child = child.map_err(|error| anyhow!("{} could not be started: {error}", node.id))?;
@@ -75,7 +86,7 @@ impl Nodes {
                     let log = node.directory.join("log");
                     bail!("{} is not ready ({why}); see {}", node.id, log.display());
                 }
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
