@@ -23,9 +23,11 @@ use crate::nodes::{Nodes, free_range};
 
 /// The nodes are idle when each uses at most this share of a core on average, in several consecutive samples.
 const IDLE_CPU_MAX: f64 = 0.02;
-const IDLE_SAMPLES: u32 = 3;
-/// Nodes that check their sleeping accounts do not become idle.
-const IDLE_WAIT_SECONDS_MAX: u32 = 60;
+/// The samples span the five seconds after which the check of sleeping accounts begins.
+const IDLE_SAMPLES: u32 = 7;
+/// The longest wait for idle nodes. It grows by a second for each [`SLEEPERS_PER_SECOND_MIN`].
+const IDLE_WAIT_SECONDS_MAX: usize = 60;
+const SLEEPERS_PER_SECOND_MIN: usize = 200;
 /// The rooms of sleeping accounts that get a message at the end.
 const ROOMS_CHECKED_MAX: usize = 20;
 /// The time in which an added node must have received its slots.
@@ -79,7 +81,7 @@ impl<'a> Cluster<'a> {
         let nodes = Nodes::start_with(&program, &dir, count, domain, &variables, &arguments)?;
         let (name, secret) = (format!("relay.{domain}"), nodes.component_secret()?);
         let push_service = Relay::connect(nodes.component, &name, &secret, &options.users.accounts(0))?;
-        wait_until_idle(&nodes)?;
+        wait_until_idle(&nodes, options.sleepers)?;
         Ok(Self { options, nodes, settings, directory: dir, push_service, _database: database })
     }
 
@@ -199,10 +201,11 @@ fn prepare(dir: &Path) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Waits until the nodes are idle. Ready nodes may still be agreeing on a view and building replicas.
-fn wait_until_idle(nodes: &Nodes) -> anyhow::Result<()> {
+/// Waits until the nodes are idle. After a restore, ready nodes still build their indexes and check the sleeping accounts.
+fn wait_until_idle(nodes: &Nodes, sleepers: usize) -> anyhow::Result<()> {
+    eprintln!("waiting until the nodes are idle");
     let (servers, mut samples) = (Processes::new(nodes.pids.clone()), 0);
-    for _ in 0..IDLE_WAIT_SECONDS_MAX {
+    for _ in 0..IDLE_WAIT_SECONDS_MAX + sleepers / SLEEPERS_PER_SECOND_MIN {
         let before = servers.cpu();
         interrupt::sleep(POLL_INTERVAL)?;
         let used = servers.cpu().saturating_sub(before).as_secs_f64();
