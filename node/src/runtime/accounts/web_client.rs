@@ -1,6 +1,6 @@
 //! Requests to services that identify users: their forms, their errors and their metric.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -105,32 +105,20 @@ impl WebClient {
     }
 
     async fn exchange(&self, request: Request<'_>) -> io::Result<Response> {
-        let [first, second] = [(); 2].map(|()| {
-            let mut head = http1::Request::get(request.url).header(ACCEPT, "application/json, */*");
-            if let Some(value) = request.authorization {
-                head = head.header(AUTHORIZATION, value);
-            }
-            if request.form.is_some() {
-                head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-            }
-            head
-        });
+        let mut head = http1::Request::get(request.url).header(ACCEPT, "application/json, */*");
+        if let Some(value) = request.authorization {
+            head = head.header(AUTHORIZATION, value);
+        }
+        if request.form.is_some() {
+            head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
         let body = request.form.map(form).unwrap_or_default();
-        let response = self.client.spawn(move |client| match client.fetch(first, body.as_bytes()) {
-            // The service has closed an idle connection at the same time.
-            Err(error) if is_closed(error.kind()) => client.fetch(second, body.as_bytes()),
-            response => response,
-        });
-        let (head, body) = response.await?.into_parts();
+        let (head, body) = self.client.exchange(head, body.into()).await?.into_parts();
         Ok(Response {
             status: head.status.as_u16(),
             body: String::from_utf8(body).map_err(io::Error::other)?,
         })
     }
-}
-
-fn is_closed(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
 /// Encodes a form or a query.

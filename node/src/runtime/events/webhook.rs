@@ -1,16 +1,10 @@
 //! Webhooks, signed according to the Standard Webhooks specification.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use muster_actors::now;
-use openssl::hash::MessageDigest;
-use openssl::pkey::PKey;
-use openssl::sign::Signer;
 use tokio::sync::Semaphore;
 
 use super::{Event, RESPONSE_TIME_MAX};
 use crate::config;
-use crate::runtime::http_client::{HttpClient, Limits};
+use crate::runtime::http_client::{HttpClient, Limits, signed_post};
 
 /// Only the status of an answer is read. Each open request of this node needs a thread.
 const LIMITS: Limits = Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: 32 };
@@ -44,26 +38,11 @@ impl Webhook {
     /// Sends one event and waits until it is accepted.
     pub(super) async fn send(&self, event: &Event) -> Result<(), String> {
         let id = event.id(&self.name);
-        let seconds = (now().0 / 1_000).to_string();
-        let signature = Self::sign(&self.settings.key()?, &id, &seconds, &event.json)
-            .map_err(|error| error.to_string())?;
-        let request = http1::Request::post(&self.url)
-            .header("content-type", "application/json")
-            .header("webhook-id", &id)
-            .header("webhook-timestamp", &seconds)
-            .header("webhook-signature", format!("v1,{signature}"));
+        let request = signed_post(&self.url, &self.settings.key()?, &id, &event.json);
         let json = event.json.clone();
         let status = self.client.spawn(move |client| Ok(client.open(request, &json)?.status())).await;
         let status = status.map_err(|error| error.to_string())?;
         if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
-    }
-
-    fn sign(key: &[u8], id: &str, seconds: &str, event: &[u8]) -> Result<String, openssl::error::ErrorStack> {
-        let key = PKey::hmac(key)?;
-        let mut signer = Signer::new(MessageDigest::sha256(), &key)?;
-        signer.update(format!("{id}.{seconds}.").as_bytes())?;
-        signer.update(event)?;
-        Ok(STANDARD.encode(signer.sign_to_vec()?))
     }
 }
 

@@ -4,11 +4,12 @@
 //! The client connects to such a host only at addresses that the rules of federation allow.
 
 mod overhead;
+mod signature;
 #[cfg(test)]
 mod tests;
 mod unix;
 
-use std::io::{self, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use ureq::{Agent, AsSendBody, Body, SendBody};
 
 use super::tls::chain_of;
 use overhead::Counted;
+pub(crate) use signature::signed_post;
 
 /// The size of the status line and the headers of a response.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -61,6 +63,7 @@ pub(crate) struct HttpClient {
 
 impl HttpClient {
     /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
+    /// With an empty `url` it reaches only [other hosts](Self::with_other_hosts).
     pub(crate) fn new(url: &str, ca: Option<&Path>, limits: Limits) -> Self {
         Self::with_agent(
             url,
@@ -100,6 +103,22 @@ impl HttpClient {
         Self { other_hosts: Some(agent), ..self }
     }
 
+    /// Sends a request that is safe to repeat, and reads its whole response. The wait for a free thread counts against the time limit.
+    ///
+    /// The request is repeated once if the service closes the connection, which it can do to an idle connection at any time.
+    pub(crate) async fn exchange(&self, request: Builder, body: Vec<u8>) -> io::Result<Response<Vec<u8>>> {
+        let (head, ()) = request.body(()).map_err(io::Error::other)?.into_parts();
+        let attempt = move |client: &Self| {
+            let request = Builder::new().method(&head.method).uri(&head.uri);
+            client.fetch(head.headers.iter().fold(request, |it, (name, value)| it.header(name, value)), &body)
+        };
+        self.spawn(move |client| match attempt(client) {
+            Err(error) if is_closed(error.kind()) => attempt(client),
+            response => response,
+        })
+        .await
+    }
+
     /// Runs blocking requests for an asynchronous caller. The wait for a free thread counts against the time limit.
     pub(crate) async fn spawn<T: Send + 'static>(
         &self,
@@ -113,7 +132,7 @@ impl HttpClient {
             thread.spawn(move || drop((sender.send(work(&client)), permit)))?;
             result.await.map_err(io::Error::other)?
         };
-        let late = |_| io::Error::other(format!("no answer within {} s", self.limits.time_max.as_secs()));
+        let late = |_| io::Error::other(format!("no answer within {} s", self.limits.time_max.as_secs_f32()));
         tokio::time::timeout(self.limits.time_max, result).await.map_err(late)?
     }
 
@@ -152,13 +171,17 @@ impl HttpClient {
 
     fn send(&self, request: Builder, body: impl AsSendBody) -> io::Result<Streamed> {
         let request = request.body(body).map_err(io::Error::other)?;
-        let is_own = host_and_port(request.uri()) == self.host;
+        let is_own = !self.host.0.is_empty() && host_and_port(request.uri()) == self.host;
         let agent = if is_own { Some(&self.agent) } else { self.other_hosts.as_ref() };
         let agent = agent.ok_or_else(|| io::Error::other("the URL does not name the configured host"))?;
         overhead::reset();
         let response = agent.run(request).map_err(ureq::Error::into_io)?;
         Ok(response.map(|body: Body| Box::new(Counted(body.into_reader())) as Box<dyn Read>))
     }
+}
+
+fn is_closed(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
 fn tcp_agent(config: Config, resolver: impl Resolver) -> Agent {
