@@ -78,6 +78,14 @@ long-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a r
 	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
 	$(TEST) $(PLAIN) --lib -- --ignored mariadb_by_url
 
+.PHONY: long-push
+long-push: $(if $(MUSTER),,quick) ## APNs, FCM and Web Push on three nodes against stand-ins, with outages, wrong keys and a killed node
+	$(call need,command -v npm && command -v openssl && python3 -c 'import venv$(,) ensurepip',nodejs npm openssl python3-venv)
+	python3 -m venv $(TOOLS)/push
+	$(TOOLS)/push/bin/pip install -q h2==4.4.1 PyJWT==2.15.1 http-ece==1.2.1
+	npm --prefix $(TOOLS)/push install --loglevel=error --no-audit --no-fund --ignore-scripts web-push-testing@1.2.2
+	$(TOOLS)/push/bin/python -B tests/system/push.py $(or $(MUSTER),$(QUICK)) $(TOOLS)/push/node_modules
+
 .PHONY: long-acme
 long-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn
 	$(call need,command -v turnserver,coturn,coturn)
@@ -135,6 +143,11 @@ long-moving: $(if $(MUSTER),,quick) ## Two Gajims with OMEMO move from Prosody t
 long-odd-stanzas: $(if $(MUSTER),,quick) ## Send odd stanzas to Prosody and Muster, and list each difference with its reason
 	$(call need,command -v prosody && command -v python3 && command -v openssl,prosody python3 openssl,prosody)
 	python3 -B tests/interop/odd_stanzas.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-block-lists
+long-block-lists: $(if $(MUSTER),,quick) ## Three nodes follow a block list that Prosody publishes, while each node is killed
+	$(call need,command -v prosody && command -v python3 && command -v openssl && dpkg -s dnsmasq-base lua-unbound,prosody python3 openssl dnsmasq-base lua-unbound,prosody)
+	python3 -B tests/interop/block_lists.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-export
 long-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the output of `muster export`

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::future::LocalBoxFuture;
 use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Encoded, Fitness, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::{GroupId, Totals};
@@ -13,6 +14,8 @@ use muster_proto::machine::{
     Clocks, ClusterTime, Connect, Env, SocketCopy, SocketId, ToSocket, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
+use muster_proto::push::{DirectPush, PushError};
+use muster_proto::rules::ask::{FilterAnswer, Question};
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Condition;
 use parking_lot::Mutex;
@@ -127,8 +130,24 @@ pub struct NodeContext {
     pub lifecycle: Lifecycle,
     /// The work outside this crate that the removal of an account needs.
     pub(crate) removal_hooks: RemovalHooks,
+    pub(crate) clients: ServiceClients,
     cluster: OnceLock<Cluster<NodeMessage>>,
     pub(crate) log_jids: bool,
+}
+
+/// Makes one attempt to send a notification to APNs, FCM or Web Push, within a time limit.
+pub(crate) type PushSender =
+    Box<dyn Fn(&DirectPush) -> LocalBoxFuture<'_, Result<(), PushError>> + Send + Sync>;
+
+/// Asks a filter, within a time limit. The number is equal for all repetitions of a message.
+pub(crate) type FilterClient =
+    Box<dyn Fn(u64, Question) -> LocalBoxFuture<'static, FilterAnswer> + Send + Sync>;
+
+/// The clients of outside services, which `node` sets.
+#[derive(Default)]
+pub(crate) struct ServiceClients {
+    pub(crate) push_sender: OnceLock<PushSender>,
+    pub(crate) filters: tokio::sync::SetOnce<FilterClient>,
 }
 
 /// The stages of the start and the end of a node.
@@ -202,6 +221,7 @@ impl NodeContext {
                 repair: ReplicaRepair::new(parts.copies_min),
                 lifecycle: Lifecycle::default(),
                 removal_hooks: RemovalHooks::default(),
+                clients: ServiceClients::default(),
                 cluster: OnceLock::new(),
                 log_jids: parts.log_jids,
             }
@@ -359,6 +379,8 @@ impl NodeContext {
 pub struct GroupReloads {
     /// Lets the task read one group, or all changed groups.
     pub refresher: Refresher<GroupId>,
+    /// Requests that the entities under a list of rules hear of its change. The key is the owner of the list.
+    pub(crate) rule_changes: Refresher<String>,
     pub(crate) is_started: AtomicBool,
     totals: Mutex<Totals>,
 }

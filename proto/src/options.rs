@@ -1,6 +1,6 @@
 //! The settings that the state machines need: domains and limits. Every limit is finite.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,12 @@ crate::with_defaults! {
         pub archive_messages_max: u64 = 0,
         /// The approximate size in bytes of the messages that an archive keeps; 0: no limit.
         pub archive_bytes_max: u64 = 0,
+        /// The normalised accounts, rooms and domains under a legal hold: see [`Options::is_held`].
+        pub legal_hold: BTreeSet<String>,
         /// Whether users can search archives for words (XEP-0431).
         pub archive_search: bool = false,
+        /// Whether accounts have a list of conversations (XEP-0430), and private rooms notify absent members.
+        pub inbox: bool = false,
         /// The configuration of new rooms.
         pub rooms: Defaults,
         /// The settings of file uploads (XEP-0363). `None`: uploads are disabled.
@@ -64,6 +68,8 @@ crate::with_defaults! {
         pub components: Vec<Component>,
         /// The programs that get events.
         pub receivers: Vec<crate::events::Receiver>,
+        /// The shared block lists that the cluster follows.
+        pub block_lists: Vec<crate::rules::block_lists::BlockList>,
         /// The limits of the logs to other sites.
         pub links: LinkLimits,
         /// Whether the limits for failed logins apply to every relayed client, whatever the visited site says.
@@ -106,6 +112,8 @@ pub struct Domain {
     pub registration: bool,
     /// The minimum length of a password that a user chooses, in characters.
     pub password_chars_min: usize,
+    /// Replaces [`Options::archive_days_max`] for its accounts and rooms.
+    pub archive_days_max: Option<u64>,
     /// Whether users can search for other users by their vCards (XEP-0055).
     pub search: bool,
     /// The users who may invite others to register an account (XEP-0401).
@@ -122,6 +130,8 @@ pub struct Domain {
     pub title: String,
     /// The resources that it may use.
     pub quota: Quota,
+    /// The services to which it sends push notifications without an app server.
+    pub push: Vec<Arc<crate::push::Provider>>,
     /// Whether it serves its users.
     pub state: DomainState,
     /// Whether this node reads its groups, in order to end its suspension.

@@ -1,11 +1,20 @@
-//! Reports about push notifications, for metrics and the health page.
+//! The types of push notifications that the node needs: reports for metrics, and the notifications that it sends itself.
 
+use std::sync::Arc;
+
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
+
+use crate::machine::Timestamp;
+use crate::ns;
+use crate::options::Options;
+use crate::stanza::{IqType, Stanza};
+use crate::xml::{Build, el};
 
 /// A change in the status of a notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushReport {
-    /// The domain of the app server.
+    /// The domain of the app server, or a [`Service`] with the domain that uses it.
     pub domain: Box<str>,
     /// The new status.
     pub outcome: PushOutcome,
@@ -40,12 +49,21 @@ pub enum PushFailure {
     Refused,
     /// The notification failed for a day and is not repeated any more.
     Abandoned,
+    /// A [`Service`] does not accept the settings or the device token. The registration stays.
+    Rejected,
 }
 
 impl PushFailure {
     /// All reasons.
-    pub const ALL: [Self; 6] =
-        [Self::NoRoute, Self::Unreachable, Self::Error, Self::Timeout, Self::Refused, Self::Abandoned];
+    pub const ALL: [Self; 7] = [
+        Self::NoRoute,
+        Self::Unreachable,
+        Self::Error,
+        Self::Timeout,
+        Self::Refused,
+        Self::Abandoned,
+        Self::Rejected,
+    ];
 
     /// The label in metrics.
     pub fn name(self) -> &'static str {
@@ -56,6 +74,146 @@ impl PushFailure {
             Self::Timeout => "timeout",
             Self::Refused => "refused",
             Self::Abandoned => "abandoned",
+            Self::Rejected => "rejected",
         }
+    }
+}
+
+/// A service to which the server sends notifications itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Service {
+    /// The Apple Push Notification service.
+    Apns,
+    /// Firebase Cloud Messaging.
+    Fcm,
+    /// The push service of a browser, or a server of UnifiedPush (RFC 8030).
+    #[default]
+    WebPush,
+}
+
+impl Service {
+    /// The name in settings and registrations.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Apns => "apns",
+            Self::Fcm => "fcm",
+            Self::WebPush => "webpush",
+        }
+    }
+}
+
+/// The checked settings of one domain for one service.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Provider {
+    /// The service.
+    pub service: Service,
+    /// Whether notifications include the sender and the text.
+    pub has_content: bool,
+    /// The private key that signs tokens, as DER.
+    pub key: Vec<u8>,
+    /// The name of that key at the service. For Web Push it is the public key in base64url (RFC 8292 §3.2).
+    pub key_id: String,
+    /// The sender that tokens name: Apple's team, Google's service account, or the contact URI of Web Push.
+    pub issuer: String,
+    /// APNs: the bundle ids of the apps. The first is the default.
+    pub topics: Vec<String>,
+    /// APNs: the URL that replaces Apple's, or empty. FCM: the URL that takes messages.
+    pub url: String,
+    /// FCM: the URL that issues access tokens.
+    pub token_url: String,
+    /// The certificate authorities that replace those of the system, as PEM.
+    pub ca: Option<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Provider {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Provider").field("service", &self.service).finish_non_exhaustive()
+    }
+}
+
+/// The settings of a hosted domain for a service, if it has any.
+pub fn provider(options: &Options, domain: &str, service: Service) -> Option<Arc<Provider>> {
+    options.domain(domain)?.push.iter().find(|provider| provider.service == service).cloned()
+}
+
+/// The address of an app at a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    /// The service.
+    pub service: Service,
+    /// The device token, or the endpoint of Web Push.
+    pub token: String,
+    /// APNs: the device token for calls.
+    pub voip_token: Option<String>,
+    /// APNs: the bundle id. `None`: the first one of the domain.
+    pub topic: Option<String>,
+    /// APNs: whether the tokens belong to the development environment.
+    pub is_sandbox: bool,
+    /// APNs: the last time that the app has registered the token.
+    pub registered: Option<Timestamp>,
+    /// Web Push: the public key and the authentication secret of the subscription, in base64url (RFC 8291 §2).
+    pub keys: Option<[String; 2]>,
+    /// Whether the app takes notifications that it does not show.
+    pub takes_background: bool,
+}
+
+/// The effect that a notification should have on the device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// The app wakes and shows nothing.
+    Background,
+    /// The user sees the notification.
+    Alert,
+    /// The phone rings. The service must not deliver the notification late.
+    Call,
+}
+
+/// One attempt to notify a device through its service.
+#[derive(Clone, Debug)]
+pub struct DirectPush {
+    /// The id of the stanza that reports the outcome.
+    pub id: String,
+    /// The user.
+    pub account: BareJid,
+    /// The receiver.
+    pub device: Device,
+    /// The effect on the device.
+    pub urgency: Urgency,
+    /// The JSON object for the app. `docs/push.md` lists its members.
+    pub data: serde_json::Value,
+}
+
+/// Why a [`DirectPush`] has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushError {
+    /// The kind of the failure.
+    pub reason: PushFailure,
+    /// The pause that the service has asked for (RFC 9110 §10.2.3).
+    pub retry_seconds: u32,
+    /// The last time that APNs has found the token invalid.
+    pub invalid_at: Option<Timestamp>,
+}
+
+impl From<PushFailure> for PushError {
+    fn from(reason: PushFailure) -> Self {
+        Self { reason, retry_seconds: 0, invalid_at: None }
+    }
+}
+
+impl PushError {
+    /// The error in a result of [`DirectPush::response`].
+    pub fn of(response: &Stanza) -> Option<Self> {
+        serde_json::from_str(&response.child("failure", ns::DIRECT_PUSH)?.text()).ok()
+    }
+}
+
+impl DirectPush {
+    /// The stanza that reports the outcome to the account. It comes from the account itself, so no block list drops it.
+    pub fn response(&self, outcome: Result<(), PushError>) -> Stanza {
+        let failure = outcome.err().map(|error| serde_json::json!(error).to_string());
+        let failure = failure.map(|json| el("failure", ns::DIRECT_PUSH).text_of(json));
+        let response = Stanza::iq(IqType::Result, &self.id, failure.as_ref());
+        response.with_from(self.account.clone()).with_to(self.account.clone())
     }
 }

@@ -9,6 +9,7 @@ use jid::BareJid;
 use muster_cluster::{hash64, simulation};
 use muster_proto::accounts::references::is_local;
 use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
+use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Facts, Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
@@ -67,6 +68,8 @@ fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool 
         Kind::Message(MessageType::Error) => {
             stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare(), &context.options))
         }
+        // A request of the API waits for the decision of the receiver.
+        Kind::Message(_) if M::IS_ACCOUNT && stanza.trace.is_awaited() => true,
         kind => matches!(kind, Kind::Message(MessageType::Chat | MessageType::Normal)),
     }
 }
@@ -97,8 +100,20 @@ fn answer(
             reply(to, context.clone().run_operation(address.clone(), account, operation))
         }
         Ask::Broadcast(what, to) => reply(to, context.broadcast_to_sites(what)),
+        Ask::ChangeList(event, to) => reply(to, crate::block_lists::share(context.clone(), event)),
         Ask::CountOnlineUsers(domain, to) => reply(to, context.online_users_of_sites(domain)),
         Ask::Gather(read, to) => reply(to, context.clone().gather(read)),
+        Ask::Push(push, to) => {
+            let context = context.clone();
+            actix_rt::spawn(async move {
+                let outcome = match context.clients.push_sender.get() {
+                    Some(send) => send(&push).await,
+                    None => Err(PushFailure::Unreachable.into()),
+                };
+                context.route(push.response(outcome), DeliveryContext::default());
+            });
+            reply(to, async {})
+        }
         Ask::DeriveKeys(password, to) => {
             let rounds = context.options.sasl_iterations;
             let derive = move || key_derivation::derive(&password, rounds);

@@ -8,6 +8,7 @@ use super::System;
 use crate::account_service::AccountService;
 use crate::accounts::AccountProviders;
 use crate::accounts::removal_hooks::{AdministratorRemoval, FileDeleter};
+use crate::context::PushSender;
 
 impl System {
     /// The providers of the accounts.
@@ -23,6 +24,11 @@ impl System {
     /// Sets who removes accounts from the administrators of the stored domains. Only the first call has an effect.
     pub fn remove_administrators_with(&self, requests: mpsc::Sender<AdministratorRemoval>) {
         self.context().removal_hooks.administrator_removals.get_or_init(|| requests);
+    }
+
+    /// Sets how accounts reach APNs, FCM and Web Push. Only the first call has an effect.
+    pub fn send_pushes_with(&self, sender: PushSender) {
+        self.context().clients.push_sender.get_or_init(|| sender);
     }
 
     /// Sets how the files of removed accounts are deleted. Only the first call has an effect.

@@ -223,13 +223,17 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
         ),
         PushFailure::Unreachable => (
             "the app server cannot be reached",
-            "Check DNS, outgoing connections to port 5269 and the certificate of your domain. Notifications are repeated for a day.",
+            "Check DNS, outgoing connections (port 5269, or 443 for your own app) and the certificate of your domain. Notifications are repeated for a day.",
         ),
         PushFailure::Error => ("the app server answers with errors", retried),
         PushFailure::Timeout => ("the app server does not answer", retried),
         PushFailure::Abandoned => {
             ("the app server has failed for a day", "Contact the operator of the app server.")
         }
+        PushFailure::Rejected => (
+            "the service rejects the settings or a device token",
+            "Check the table push of the domain; the log has the answer. Registrations stay, and notifications are repeated for a day.",
+        ),
         PushFailure::Refused => (
             "the app server refuses registrations",
             "A single refusal is normal after a user has removed the app. If there are many, contact the operator of the app server.",

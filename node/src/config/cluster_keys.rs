@@ -11,19 +11,19 @@ use muster_features::server::contact_addresses::PURPOSES;
 use serde_json::{Value, json};
 
 use super::sections::Sections;
-use super::{Component, DomainSettings, FILE_SUFFIX, Peer, RedisStream, Webhook, accounts, units};
+use super::{Component, DomainSettings, FILE_SUFFIX, Peer, RedisStream, Webhook, accounts, push, units};
 
 /// Settings by their flat keys.
 pub(crate) type Values = BTreeMap<String, Value>;
 
 /// The sections that have named entries.
-pub(super) const LISTS: [&str; 5] = ["domain", "component", "peer", "webhook", "redis_stream"];
+pub(super) const LISTS: [&str; 7] = ["domain", "component", "peer", "webhook", "redis_stream", "filter", "block_list"];
 
 /// Whether a key directly below a section belongs to the cluster.
 pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
     let is = |keys: &[&str]| keys.contains(&key);
     match section {
-        "calls" | "component" | "peer" | "redis_stream" | "rooms" | "webhook" => true,
+        "block_list" | "filter" | "calls" | "component" | "peer" | "redis_stream" | "rooms" | "webhook" => true,
         "admin" => is(&["admins", "viewers", "totp_required"]),
         "auth" => is(&["iterations", "token_days_max"]),
         "upload" => is(&["file_bytes_max", "account_bytes_max", "component_bytes_max"]),
@@ -71,6 +71,8 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
     sections["peer"] = json!(Peer::default());
     sections["webhook"] = json!(Webhook::default());
     sections["redis_stream"] = json!(RedisStream::default());
+    sections["filter"] = json!(super::Filter::default());
+    sections["block_list"] = json!(muster_proto::rules::block_lists::BlockList::default());
     sections["domain"] = json!(DomainSettings::default());
     sections["domain"]["contacts"] = PURPOSES.iter().map(|purpose| (*purpose, json!([]))).collect();
     sections["domain"]["accounts"] = json!({
@@ -78,6 +80,11 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
         "http": accounts::Http::default(),
         "jwt": accounts::Jwt::default(),
         "oidc": accounts::Oidc::default(),
+    });
+    sections["domain"]["push"] = json!({
+        "apns": push::Apns::default(),
+        "fcm": push::Fcm::default(),
+        "webpush": push::WebPush::default(),
     });
     sections.as_object().into_iter().flatten().for_each(|(name, table)| add(name, "", table, &mut all));
     all
@@ -121,10 +128,13 @@ pub(crate) fn is_within(key: &str, prefix: &str) -> bool {
     rest.is_empty() || rest.starts_with('.') && find(key).is_none_or(is_whole)
 }
 
-/// The beginning of the keys that are valid only together with this one: an entry, a source of accounts, or a small section.
+/// The beginning of the keys that are valid only together with this one: an entry, a source of accounts, a push service, or a small section.
 pub(crate) fn group(key: &str) -> &str {
     match find(key) {
-        Some((it, _)) if it.field.starts_with("accounts.") || ["calls", "upload"].contains(&&*it.section) => {
+        Some((it, _))
+            if ["accounts.", "push."].iter().any(|table| it.field.starts_with(table))
+                || ["calls", "upload"].contains(&&*it.section) =>
+        {
             key.rsplit_once('.').map_or(key, |(table, _)| table)
         }
         Some((it, _)) if it.is_in_list() && it.section != "domain" => &key[..key.len() - it.field.len() - 1],

@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use super::AccountSources;
 use super::error::ConfigErrors;
+use super::push::Push;
 use super::sections::Sections;
 use super::upload::Store;
 use super::urls::host_of;
@@ -44,6 +45,8 @@ muster_proto::with_defaults! {
         room_creators: RoomCreators = RoomCreators::Accounts,
         registration: bool = false,
         password_chars_min: usize = 8,
+        /// The age in days at which its archived messages are removed; 0: never. Default: `archive.days_max`.
+        archive_days_max: Option<u64>,
         search: bool = false,
         /// `nobody`, `admins` or `users`.
         #[schema(value_type = String)]
@@ -67,6 +70,9 @@ muster_proto::with_defaults! {
         /// The sources of accounts. A request has the content of each file, such as `password` in place of `password_file`.
         #[schema(value_type = Object)]
         pub(super) accounts: AccountSources,
+        /// The tables `apns`, `fcm` and `webpush`. A request has `key` and `ca` as text, in place of their files.
+        #[schema(value_type = Object)]
+        pub(super) push: Push,
     }
 }
 
@@ -108,6 +114,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
     for (index, domain) in sections.domain.iter().enumerate() {
         let path = format!("domain.{index}");
         domain.accounts.check(&format!("{path}.accounts"), errors);
+        let push = domain.push.check(&path, &|_| None, errors);
         let Some(domain) = check_one(domain, &path, sections.upload.store != Store::Off, errors) else {
             continue;
         };
@@ -117,7 +124,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
                 break;
             }
         }
-        domains.push(domain);
+        domains.push(options::Domain { push, ..domain });
     }
     domains
 }
@@ -170,6 +177,7 @@ pub(super) fn check_one(
         registration: domain.registration && !domain.anonymous_only,
         password_chars_min: domain.password_chars_min,
         search: domain.search,
+        archive_days_max: domain.archive_days_max,
         invitations: if domain.anonymous_only { Inviters::Nobody } else { domain.invitations },
         web_url: domain.web_url.clone(),
         web_hosts: domain.web_hosts().collect(),

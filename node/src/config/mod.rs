@@ -18,8 +18,10 @@ mod node_id;
 mod origin;
 mod peers;
 mod proxies;
+pub(crate) mod push;
 mod receivers;
 pub(crate) mod reference;
+mod rules;
 mod secret;
 mod sections;
 mod server_secret;
@@ -50,7 +52,9 @@ pub use error::{ConfigError, ConfigIssue};
 pub(crate) use key_file::KeyFile;
 pub(crate) use node_id::host_name;
 pub use peers::{Certificates, Component, Federation, Peer};
+pub(crate) use receivers::signing_key;
 pub use receivers::{RedisStream, Webhook, receivers};
+pub use rules::{Filter, OnFailure};
 pub(crate) use secret::trimmed;
 pub use secret::{SecretError, read_secret};
 pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
@@ -59,7 +63,7 @@ pub use service::Service;
 pub(crate) use settings::{HIDDEN, without_secrets};
 pub use settings::{Setting, Source};
 pub use sites::Sites;
-pub(crate) use stored_domain::{FILE_SUFFIX, source_has_file, sources_from_json};
+pub(crate) use stored_domain::{FILE_SUFFIX, push_from_json, source_has_file, sources_from_json};
 pub use upload::{Store, Upload};
 pub(crate) use urls::is_confidential;
 pub(crate) use written::WrittenSettings;
@@ -119,6 +123,8 @@ pub struct Config {
     pub webhooks: Vec<Webhook>,
     /// Streams of Redis that events are added to.
     pub redis_streams: Vec<RedisStream>,
+    /// The services that delivery rules can ask.
+    pub filters: Vec<Filter>,
 }
 
 impl Config {
@@ -210,8 +216,16 @@ impl Config {
                 archive_days_max: sections.archive.days_max,
                 archive_messages_max: sections.archive.messages_max,
                 archive_bytes_max: sections.archive.bytes_max,
+                inbox: sections.archive.inbox,
+                legal_hold: sections
+                    .archive
+                    .legal_hold
+                    .iter()
+                    .map(|it| receivers::normalised(it.as_str()))
+                    .collect(),
                 archive_search: sections.archive.search,
                 rooms: sections.rooms,
+                block_lists: sections.block_list,
                 upload: sections.upload.options().map(Into::into),
                 started: muster_actors::now(),
                 links: sections.sites.link_limits(),
@@ -241,6 +255,7 @@ impl Config {
             calls: sections.calls,
             webhooks: sections.webhook,
             redis_streams: sections.redis_stream,
+            filters: sections.filter,
         };
         (config, issues)
     }

@@ -44,6 +44,8 @@ pub(super) struct Sections {
     pub(super) admin: Admin,
     pub(super) webhook: Vec<Webhook>,
     pub(super) redis_stream: Vec<RedisStream>,
+    pub(super) filter: Vec<super::Filter>,
+    pub(super) block_list: Vec<muster_proto::rules::block_lists::BlockList>,
 }
 
 muster_proto::with_defaults! {
@@ -97,8 +99,12 @@ muster_proto::with_defaults! {
         pub messages_max: u64 = 0,
         /// The approximate maximum size of an archive, in bytes; 0: no limit. The oldest messages are removed.
         pub bytes_max: u64 = 0,
+        /// The accounts, rooms and domains whose data must not be removed.
+        pub legal_hold: Vec<jid::BareJid>,
         /// Whether users can search archives for words (XEP-0431).
         pub search: bool = false,
+        /// Whether accounts have a list of conversations (XEP-0430), and private rooms notify absent members.
+        pub inbox: bool = false,
         /// Whether messages are stored compressed.
         pub compressed: bool = true,
     }
@@ -340,6 +346,7 @@ impl Sections {
         let given = [&mut self.node.data, &mut self.upload.directory];
         let secrets = self.component.iter_mut().filter_map(|component| component.secret_file.as_mut());
         let keys = self.webhook.iter_mut().filter_map(|webhook| webhook.secret_file.as_mut());
+        let keys = keys.chain(self.filter.iter_mut().filter_map(|filter| filter.secret_file.as_mut()));
         let passwords = self.redis_stream.iter_mut().filter_map(|stream| stream.password_file.as_mut());
         let of_domains = self.domain.iter_mut().flat_map(|domain| [&mut domain.certificate, &mut domain.key]);
         let keys = keys.chain(passwords).chain(of_domains.flatten());
@@ -348,6 +355,7 @@ impl Sections {
             *path = directory.join(&*path);
         }
         self.domain.iter_mut().for_each(|domain| domain.accounts.resolve_paths(directory));
+        self.domain.iter_mut().flat_map(|it| it.push.files()).for_each(|path| *path = directory.join(&*path));
         resolve_store_paths(&mut self.storage, directory);
     }
 }

@@ -1,12 +1,15 @@
 //! The settings of a domain that is added at run time. They are those of a `[[domain]]`, as JSON.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use muster_proto::options;
+use muster_proto::push::Provider;
 use serde_json::{Map, Value, json};
 
 use super::domain::{self, Domain};
 use super::error::ConfigErrors;
+use super::push::Push;
 use super::urls::host_of;
 use super::{AccountSources, Config};
 
@@ -16,7 +19,7 @@ const PATH: &str = "domain";
 pub(crate) const FILE_SUFFIX: &str = "_file";
 
 impl Config {
-    /// The options of a stored domain. Its sources of accounts are not checked.
+    /// The options of a stored domain. Its sources of accounts and its push services are not checked.
     ///
     /// # Errors
     /// All errors of the settings, each with its fix.
@@ -96,6 +99,23 @@ pub(crate) fn sources_from_json(table: Value) -> Result<AccountSources, String> 
     let mut errors = ConfigErrors::new(Path::new(""));
     sources.check(&format!("{PATH}.accounts"), &mut errors);
     describe(errors).map(|()| sources)
+}
+
+/// Reads and checks the table `push`. `secret` gives the content of a key such as `apns.key`.
+///
+/// # Errors
+/// One error for each unusable service.
+pub(crate) fn push_from_json(
+    table: Value,
+    secret: &dyn Fn(&str) -> Option<Vec<u8>>,
+) -> Result<Vec<Arc<Provider>>, String> {
+    let mut push: Push = serde_json::from_value(table).map_err(|error| format!("push: {error}"))?;
+    if push.files().next().is_some() {
+        return Err("push: the nodes read no files; give the contents as key and ca".into());
+    }
+    let mut errors = ConfigErrors::new(Path::new(""));
+    let providers = push.check(PATH, secret, &mut errors);
+    describe(errors).map(|()| providers)
 }
 
 /// Whether the table of a source has a file for this key. For example, `ldap` has `password_file`.

@@ -126,7 +126,7 @@ fn only_http_and_upload_listeners_have_threads_and_a_connection_limit() {
 fn reference() -> (toml::Table, toml::Table) {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../muster.toml")).unwrap();
     let key = |line: &str| {
-        line.starts_with("[domain.accounts.")
+        line.starts_with("[domain.")
             || line.starts_with("[[") && line.ends_with("]]")
             || line
                 .split_once(" = ")
@@ -163,6 +163,7 @@ fn the_reference_shows_every_key_and_its_default() {
         ("listener", load::keys_of::<Listener>()),
         ("webhook", load::keys_of::<Webhook>()),
         ("redis_stream", load::keys_of::<RedisStream>()),
+        ("filter", load::keys_of::<Filter>()),
     ];
     for (name, keys) in lists {
         let entry = shown[name][0].as_table().unwrap();

@@ -32,7 +32,7 @@ const ACCOUNTS: [&str; 5] = [
     "viewer@capulet.lit",
 ];
 /// Each of these tokens has the scope of its name.
-const TOKENS: [&str; 6] = ["all", "read", "accounts", "rooms", "messages", "nodes"];
+const TOKENS: [&str; 7] = ["all", "read", "accounts", "rooms", "messages", "content", "nodes"];
 
 /// Accounts, and the roles that may change them. Here and below, `root` and `all` may do everything.
 const TARGETS: [(&str, &str); 6] = [
@@ -58,6 +58,8 @@ const CHANGES: [&str; 15] = [
     "DELETE /accounts/{jid}/sessions/{resource}",
     "PUT /accounts/{jid}/roster/{contact} {}",
     "DELETE /accounts/{jid}/roster/{contact}",
+    r#"POST /accounts/{jid}/push {"service":"fcm"}"#,
+    "DELETE /accounts/{jid}/push/{id}",
     r#"POST /invitations {"from":"{jid}","days":1}"#,
     r#"POST /traces {"jid":"{jid}","seconds":1}"#,
     "GET /invitations?owner={jid}",
@@ -97,6 +99,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /rooms", "", ALL_READERS),
     ("GET /cluster/waiting", "", ALL_READERS),
     ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
+    ("GET /accounts/{jid}/push", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/roster", "user2@capulet.lit", READERS),
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
@@ -112,6 +115,12 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("PATCH /groups/{domain}/{id} {}", "", "capulet appointed accounts"),
     ("DELETE /groups/{domain}/{id}", "", "capulet appointed accounts"),
     ("POST /groups/{domain}/{id}/members {}", "", "capulet appointed accounts"),
+    ("GET /rules", "", "viewer read"),
+    ("GET /rules?domain={jid}", "capulet.lit", READERS),
+    (r#"PUT /rules {"rules":[]}"#, "", "accounts"),
+    (r#"PUT /rules?domain={jid} {"rules":[]}"#, "capulet.lit", "capulet appointed accounts"),
+    ("GET /rules/counters?domain={jid}", "capulet.lit", READERS),
+    ("GET /rules/explain?from=a@mantua.lit&to={jid}", "user2@capulet.lit", READERS),
     ("GET /reports/{domain}", "", "capulet appointed accounts"),
     ("DELETE /reports/{domain}/{id}", "", "capulet appointed accounts"),
     ("GET /traces", "", "capulet appointed montague accounts"),
@@ -125,6 +134,22 @@ const OTHERS: &[(&str, &str, &str)] = &[
     (r#"PATCH /rooms/{jid}/configuration {"values":{}}"#, HALL, "capulet appointed rooms"),
     (BAN, HALL, "capulet appointed rooms"),
     (r#"POST /rooms/{jid}/roles {"nick":"a","role":"none"}"#, HALL, "capulet appointed rooms"),
+    (r#"PUT /rooms/{jid}/subject {"subject":""}"#, HALL, "capulet appointed rooms"),
+    ("GET /rooms/{jid}/archive", HALL, "content"),
+    ("DELETE /rooms/{jid}/archive/{id}", HALL, "capulet appointed rooms"),
+    ("GET /accounts/{jid}/archive", "user2@capulet.lit", "content"),
+    ("GET /accounts/{jid}/archive", "root2@capulet.lit", ""),
+    ("GET /accounts/{jid}/conversations", "user2@capulet.lit", "content"),
+    (
+        "POST /accounts/{jid}/conversations/{contact}/read {}",
+        "user2@capulet.lit",
+        "capulet appointed messages",
+    ),
+    ("GET /accounts/{jid}/export", "user2@capulet.lit", "content"),
+    ("DELETE /accounts/{jid}/archive/{id}", "user2@capulet.lit", "capulet appointed accounts"),
+    ("PUT /accounts/{jid}/profile {}", "user2@capulet.lit", "capulet appointed accounts"),
+    ("GET /accounts/{jid}/profile", "user2@capulet.lit", READERS),
+    ("GET /accounts/{jid}/presence", "user2@capulet.lit", READERS),
     (SEND_TO, HALL, "capulet appointed messages"),
     ("DELETE /rooms/{jid}/archive", HALL, "capulet appointed rooms"),
     ("DELETE /rooms/{jid}", HALL, "capulet appointed rooms"),
@@ -168,7 +193,7 @@ fn is_among(caller: &str, roles: &str) -> bool {
 }
 
 /// All requests with their roles.
-fn table(api: &Api) -> Vec<(String, &'static str)> {
+pub(super) fn table(api: &Api) -> Vec<(String, &'static str)> {
     let changes = CHANGES.iter().flat_map(|request| TARGETS.map(|(jid, roles)| (*request, jid, roles)));
     let named: Vec<_> = changes.chain(OTHERS.iter().copied()).collect();
     let mut rows: Vec<_> = named
@@ -354,6 +379,10 @@ fn the_audit_log_names_every_account() {
     }
     api.send(&vec![("authorization", api.token.clone())], &BAN.replace("{jid}", HALL));
     assert!(is_logged("affiliation outcast", &format!("{HALL} tybalt@mantua.lit")));
+    for path in ["/accounts/read@capulet.lit/archive", "/accounts/read@capulet.lit/export"] {
+        api.send(&vec![("authorization", api.token.clone())], &format!("GET {path}"));
+        assert!(is_logged("node token", path));
+    }
     let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
     let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(succeeds(

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{Effect, Machine, Step, Then};
 use crate::accounts::{AccountQuery, Operation, Outcome};
 use crate::lists::ListQuery;
+use crate::push::DirectPush;
+use crate::rules::block_lists::ListEvent;
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::site::reads::Gathered;
@@ -51,10 +53,14 @@ pub enum Ask {
     Operate(BareJid, Operation, ReplyTo<Outcome>),
     /// Broadcast a message to the nodes of all sites. The answer is the number of nodes that have not confirmed it in time.
     Broadcast(NodeBroadcast, ReplyTo<usize>),
+    /// Pass a notification of a shared block list to the nodes that store the list.
+    ChangeList(ListEvent, ReplyTo<()>),
     /// Count the accounts of a domain that are online, on all nodes.
     CountOnlineUsers(Box<str>, ReplyTo<OnlineUsers>),
     /// Read from the stores of several sites. Only a failure of the own store, or of the one site that has the data, is an error.
     Gather(Read, ReplyTo<Result<Gathered, StoreError>>),
+    /// Start to send a notification. The outcome arrives as a stanza, so a slow service does not keep the entity from moving.
+    Push(Box<DirectPush>, ReplyTo<()>),
 }
 
 /// The only source of an [`Answer`]. It makes the compiler check that an [`Ask`] gets a value of type `A`.

@@ -56,6 +56,8 @@ pub struct World {
     time_offset: u64,
     /// Stanzas for other domains, in order.
     pub outside: Vec<Stanza>,
+    /// Notifications for APNs, FCM and Web Push, in order.
+    pub pushes: Vec<crate::push::DirectPush>,
     /// Connections to other servers that were asked for, in order.
     pub connects: Vec<Connect>,
     /// The features of the server.
@@ -135,6 +137,7 @@ impl World {
             time_offset: 1_000_000_000_000,
             queue: QueueState::Normal,
             outside: vec![],
+            pushes: vec![],
             connects: vec![],
             features: Features::new(features),
             random: 0,

@@ -18,7 +18,12 @@ impl World {
                 self.broadcast(what);
                 to.answer(0)
             }
+            Ask::ChangeList(_, to) => to.answer(()),
             Ask::CountOnlineUsers(domain, to) => to.answer(self.online_users(&domain)),
+            Ask::Push(push, to) => {
+                self.pushes.push(*push);
+                to.answer(())
+            }
             Ask::Gather(read, to) => to.answer(self.store.read(read).map(Into::into)),
         }
     }

@@ -155,6 +155,8 @@ pub const EXTERNAL_SERVICES: &str = "urn:xmpp:extdisco:2";
 pub const PUSH: &str = "urn:xmpp:push:0";
 /// The form in a push notification (XEP-0357 §7).
 pub const PUSH_SUMMARY: &str = "urn:xmpp:push:summary";
+/// Internal: the requests of the API about push registrations, and the outcomes of notifications that a node has sent.
+pub const DIRECT_PUSH: &str = "urn:muster:push";
 /// Reports to administrators (XEP-0377).
 pub const REPORTING: &str = "urn:xmpp:reporting:1";
 /// The address in a report between servers (XEP-0377).
@@ -255,6 +257,12 @@ pub const CARBONS_RULES: &str = "urn:xmpp:carbons:rules:0";
 pub const PIE: &str = "urn:xmpp:pie:0";
 /// Forwarding (XEP-0297).
 pub const FORWARD: &str = "urn:xmpp:forward:0";
+/// Inbox (XEP-0430).
+pub const INBOX: &str = "urn:xmpp:inbox:1";
+/// Message Displayed Synchronization (XEP-0490): the node and its payload.
+pub const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
+/// Unread counts and notifications between local rooms, accounts and the API.
+pub const CONVERSATIONS: &str = "urn:muster:conversations";
 /// Chat markers (XEP-0333).
 pub const MARKERS: &str = "urn:xmpp:chat-markers:0";
 /// Processing hints (XEP-0334).

@@ -102,10 +102,16 @@ impl DomainAdmin<'_> {
         if state == DomainState::Removing && self.stored.record(name).is_some_and(|old| old.state == state) {
             return Ok(());
         }
+        let options = self.system.options();
+        if state == DomainState::Removing && options.domain(name).is_some_and(|it| options.holds_part_of(&it))
+        {
+            return Err(DomainError::Conflict(muster_proto::archive::HELD.into()));
+        }
         self.edit(name, |mut record| {
             if state == DomainState::Removing {
                 // A source must not create accounts again.
                 record.settings.remove("accounts");
+                record.settings.remove("push");
                 record.secrets.clear();
             }
             Ok(DomainRecord { state, ..record })

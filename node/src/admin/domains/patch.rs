@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::DomainError::{self, Conflict, Invalid};
-use crate::config::{FILE_SUFFIX, source_has_file, units};
+use crate::config::{FILE_SUFFIX, push, source_has_file, units};
 use crate::runtime::certificates::Certificate;
 use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
 
@@ -11,6 +11,8 @@ use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
 const SETTINGS_BYTES_MAX: usize = 16 * 1024;
 /// The addresses of rooms, nodes and files contain these names, so only a new domain can choose them.
 const FIXED: [&str; 4] = ["name", "conference", "pubsub", "upload"];
+/// The tables whose entries have secrets. The names of all their entries differ.
+const WITH_SECRETS: [&str; 2] = ["accounts", "push"];
 
 /// The record after a JSON merge patch (RFC 7396). Secrets and the certificate are encrypted, and leave the settings.
 pub(super) fn apply(
@@ -32,13 +34,17 @@ pub(super) fn apply(
         _ => return Err(Invalid("give certificate and key together, both as PEM text".into())),
     }
     patch.iter_mut().for_each(|(key, value)| units::resolve(key, value));
-    let has_new_sources = patch.contains_key("accounts");
-    if let Some(Value::Object(sources)) = patch.get_mut("accounts") {
-        take_secrets(stored, name, sources, &mut record)?;
+    let [has_new_sources, has_new_push] = WITH_SECRETS.map(|section| patch.contains_key(section));
+    for section in WITH_SECRETS {
+        if let Some(Value::Object(sources)) = patch.get_mut(section) {
+            take_secrets(stored, name, section, sources, &mut record)?;
+        }
     }
     merge(&mut record.settings, patch);
-    let sources = record.settings.get("accounts");
-    let is_used = |purpose: &str| sources.and_then(|all| all.get(purpose.split('.').next()?)).is_some();
+    let sources = WITH_SECRETS.map(|section| record.settings.get(section));
+    let is_used = |purpose: &str| {
+        sources.iter().flatten().find_map(|all| all.get(purpose.split('.').next()?)).is_some()
+    };
     record.secrets.retain(|purpose, _| is_used(purpose));
     if serde_json::to_string(&record.settings).is_ok_and(|json| json.len() > SETTINGS_BYTES_MAX) {
         return Err(Invalid(format!("the settings of a domain can have {SETTINGS_BYTES_MAX} bytes")));
@@ -48,13 +54,17 @@ pub(super) fn apply(
     if has_new_sources {
         stored.check_sources(name, &record).map_err(Invalid)?;
     }
+    if has_new_push {
+        stored.push_providers(name, &record).map_err(Invalid)?;
+    }
     Ok(record)
 }
 
-/// Moves the contents of files from the tables of the sources to the secrets of the record.
+/// Moves the contents of files from the tables of a section to the secrets of the record.
 fn take_secrets(
     stored: &StoredDomains,
     name: &str,
+    section: &str,
     sources: &mut Map<String, Value>,
     record: &mut DomainRecord,
 ) -> Result<(), DomainError> {
@@ -63,25 +73,30 @@ fn take_secrets(
             // An array would also be read as the settings of a source, with paths of files among them.
             match table.is_null() {
                 true => continue,
-                false => return Err(Invalid(format!("accounts.{source} must be an object"))),
+                false => return Err(Invalid(format!("{section}.{source} must be an object"))),
             }
         };
         for key in Vec::from_iter(table.keys().cloned()) {
             let purpose = format!("{source}.{key}");
             if let Some(content) = purpose.strip_suffix(FILE_SUFFIX) {
                 let why = format!(
-                    "accounts.{purpose}: the nodes read no files; give the content as accounts.{content}"
+                    "{section}.{purpose}: the nodes read no files; give the content as {section}.{content}"
                 );
                 return Err(Invalid(why));
             }
-            match source_has_file(source, &key).then(|| table.remove(&key)).flatten() {
+            let is_secret = if section == "push" {
+                push::SECRETS.contains(&&*key)
+            } else {
+                source_has_file(source, &key)
+            };
+            match is_secret.then(|| table.remove(&key)).flatten() {
                 None => {}
                 Some(Value::Null) => drop(record.secrets.remove(&purpose)),
                 Some(Value::String(secret)) => {
                     let sealed = stored.seal(name, &purpose, secret.as_bytes())?;
                     record.secrets.insert(purpose, sealed);
                 }
-                Some(_) => return Err(Invalid(format!("accounts.{purpose} must be text"))),
+                Some(_) => return Err(Invalid(format!("{section}.{purpose} must be text"))),
             }
         }
     }

@@ -109,6 +109,7 @@ async fn start_system(setup: muster_actors::Setup, shared: &Shared) -> Result<Sy
     });
     let system = start.await?;
     shared.settings.follow(system.clone());
+    crate::runtime::push::start(&system);
     Ok(system)
 }
 
@@ -148,10 +149,12 @@ async fn start_tasks(
     config: &Config,
     shared: &Shared,
 ) -> Result<directories::Thread, StartError> {
+    crate::runtime::filters::start(system, shared.settings.clone());
     // Only members are told of a change. After a failure, the next poll reads the changes.
     let _ = shared.stored_domains.refresh().await;
     if let Some(files) = &system.options().upload {
         system.delete_files_with(file_store::deleter(config, files));
+        file_store::expire(system.clone(), config, files);
     }
     logins::start(system, config);
     users::resume_operations(system.clone());

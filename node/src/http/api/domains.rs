@@ -88,7 +88,7 @@ pub(crate) struct DomainDetails {
     pub(crate) group_bytes: Usage,
     /// The certificate that this node presents.
     pub(crate) certificate: Option<DomainCertificate>,
-    /// The settings that were given, without secrets. `accounts` needs rights in the whole cluster.
+    /// The settings that were given, without secrets. `accounts` and `push` need rights in the whole cluster.
     #[schema(value_type = Object)]
     pub(crate) settings: Value,
     /// The names of the stored secrets, such as `ldap.password`.
@@ -189,6 +189,7 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     let sources = sources.or_else(|| settings.get("accounts").cloned()).unwrap_or_default();
     if !caller.may(Target::Cluster) {
         settings.remove("accounts");
+        settings.remove("push");
     }
     let mut admins = options.runtime_settings.for_domain(name).admins.clone();
     admins.extend(domain.admins.iter().map(ToString::to_string));
@@ -231,6 +232,13 @@ pub(super) async fn add(
     let mut settings = new.into_inner().0;
     let name = normal_name(settings.remove("name").unwrap_or_default().as_str().unwrap_or_default())?;
     record(&caller, &name, &settings);
+    // A token of a removed domain must not reach the next tenant with that name.
+    let tokens = shared.settings.status().tokens.clone();
+    let stale = tokens.iter().find(|(_, token)| token.domain.as_ref() == Some(&name));
+    if let Some((token, _)) = stale.filter(|_| shared.options().domain(&name).is_none()) {
+        let why = format!("a former domain {name} still has a token: run `muster token remove {token}`");
+        return Err(ApiError::new(StatusCode::CONFLICT, why));
+    }
     admin(&shared)?.add(&name, settings).await?;
     Ok(WithStatus(details(&caller, &shared, &name).await?))
 }

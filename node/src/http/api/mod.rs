@@ -11,6 +11,7 @@ pub(crate) mod certificates;
 mod checks;
 mod cluster;
 mod connections;
+mod conversations;
 mod credentials;
 mod diagnostics;
 pub(crate) mod directories;
@@ -26,9 +27,12 @@ mod network;
 mod openapi;
 mod placement;
 mod processes;
+mod profiles;
+mod push;
 mod room_admin;
 mod rooms;
 mod rosters;
+mod rules;
 mod sessions;
 mod settings;
 mod sites;
@@ -88,6 +92,8 @@ struct Operation {
     method: &'static str,
     path: &'static str,
     summary: &'static str,
+    /// `module::function`. Generated clients depend on both names, because they give the tag and the operation id.
+    handler: &'static str,
     /// The required permission. `None`: no authentication is required.
     permission: Option<(Scope, ScopeLevel)>,
     route: fn() -> Route,
@@ -122,6 +128,7 @@ macro_rules! operations {
             method: stringify!($method),
             path: $path,
             summary: $summary,
+            handler: stringify!($handler),
             permission: $permission,
             route: || web::$method().to($handler),
             describe: |description| description.handler($handler),
@@ -259,6 +266,18 @@ static OPERATIONS: &[Operation] = operations! {
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
     /// Removes the TOTP secret of an administrator, and ends its sessions of the dashboard. Its next login enrols again.
     delete "/accounts/{jid}/totp" by_path(Scope::Accounts) => totp::reset;
+    /// The profile of an account.
+    get "/accounts/{jid}/profile" by_path(Scope::Read) => profiles::show;
+    /// Replaces the names and the mail address in a profile, and optionally the avatar. Contacts are notified.
+    put "/accounts/{jid}/profile" by_path(Scope::Accounts) => profiles::set;
+    /// The presence of an account's clients.
+    get "/accounts/{jid}/presence" by_path(Scope::Read) => profiles::presence;
+    /// A page of the personal data of an account, without secrets.
+    get "/accounts/{jid}/export" by_path(Scope::Content) => archives::export;
+    /// Replaces one message in the archive of an account by a tombstone. 409: the account is under a legal hold.
+    delete "/accounts/{jid}/archive/{id}" by_path(Scope::Accounts) => archives::remove_from_account;
+    /// Reads or searches the archive of an account.
+    get "/accounts/{jid}/archive" by_path(Scope::Content) => archives::of_account;
     /// Removes all archived messages of an account.
     delete "/accounts/{jid}/archive" by_path(Scope::Accounts) => archives::erase_of_account;
     /// The recent logins and failures that named an account, from all nodes. Works while the store is unavailable.
@@ -273,6 +292,16 @@ static OPERATIONS: &[Operation] = operations! {
     put "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::set;
     /// Removes a contact and ends the subscriptions.
     delete "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::remove;
+    /// The conversations of an account with their last messages and unread counts. Needs `archive.inbox`.
+    get "/accounts/{jid}/conversations" by_path(Scope::Content) => conversations::list;
+    /// Marks the conversation with a user or a room as read, for all devices.
+    post "/accounts/{jid}/conversations/{contact}/read" by_path(Scope::Messages) => conversations::mark_read;
+    /// The devices of an account that get push notifications, and the public key for Web Push.
+    get "/accounts/{jid}/push" by_path(Scope::Read) => push::list;
+    /// Registers a device for APNs, FCM or Web Push. It also needs the scope `content` if notifications include the text.
+    post "/accounts/{jid}/push" by_path(Scope::Accounts) => push::add;
+    /// Ends a push registration.
+    delete "/accounts/{jid}/push/{id}" by_path(Scope::Accounts) => push::remove;
     /// The shared groups of an account.
     get "/accounts/{jid}/groups" by_path(Scope::Read) => groups::of_account;
     /// A page of the shared groups of a domain, sorted by id.
@@ -289,6 +318,14 @@ static OPERATIONS: &[Operation] = operations! {
     get "/groups/{domain}/{id}/members" by_handler(Scope::Read) => groups::members;
     /// Adds and removes members. 409: the group comes from the directory.
     post "/groups/{domain}/{id}/members" by_handler(Scope::Accounts) => groups::change_members;
+    /// The delivery rules of the cluster or of a domain.
+    get "/rules" by_handler(Scope::Read) => rules::list;
+    /// Replaces the delivery rules of the cluster or of a domain. Answers when the nodes apply them.
+    put "/rules" by_handler(Scope::Accounts) => rules::replace;
+    /// How often each rule of a list has matched at this site.
+    get "/rules/counters" by_handler(Scope::Read) => rules::counters;
+    /// The rules that decide on a stanza. No stanza is sent or counted.
+    get "/rules/explain" by_handler(Scope::Read) => rules::explain;
     /// Invitations that have not expired, the latest expiry first. Only the answer to their creation has their links.
     get "/invitations" by_handler(Scope::Accounts) => invitations::list;
     /// Creates an invitation to register an account.
@@ -313,6 +350,12 @@ static OPERATIONS: &[Operation] = operations! {
     post "/rooms/{jid}/affiliations" by_path(Scope::Rooms) => room_admin::set_affiliation;
     /// Sets the role of an occupant. `none` kicks the occupant.
     post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
+    /// Sets the subject of a room.
+    put "/rooms/{jid}/subject" by_path(Scope::Rooms) => messages::set_subject;
+    /// Retracts one message and its corrections for all occupants (XEP-0425). 409: the room is under a legal hold.
+    delete "/rooms/{jid}/archive/{id}" by_path(Scope::Rooms) => archives::remove_from_room;
+    /// Reads or searches the archive of a room.
+    get "/rooms/{jid}/archive" by_path(Scope::Content) => archives::of_room;
     /// Removes all archived messages of a room.
     delete "/rooms/{jid}/archive" by_path(Scope::Rooms) => archives::erase_of_room;
     /// A page of the audit log of all nodes, newest first.
@@ -340,14 +383,16 @@ fn system(shared: &Shared) -> Result<System, ApiError> {
     shared.system().ok_or_else(ApiError::starting)
 }
 
+/// The maximum size of a JSON request to a path below [`PATH`], in bytes.
+pub(super) fn body_bytes_max(path: &str) -> usize {
+    if path == "/rules" { muster_proto::rules::LIST_BYTES_MAX } else { JSON_BYTES_MAX }
+}
+
 /// The routes.
 pub(crate) fn routes(app: &mut ServiceConfig) {
-    let json =
-        JsonConfig::default().limit(JSON_BYTES_MAX).error_handler(|error, _| error::malformed(&error).into());
     let query = QueryConfig::default().error_handler(|error, _| error::malformed(&error).into());
     let path = PathConfig::default().error_handler(|error, _| error::malformed(&error).into());
     let mut scope = web::scope(PATH)
-        .app_data(json)
         .app_data(query)
         .app_data(path)
         .wrap(DefaultHeaders::new().add((CACHE_CONTROL, "no-store")));
@@ -360,10 +405,17 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
 }
 
 fn resource(operations: &'static [Operation]) -> Resource {
-    let mut resource = web::resource(operations[0].path);
+    let json = JsonConfig::default().error_handler(|error, _| error::malformed(&error).into());
+    let path = operations[0].path;
+    let mut resource = web::resource(path).app_data(json.limit(body_bytes_max(path)));
     for operation in operations {
         let checked = from_fn(move |request, next| access::check(operation, request, next));
         resource = resource.route((operation.route)().wrap(checked));
     }
-    resource
+    resource.default_service(web::to(|| async {
+        <ApiResult>::Err(ApiError::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "unknown method: see /api/v1/openapi.json",
+        ))
+    }))
 }

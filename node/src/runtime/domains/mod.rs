@@ -367,6 +367,7 @@ impl StoredDomains {
         {
             domain.state = inactive(record.state);
         }
+        domain.push = self.push_providers(name, &record).map_err(note).unwrap_or_default();
         domain.provider =
             self.store.get().map(|(_, providers)| providers.capabilities(name)).unwrap_or_default();
         // A key from ACME was made by a node. It stays in use, so that clients can show the reason of a suspension.

@@ -1,4 +1,4 @@
-//! The secrets of stored domains: passwords of their sources of accounts, and their certificates.
+//! The secrets of stored domains: passwords of their sources of accounts, keys of push services, and certificates.
 //!
 //! Sources read their secrets from files. So each node writes them to `domains/NAME/` in its data directory.
 
@@ -11,12 +11,13 @@ use base64::engine::general_purpose::STANDARD;
 use muster_actors::System;
 use muster_actors::storage::Storage;
 use muster_proto::accounts::AccountError;
+use muster_proto::push::Provider;
 use muster_proto::store::StoreError;
 use muster_sites::HasSite;
 use serde_json::Value;
 
 use super::{DomainRecord, StoredDomains};
-use crate::config::{AccountSources, Config, FILE_SUFFIX, sources_from_json};
+use crate::config::{AccountSources, Config, FILE_SUFFIX, push_from_json, sources_from_json};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::write_private;
 use crate::runtime::secrets::load_server_secret;
@@ -123,6 +124,16 @@ impl StoredDomains {
             settings.insert(format!("{key}{FILE_SUFFIX}"), file.to_string_lossy().into());
         }
         sources_from_json(table)
+    }
+
+    /// The checked push services of a record.
+    pub(crate) fn push_providers(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+    ) -> Result<Vec<Arc<Provider>>, String> {
+        let secret = |purpose: &str| self.unseal(name, purpose, record.secrets.get(purpose)?).ok();
+        record.settings.get("push").map_or(Ok(vec![]), |table| push_from_json(table.clone(), &secret))
     }
 
     /// Checks the sources of a record that is not stored yet. The caller is the only one that changes domains.

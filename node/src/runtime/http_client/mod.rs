@@ -18,6 +18,7 @@ use http1::request::Builder;
 use http1::{Method, Response, Uri};
 use muster_actors::json;
 use muster_proto::federation::Federation;
+use openssl::x509::X509;
 use tokio::sync::{Semaphore, oneshot};
 use ureq::config::{Config, ConfigBuilder};
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
@@ -26,7 +27,6 @@ use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use ureq::{Agent, AsSendBody, Body, SendBody};
 
-use super::tls::chain_of;
 use overhead::Counted;
 pub(crate) use signature::signed_post;
 
@@ -65,6 +65,11 @@ impl HttpClient {
     /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
     /// With an empty `url` it reaches only [other hosts](Self::with_other_hosts).
     pub(crate) fn new(url: &str, ca: Option<&Path>, limits: Limits) -> Self {
+        Self::trusting(url, ca.map(|file| std::fs::read(file).unwrap_or_default()).as_deref(), limits)
+    }
+
+    /// Like [`Self::new`], with the certificate authorities as PEM text.
+    pub(crate) fn trusting(url: &str, ca: Option<&[u8]>, limits: Limits) -> Self {
         Self::with_agent(
             url,
             tcp_agent(settings(tls(ca), limits).build(), DefaultResolver::default()),
@@ -204,9 +209,9 @@ fn settings(tls: TlsConfig, limits: Limits) -> ConfigBuilder<AgentScope> {
         .http_status_as_error(false)
 }
 
-fn tls(ca: Option<&Path>) -> TlsConfig {
-    let roots = ca.map_or(RootCerts::PlatformVerifier, |file| {
-        let encoded = chain_of(file).into_iter().flatten().filter_map(|root| root.to_der().ok());
+fn tls(ca: Option<&[u8]>) -> TlsConfig {
+    let roots = ca.map_or(RootCerts::PlatformVerifier, |pem| {
+        let encoded = X509::stack_from_pem(pem).into_iter().flatten().filter_map(|root| root.to_der().ok());
         RootCerts::new_with_certs(&Vec::from_iter(encoded.map(|der| Certificate::from_der(&der).to_owned())))
     });
     TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(roots).build()

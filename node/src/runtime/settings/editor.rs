@@ -288,8 +288,9 @@ fn check_destinations<'a>(
 ) -> Result<(), SettingsError> {
     let is = |key: &str, ends: &[&str]| ends.iter().any(|end| key.ends_with(end));
     for key in changed.filter(|key| is(key, &[".url", ".urls", ".issuer", ".ca"])) {
-        let mut secrets =
-            kept.clone().filter(|it| is(it, &[".password", ".client_secret", ".accounts.http.secret"]));
+        let mut secrets = kept.clone().filter(|it| {
+            is(it, &[".password", ".client_secret", ".accounts.http.secret", ".apns.key", ".fcm.key"])
+        });
         if let Some(secret) = secrets.find(|it| cluster_keys::group(it) == cluster_keys::group(key)) {
             return Err(Invalid(format!(
                 "{key}: another server would get {secret} (set both keys in one change)"

@@ -123,7 +123,7 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
 }
 
 /// The JSON that the app reads.
-fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Value> {
+pub(super) fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Value> {
     let (from, preview) = (alert.from.as_ref()?, alert.preview.as_ref()?);
     if let Some(Call { id, media, .. }) = alert.ringing_call(now) {
         return Some(json!({ "unread": unread, "sender": from, "type": "call", "sid": id, "media": media }));

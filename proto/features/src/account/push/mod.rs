@@ -1,9 +1,10 @@
-//! Push Notifications (XEP-0357): the server wakes a device through the server of its app.
+//! Push Notifications (XEP-0357): the server wakes a device through the server of its app, or directly.
 //!
 //! Each important stanza causes at most one notification for each device, and the decision starts when the stanza arrives at the
 //! account. A device without a session, without a connection or with an inactive client is notified at once. Any other device is
 //! notified unless it confirms the stanza in time. Programs get the event `push_needed` by the same rule.
 
+mod direct;
 mod encrypted;
 mod filters;
 mod outbox;
@@ -69,7 +70,7 @@ pub struct Alert {
     id: Option<String>,
     /// The number of stanzas that the user should see; 0 if the app only has to update its display.
     count: u32,
-    /// Present only if a registration has a key.
+    /// Present only if a registration needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     preview: Option<Preview>,
     /// The numbers of the registrations whose filters exclude the stanza.
@@ -99,7 +100,7 @@ impl Alert {
         let all = registrations::all(session);
         let muted: Vec<_> =
             all.iter().filter(|it| it.filters.mutes(stanza, &session.address)).map(|it| it.number).collect();
-        let is_shown = all.iter().any(|it| it.encryption.is_some() && !muted.contains(&it.number));
+        let is_shown = all.iter().any(|it| it.needs_preview() && !muted.contains(&it.number));
         let preview = is_shown.then(|| Preview::of(stanza, env.now));
         Some(Self { kind, from: stanza.from.clone(), author, id, count, preview, muted })
             .filter(|alert| !alert.is_blocked(session))
@@ -133,6 +134,15 @@ impl Feature for Push {
         hooks.iq_set(AddressKind::Account, ns::PUSH, "disable", |cx, iq| {
             registrations::disable(cx, iq).into()
         });
+        hooks.iq_get(AddressKind::Account, ns::DIRECT_PUSH, "list", |cx, iq| {
+            registrations::list(cx, iq).into()
+        });
+        hooks
+            .iq_set(AddressKind::Account, ns::DIRECT_PUSH, "add", |cx, iq| registrations::add(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::DIRECT_PUSH, "remove", |cx, iq| {
+            registrations::delete(cx, iq).into()
+        });
+        hooks.disco_form(direct::disco_form);
         hooks.filter(Filter::ToAccount, |cx, stanza| match stanza.kind {
             Kind::Iq(IqType::Result | IqType::Error) => outbox::on_response(cx, stanza),
             Kind::Message(_) => registrations::disabled_remotely(cx, stanza),
@@ -212,6 +222,19 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
     for number in registrations_of(cx.session, jid, number) {
         outbox::send(cx, number, &[&alert], Some(budget));
     }
+}
+
+/// Notifies a member of a room's message. `occupants` has the registrations of each device that gets the message itself.
+pub(super) fn notify_member(cx: &mut Cx<'_, '_>, message: &Stanza, occupants: &[Vec<u64>]) {
+    let Some(alert) = Alert::of(message, cx.session, cx.step).filter(|_| cx.session.exists) else { return };
+    if occupants.is_empty() {
+        emit_push_needed(cx, None, Reason::Offline, &alert);
+    }
+    // Any room owner can grant a membership, so the room can be a stranger.
+    let budget = Budget { sender: cx.session.relation(message.from.as_ref()), is_call: alert.is_call() };
+    let mut absent: Vec<_> = registrations::all(cx.session).iter().map(|it| it.number).collect();
+    absent.retain(|number| !occupants.iter().any(|numbers| numbers.contains(number)));
+    absent.into_iter().for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
 }
 
 /// Sends a sleeping device a notification without an alert, so that its app logs in.
@@ -314,7 +337,7 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
     }
 }
 
-fn registration_numbers(session: &Session, sid: u64) -> Vec<u64> {
+pub(super) fn registration_numbers(session: &Session, sid: u64) -> Vec<u64> {
     registrations::of_client(session, sid).map(|registration| registration.number).collect()
 }
 

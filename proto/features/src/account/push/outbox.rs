@@ -10,10 +10,10 @@ use jid::Jid;
 use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, State, Verdict};
-use muster_proto::machine::ClusterTime;
+use muster_proto::machine::{Ask, ClusterTime};
 use muster_proto::ns;
 use muster_proto::options::Options;
-use muster_proto::push::{PushFailure, PushOutcome, PushReport};
+use muster_proto::push::{DirectPush, PushError, PushFailure, PushOutcome, PushReport, Urgency};
 use muster_proto::session::Session;
 use muster_proto::session::strangers::Relation;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use super::encrypted::{PRIORITY, Preview, next_shown};
 use super::registrations::{self, Registration};
-use super::{Alert, DAY_MILLIS, blocking};
+use super::{Alert, DAY_MILLIS, blocking, direct};
+use crate::account::inbox;
 
 /// The prefix of the ids of notifications.
 const ID_PREFIX: &str = "push-";
@@ -35,6 +36,10 @@ const DELAY_MILLIS: u64 = 10_000;
 const ERROR_BACKOFF_MILLIS: (u64, u64) = (2_000, 300_000);
 /// The first and the longest wait for an answer, in milliseconds. It is long, because the device may have been woken.
 const RESPONSE_TIMEOUT_MILLIS: (u64, u64) = (120_000, 3_600_000);
+/// The same for a direct notification. The node answers sooner, unless it has died.
+const DIRECT_TIMEOUT_MILLIS: (u64, u64) = (20_000, 60_000);
+/// The longest pause that a service can ask for.
+const RETRY_SECONDS_MAX: u32 = 3_600;
 /// The senders that a notification remembers. With more, it is repeated whatever the user blocks.
 const SENDERS_MAX: usize = 16;
 /// The conditions by which an app server rejects a registration, unless the error has the type `wait`.
@@ -73,7 +78,7 @@ pub(super) struct Notification {
     /// The senders of all stanzas since the last accepted notification. Empty: they are unknown, or too many.
     #[serde(default)]
     senders: BTreeSet<Jid>,
-    /// The stanza that an encrypted notification shows.
+    /// The stanza that an encrypted or direct notification shows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     shown: Option<Alert>,
     /// The time of the newest of these stanzas.
@@ -131,6 +136,13 @@ pub(super) fn cancel(cx: &mut Cx<'_, '_>, registration: u64) {
     }
 }
 
+/// A registration has a new token. Its notification is sent again, and the answer for the old token is ignored.
+pub(super) fn resend(cx: &mut Cx<'_, '_>, registration: u64) {
+    if let Some(old) = find(cx.session, registration) {
+        put(cx, Notification { request: None, due: cx.step.now, ..old });
+    }
+}
+
 /// Removes the notifications of registrations that have ended.
 pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
     let numbers = all(cx.session).map(|notification| notification.registration);
@@ -160,12 +172,15 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], bu
     let waiting = old.filter(|old| old.request.is_none());
     let included = if messages == 0 { old } else { waiting };
     let messages = messages.saturating_add(included.map_or(0, |old| old.messages));
+    if messages == 0 && target.device.as_ref().is_some_and(|device| !device.takes_background) {
+        return;
+    }
     let mut shown = included.and_then(|old| old.shown.clone());
     if waiting.is_none() {
         // The app server has the call already.
         shown.iter_mut().for_each(Alert::stop_ringing);
     }
-    if target.encryption.is_some() {
+    if target.needs_preview() {
         shown = alerts.iter().fold(shown, |shown, new| next_shown(shown, new, now));
     }
     let delayed = ClusterTime(now.0 + DELAY_MILLIS);
@@ -241,17 +256,38 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     if cx.step.options.unavailability(cx.session.address.domain().as_str()).is_some() {
         return cancel(cx, target.number);
     }
+    let request = cx.step.random;
+    let id = format!("{ID_PREFIX}{:x}-{request:x}", target.number);
+    let timeout = if target.device.is_some() { DIRECT_TIMEOUT_MILLIS } else { RESPONSE_TIMEOUT_MILLIS };
+    let due = backoff(cx.step.now, timeout, notification.retries);
+    put(cx, Notification { request: Some(request), due, ..notification.clone() });
+    report(cx, target, PushOutcome::Sent);
+    if let Some(device) = target.device.as_deref() {
+        let shown = notification.shown.as_ref().filter(|alert| !alert.is_blocked(cx.session));
+        let push = direct::build(cx, id, device.clone(), shown, notification.messages);
+        return send_directly(cx, target.number, push);
+    }
     let item = el("item", ns::PUBSUB).child(payload(cx, target, &notification));
     let publish = el("publish", ns::PUBSUB).with_some("node", target.node.as_ref()).child(item);
     let options = target.options.as_ref().and_then(|options| xml::parse(options.as_bytes()));
     let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));
     let pubsub = el("pubsub", ns::PUBSUB).child(publish).children_of(options);
-    let request = cx.step.random;
-    let iq = Stanza::iq(IqType::Set, &format!("{ID_PREFIX}{:x}-{request:x}", target.number), Some(&pubsub));
+    let iq = Stanza::iq(IqType::Set, &id, Some(&pubsub));
     cx.step.route(iq.with_from(cx.session.address.clone()).with_to(target.service.clone()));
-    let due = backoff(cx.step.now, RESPONSE_TIMEOUT_MILLIS, notification.retries);
-    put(cx, Notification { request: Some(request), due, ..notification });
-    report(cx, target, PushOutcome::Sent);
+}
+
+/// Gives a notification to the node, with the number of all unread messages. A call does not wait for that number.
+fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, mut push: DirectPush) {
+    let is_call = push.urgency == Urgency::Call;
+    let send = move |cx: &mut Cx<'_, '_>, unread: Option<u32>| {
+        if let Some(unread) = unread {
+            push.data["unread"] = unread.into();
+        }
+        if find(cx.session, registration).is_some() {
+            cx.step.ask(|to| Ask::Push(Box::new(push), to), |_, (), _| {});
+        }
+    };
+    if is_call { send(cx, None) } else { inbox::unread_total(cx, send) }
 }
 
 fn backoff(now: ClusterTime, (first, longest): (u64, u64), retries: u32) -> ClusterTime {
@@ -265,21 +301,36 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     let Some((number, request)) = id.and_then(|(number, request)| hex(number).zip(hex(request))) else {
         return Verdict::Pass;
     };
-    let target =
-        registrations::find(cx.session, number).filter(|it| answer.from.as_ref() == Some(&it.service));
+    let target = registrations::find(cx.session, number).filter(|it| {
+        let sender = if it.device.is_some() { cx.session.address.as_str() } else { it.service.as_str() };
+        answer.from.as_ref().is_some_and(|from| from.as_str() == sender)
+    });
     let Some(target) = target.cloned() else { return Verdict::Pass };
-    let outcome = match answer.kind {
-        Kind::Iq(IqType::Result) => PushOutcome::Accepted,
-        _ => PushOutcome::Failed(failure(answer, &target, cx.step.options)),
+    let error = match answer.kind {
+        Kind::Iq(IqType::Result) => target.device.as_ref().and_then(|_| PushError::of(answer)),
+        _ => Some(failure(answer, &target, cx.step.options).into()),
+    };
+    let registered = target.device.as_ref().and_then(|device| device.registered);
+    let outcome = match error {
+        None => PushOutcome::Accepted,
+        // The app has registered again since then.
+        Some(PushError { invalid_at: Some(at), .. }) if Some(at) < registered => {
+            PushOutcome::Failed(PushFailure::Error)
+        }
+        Some(error) => PushOutcome::Failed(error.reason),
     };
     report(cx, &target, outcome);
     let newest = find(cx.session, number).filter(|notification| notification.request == Some(request));
     match (outcome, newest) {
+        // The answer to an earlier request can concern a token that the app has replaced.
+        (_, None) if target.device.is_some() => {}
         (PushOutcome::Failed(PushFailure::Refused), _) => registrations::remove(cx, vec![number]),
         (_, None) => {}
         (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
         (_, Some(notification)) => {
             let due = backoff(cx.step.now, ERROR_BACKOFF_MILLIS, notification.retries);
+            let seconds = error.map_or(0, |error| error.retry_seconds.min(RETRY_SECONDS_MAX));
+            let due = due.max(ClusterTime(cx.step.now.0 + u64::from(seconds) * 1_000));
             put(cx, Notification { request: None, due, ..notification });
         }
     }
@@ -305,5 +356,7 @@ fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFai
 }
 
 fn report(cx: &mut Cx<'_, '_>, target: &Registration, outcome: PushOutcome) {
-    cx.step.out.pushes.push(PushReport { domain: target.service.domain().as_str().into(), outcome });
+    let domain = target.service.domain().as_str();
+    let service = target.device.as_ref().map(|device| format!("{} for {domain}", device.service.name()));
+    cx.step.out.pushes.push(PushReport { domain: service.as_deref().unwrap_or(domain).into(), outcome });
 }

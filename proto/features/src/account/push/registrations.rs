@@ -6,14 +6,16 @@ use muster_proto::accounts::Revocation;
 use muster_proto::hooks::{Cx, IqAnswer, State, Verdict};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
+use muster_proto::push::Device;
 use muster_proto::sasl::tokens::device_of;
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Facts, Stanza, StanzaError};
+use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-use super::DAY_MILLIS;
 use super::encrypted::{Encryption, PRIORITY};
 use super::filters::Filters;
+use super::{DAY_MILLIS, direct};
 use crate::is_own;
 
 /// The number of registrations of one account.
@@ -35,6 +37,9 @@ pub(super) struct Registration {
     pub(super) node: Option<String>,
     /// The form that each notification carries, as XML.
     pub(super) options: Option<String>,
+    /// Set if the node sends the notifications itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) device: Option<Box<Device>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) encryption: Option<Encryption>,
     #[serde(default, skip_serializing_if = "Filters::is_empty")]
@@ -57,7 +62,7 @@ pub(super) struct Registrations(Vec<Registration>);
 /// A change of the registrations.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Change {
-    /// Adds a registration, or replaces the one with its number.
+    /// Adds a registration, or replaces those with its number or its device token.
     Enable(Registration),
     /// Removes the registration of this service and node. Without a node, removes all of the service.
     Disable(Jid, Option<String>),
@@ -72,7 +77,8 @@ impl State for Registrations {
     fn apply(&mut self, change: Change) {
         match change {
             Change::Enable(new) => {
-                self.0.retain(|known| known.number != new.number);
+                self.0
+                    .retain(|known| known.number != new.number && !known.has_token_of(new.device.as_deref()));
                 self.0.push(new);
             }
             Change::Disable(service, node) => {
@@ -92,6 +98,18 @@ impl Registration {
     /// Whether a client with this address is the device.
     pub(super) fn is_of(&self, client: &FullJid) -> bool {
         self.resource.as_deref().is_some_and(|name| device_of(name) == device_of(client.resource().as_str()))
+    }
+
+    /// Whether its notifications depend on the content of a stanza.
+    pub(super) fn needs_preview(&self) -> bool {
+        self.encryption.is_some() || self.device.is_some()
+    }
+
+    fn has_token_of(&self, other: Option<&Device>) -> bool {
+        self.device
+            .as_ref()
+            .zip(other)
+            .is_some_and(|(own, other)| (own.service, &own.token) == (other.service, &other.token))
     }
 
     fn is_outdated(&self, now: Timestamp) -> bool {
@@ -117,6 +135,18 @@ pub(super) fn of_client(session: &Session, sid: u64) -> impl Iterator<Item = &Re
 /// §5.
 pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let (enable, service) = parse_request(cx, iq, "enable")?;
+    let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
+    let new = parse(cx, &enable, service, resource)?;
+    insert(cx, iq, new, None)
+}
+
+/// The registration that a request describes. It has the number of the one that it replaces.
+fn parse(
+    cx: &Cx<'_, '_>,
+    enable: &Element,
+    service: Jid,
+    resource: Option<String>,
+) -> Result<Registration, StanzaError> {
     let node = enable.attr("node").map(ToOwned::to_owned);
     let options = enable.get_child("x", ns::DATA).map(String::from);
     if cx.session.is_own(&service)
@@ -125,23 +155,102 @@ pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
     {
         return Err(Condition::NotAcceptable.text("This server cannot send notifications there."));
     }
-    let known = all(cx.session).iter().find(|known| known.service == service && known.node == node);
+    let is_direct = service.as_str() == cx.session.address.domain().as_str();
+    let device = is_direct.then(|| direct::parse(cx, enable).map(Box::new)).transpose()?;
+    let options = options.filter(|_| !is_direct);
+    // A direct registration needs no node. Without one, a new token replaces that of the same resource and service.
+    let is_same = |known: &&Registration| {
+        known.service == service
+            && known.node == node
+            && device.as_ref().zip(known.device.as_ref()).is_none_or(|(new, old)| {
+                node.is_some()
+                    || new.service == old.service && resource.is_some() && resource == known.resource
+            })
+    };
+    let known = all(cx.session).iter().find(|known| is_same(known) || known.has_token_of(device.as_deref()));
     let number = known.map_or(cx.step.random, |known| known.number);
     let seen =
         known.filter(|known| !known.is_outdated(cx.step.date)).map_or(cx.step.date, |known| known.seen);
-    let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
-    let (encryption, filters) = (Encryption::parse(&enable)?, Filters::parse(&enable)?);
+    let (encryption, filters) = (Encryption::parse(enable)?, Filters::parse(enable)?);
     let wants_priority = encryption.is_some() || enable.has_child("priority", PRIORITY);
-    let new =
-        Registration { number, service, node, options, encryption, filters, wants_priority, resource, seen };
-    match known {
+    Ok(Registration {
+        number,
+        service,
+        node,
+        options,
+        device,
+        encryption,
+        filters,
+        wants_priority,
+        resource,
+        seen,
+    })
+}
+
+/// Stores a registration, and answers the request with `result`.
+fn insert(
+    cx: &mut Cx<'_, '_>,
+    iq: &Stanza,
+    new: Registration,
+    result: Option<Element>,
+) -> Result<IqAnswer, StanzaError> {
+    match find(cx.session, new.number) {
         // Most clients repeat the request at each login.
-        Some(known) if *known == new => return Ok(IqAnswer::Result(None)),
+        Some(known) if *known == new => return Ok(IqAnswer::Result(result)),
+        Some(known) if new.device.is_some() && !known.has_token_of(new.device.as_deref()) => {
+            super::outbox::resend(cx, new.number)
+        }
         Some(_) => {}
         None => evict_unused(cx)?,
     }
-    save(cx, iq, &Change::Enable(new));
+    save(cx, iq, &Change::Enable(new), result);
     Ok(IqAnswer::Deferred)
+}
+
+/// For the API: all registrations.
+pub(super) fn list(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    api_request(cx, iq, "list").map(|_| IqAnswer::Result(Some(describe(all(cx.session)))))
+}
+
+/// For the API: adds a direct registration.
+pub(super) fn add(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    let request = api_request(cx, iq, "add")?;
+    let new = parse(
+        cx,
+        &request,
+        cx.session.address.to_domain().into(),
+        request.attr("resource").map(str::to_owned),
+    )?;
+    let result = describe(std::slice::from_ref(&new));
+    insert(cx, iq, new, Some(result))
+}
+
+/// For the API: removes a registration of any kind.
+pub(super) fn delete(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    let number = api_request(cx, iq, "remove")?.attr("id").and_then(|id| u64::from_str_radix(id, 16).ok());
+    let number = number.filter(|number| find(cx.session, *number).is_some());
+    let number = number.ok_or_else(|| Condition::ItemNotFound.text("No registration has this id."))?;
+    save(cx, iq, &Change::Revoke(vec![number]), None);
+    Ok(IqAnswer::Deferred)
+}
+
+fn api_request(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
+    let is_from_server = iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from));
+    Ok(iq
+        .child(name, ns::DIRECT_PUSH)
+        .filter(|_| is_from_server && cx.session.exists)
+        .ok_or(Condition::ServiceUnavailable)?)
+}
+
+/// Lists registrations without their tokens and keys.
+fn describe(registrations: &[Registration]) -> Element {
+    el("list", ns::DIRECT_PUSH).children_of(registrations.iter().map(|it| {
+        el("item", ns::DIRECT_PUSH)
+            .with("id", format!("{:x}", it.number))
+            .with("service", it.device.as_ref().map_or(it.service.as_str(), |device| device.service.name()))
+            .with_some("resource", it.resource.as_deref())
+            .with("seen", it.seen.0.to_string())
+    }))
 }
 
 /// Removes the registration that was unused for the longest time, if the list is full. A device in use keeps its registration.
@@ -163,7 +272,7 @@ fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
 /// §6.
 pub(super) fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let (disable, service) = parse_request(cx, iq, "disable")?;
-    save(cx, iq, &Change::Disable(service, disable.attr("node").map(ToOwned::to_owned)));
+    save(cx, iq, &Change::Disable(service, disable.attr("node").map(ToOwned::to_owned)), None);
     Ok(IqAnswer::Deferred)
 }
 
@@ -226,11 +335,11 @@ fn parse_request(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<(Element, J
     Ok((request, service))
 }
 
-fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, change: &Change) {
+fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, change: &Change, result: Option<Element>) {
     let iq = iq.clone();
     cx.save::<Registrations>(change, move |session, saved, step| {
         match saved {
-            Ok(()) => step.route(iq.result(None)),
+            Ok(()) => step.route(iq.result(result.as_ref())),
             Err(error) => step.refuse(&iq, error),
         }
         on_change(&mut Cx::of_account(session, step));

@@ -2,6 +2,7 @@
 
 mod app_server;
 mod devices;
+mod direct;
 mod encrypted;
 mod rule;
 

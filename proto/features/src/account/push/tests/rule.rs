@@ -185,7 +185,7 @@ fn a_program_is_told_although_the_user_has_no_registration() {
         let mut features = crate::all();
         features.push(Box::new(Events));
         let mut options = crate::testing::options();
-        options.receivers = vec![Receiver { name: "app".into(), kinds, addresses }];
+        options.receivers = vec![Receiver { name: "app".into(), kinds, addresses, journal_max: None }];
         let mut verona = Verona::with(World::with_features(options, features), true);
         before(&mut verona);
         verona.sends(CHAT);

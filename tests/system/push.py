@@ -1,0 +1,189 @@
+"""Three nodes send push notifications to stand-ins and to web-push-testing, through outages, wrong keys and the death of a node.
+
+Usage: push.py MUSTER NODE_MODULES
+"""
+import json
+import os
+import signal
+import sys
+import urllib.request
+from pathlib import Path
+from types import SimpleNamespace
+
+from kit import HTTP, PASSWORD, Client, free_port, listens, run, spawn, test_directory, until
+from push_services import Apns, Fcm, WebPush, point
+
+MUSTER, MODULES = map(os.path.abspath, sys.argv[1:3])
+PORT, USER, ROOM = 26_222, 'rosaline@localhost', 'feast@conference.localhost'
+DEVICES = f'/accounts/{USER}/push'
+services, entry = [], SimpleNamespace(number=0, domain='localhost')
+
+
+def call(method, url, body=None, **headers):
+    request = urllib.request.Request(url, body and json.dumps(body).encode(), {'Content-Type': 'application/json', **headers}, method=method)
+    try:
+        return json.load(HTTP.open(request))
+    except urllib.error.HTTPError as error:
+        raise RuntimeError(f'{url}: {error.read()}') from None
+
+
+def api(method, path, body=None):
+    token = next(Path(f'up/node-{entry.number}').rglob('admin-token')).read_text().strip()
+    return call(method, f'http://127.0.0.1:{PORT + 58 + 10 * entry.number}/api/v1{path}', body, Authorization=f'Bearer {token}')
+
+
+def change(settings):
+    assert not api('PATCH', '/settings', {'changes': settings})['failed']
+
+
+def configure(has_right_keys=True, ca='service.pem', content=True):
+    common = {'ca': Path(ca).read_text(), 'content': content}
+    change({f'domain.localhost.push.{it.name}': it.settings(it.key if has_right_keys else it.new_key()) | common for it in services})
+
+
+def receive(**wanted):
+    """Waits until each service has accepted a notification with these members."""
+    def fits(data):
+        return all(str(data.get(name)) == str(value) for name, value in wanted.items())
+    for it in services:
+        until(f'{it.name} gets {wanted}', lambda: any(map(fits, it.received)))
+
+
+def fail(client, text, fault=None):
+    """Sends a message whose first notification fails at each service."""
+    for it in services:
+        it.fault, it.statuses = fault, []
+    client.chat('rosaline', text, 'localhost')
+    until(text, lambda: all((fault[0] if fault else 403) in it.statuses for it in services))
+    for it in services:
+        it.fault = None
+
+
+def has_warnings(text):
+    return json.dumps(api('GET', '/cluster/health')['warnings']).count(text) == len(services)
+
+
+def registrations():
+    return len(api('GET', DEVICES)['registrations'])
+
+
+def kinds_of_notifications(client):
+    client.chat('rosaline', 'secret', 'localhost')
+    receive(type='chat', unread=1)
+    assert not any(word in str(it.received) for it in services for word in ('secret', 'paris'))
+    configure()
+    client.chat('rosaline', 'Grüße', 'localhost')
+    receive(message='Grüße', sender='paris@localhost', unread=2)
+    api('POST', '/rooms', {'jid': ROOM, 'owner': 'paris@localhost', 'members_only': True})
+    api('POST', f'/rooms/{ROOM}/affiliations', {'jid': USER, 'affiliation': 'member'})
+    client.exchange(f"<presence to='{ROOM}/Paris'><x xmlns='http://jabber.org/protocol/muc'/></presence>", '<subject')
+    client.send(f"<message type='groupchat' to='{ROOM}'><body>never joined</body></message>")
+    receive(type='groupchat', message='never joined', nickname='Paris', unread=3)
+    step = f"<message type='chat' to='{USER}'><%s xmlns='urn:xmpp:jingle-message:0' id='c'/><store xmlns='urn:xmpp:hints'/></message>"
+    client.send(step % 'propose')
+    receive(type='call', sid='c')
+    # An update repeats an alert whose acceptance the account does not know yet.
+    until('an update', lambda: client.send(step % 'retract') or all("'update'" in str(it.received) for it in services), interval=1)
+
+
+def many_devices_share_connections_and_tokens(client):
+    apns, fcm, _ = services
+    names, before = [f'guest{number}' for number in range(30)], [len(it) for it in (apns.sockets, apns.tokens, fcm.tokens)]
+    for name in names:
+        api('POST', '/accounts', {'jid': f'{name}@localhost', 'password': PASSWORD})
+        for it in services:
+            api('POST', f'/accounts/{name}@localhost/push', {'service': it.name, **it.device()})
+    for name in names:
+        client.chat(name, name, 'localhost')
+    for name in names:
+        receive(account=f'{name}@localhost', message=name)
+    assert all(len(it) <= count + 2 for it, count in zip((apns.sockets, apns.tokens, fcm.tokens), before))
+
+
+def web_push_testing(client):
+    port = free_port()
+    spawn('web-push-testing', 'node', f'{MODULES}/web-push-testing/src/bin/server.js', port)
+    until('web-push-testing runs', lambda: listens(port))
+    url, key = f'http://localhost:{port}', api('GET', DEVICES)['vapid_public_key']
+    assert key == point(services[2].key) and key in client.ask('get', 'localhost', "<query xmlns='http://jabber.org/protocol/disco#info'/>")
+    made = call('POST', f'{url}/subscribe', {'userVisibleOnly': 'true', 'applicationServerKey': key})['data']
+    fields = {'service': 'webpush', 'endpoint': made['endpoint'], **made['keys']}
+    form = ''.join(f"<field var='{name}'><value>{value}</value></field>" for name, value in fields.items())
+    browser = Client(entry, 'rosaline')
+    browser.ask('set', USER, f"<enable xmlns='urn:xmpp:push:0' jid='localhost'><x xmlns='jabber:x:data' type='submit'>{form}</x></enable>")
+    browser.leave()
+    client.chat('rosaline', 'for the browser', 'localhost')
+    until('it decrypts', lambda: 'for the browser' in str(call('POST', f'{url}/get-notifications', {'clientHash': made['clientHash']})))
+    HTTP.open(f'{url}/expire-subscription/{made["clientHash"]}', b'')
+    client.chat('rosaline', 'expired', 'localhost')
+    until('the registration ends', lambda: registrations() == 3)
+    receive(message='expired')
+
+
+def outages(client):
+    for fault in (503, {}), (429, {}), (400, {'reason': 'DeviceTokenNotForTopic', 'error': {'status': 'INVALID_ARGUMENT'}}), (0, {}):
+        fail(client, f'status {fault[0]}', fault)
+        receive(message=f'status {fault[0]}')
+    for it in services:
+        it.disconnect()
+        it.tokens.clear()
+    client.chat('rosaline', 'restarted', 'localhost')
+    receive(message='restarted')
+
+
+def wrong_settings(client):
+    configure(has_right_keys=False)
+    fail(client, 'wrong key')
+    until('the health page warns', lambda: has_warnings('rejects the settings'))
+    configure(ca='other.pem')
+    until('the certificates are refused', lambda: has_warnings('cannot be reached'))
+    change({'federation.private_networks': None})
+    configure()
+    until('only Web Push fails', lambda: all('wrong key' in str(it.received) for it in services[:2]))
+    until('the private address is refused', lambda: any('not public' in log.read_text() for log in Path('up').rglob('*log')), interval=1)
+    assert 'wrong key' not in str(services[2].received)
+    change({'federation.private_networks': ['127.0.0.0/8']})
+    receive(message='wrong key')
+
+
+def killed_owner(client):
+    fail(client, 'killed', (0, {}))
+    os.kill(int(Path(f'up/node-{(entry.number - 1) % 3}/pid').read_text().split()[0]), signal.SIGKILL)
+    receive(message='killed')
+
+
+def removed_apps(client):
+    assert registrations() == 3
+    for it in services:
+        it.fault = it.gone
+    client.chat('rosaline', 'gone', 'localhost')
+    until('all registrations end', lambda: registrations() == 0)
+
+
+def main():
+    for name in 'service', 'other':
+        run(*f'openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -addext subjectAltName=DNS:localhost -keyout {name}.key -out {name}.pem'.split())
+    services.extend([Apns(), Fcm(), WebPush()])
+    run(MUSTER, 'up', '--nodes', 3, '--dir', 'up', '--port', PORT, '--plaintext', '--detach')
+    entry.number = (int(api('GET', f'/ring?jid={USER}')['owner'][-1]) + 1) % 3
+    entry.client_port = PORT + 10 * entry.number
+    change({'federation.private_networks': ['127.0.0.0/8'], 'archive.inbox': True, 'auth.iterations': 4096})
+    configure(content=False)
+    for jid in USER, 'paris@localhost':
+        api('POST', '/accounts', {'jid': jid, 'password': PASSWORD})
+    for it in services:
+        api('POST', DEVICES, {'service': it.name, **it.device()})
+    client = Client(entry, 'paris')
+    for case in kinds_of_notifications, many_devices_share_connections_and_tokens, web_push_testing, wrong_settings, outages, killed_owner, removed_apps:
+        print(case.__name__, flush=True)
+        case(client)
+
+
+with test_directory():
+    try:
+        main()
+    except BaseException:
+        print(*[(it.name, it.statuses[-5:], it.received[-3:]) for it in services], run('grep', '-rIh', 'push notif', 'up', check=False), sep='\n')
+        raise
+    finally:
+        run(MUSTER, 'down', '--dir', 'up', check=False)
