@@ -166,7 +166,7 @@ def main():
     services.extend([Apns(), Fcm(), WebPush()])
     run(MUSTER, 'up', '--nodes', 3, '--dir', 'up', '--port', PORT, '--plaintext', '--detach')
     entry.number = (int(api('GET', f'/ring?jid={USER}')['owner'][-1]) + 1) % 3
-    entry.client_port = PORT + 10 * entry.number
+    entry.client_port = PORT - 1 + 10 * entry.number
     change({'federation.private_networks': ['127.0.0.0/8'], 'archive.inbox': True, 'auth.iterations': 4096})
     configure(content=False)
     for jid in USER, 'paris@localhost':

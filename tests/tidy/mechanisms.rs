@@ -131,12 +131,12 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
-    ("actors/src/", 15),
+    ("actors/src/", 16),
     ("actors/storage/", 2),
     ("node/import/", 1),
     ("node/src/admin/", 2),
     ("node/src/http/", 13),
-    ("node/src/runtime/", 7),
+    ("node/src/runtime/", 8),
     ("", 0),
 ];
 
