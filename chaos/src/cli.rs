@@ -177,8 +177,10 @@ impl Run {
         let all = traffic::ALL
             .iter()
             .filter(|kind| !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name));
-        let all = all.map(|kind| kind.name.to_owned()).collect();
-        let mut loads = if self.load.iter().any(|load| load == "all") { all } else { self.load.clone() };
+        let has_all = self.load.iter().any(|load| load == "all");
+        let all = Vec::from_iter(all.filter(|_| has_all).map(|kind| kind.name.to_owned()));
+        let named = self.load.iter().filter(|load| *load != "all" && !all.contains(load));
+        let mut loads = Vec::from_iter(all.iter().chain(named).cloned());
         if self.federated {
             loads.push("domains".to_owned());
         }
@@ -239,7 +241,7 @@ fn list(out: &mut impl Write) -> std::io::Result<()> {
         writeln!(out, "  {:<18} {}", kind.name, kind.description)?;
     }
     writeln!(out, "\nInvariants:")?;
-    for invariant in invariants::ALL.iter().chain(invariants::OF_SITES) {
+    for invariant in invariants::ALL.iter().chain(invariants::OF_PLATFORM).chain(invariants::OF_SITES) {
         writeln!(
             out,
             "  {:<24} {}\n  {:<24} ({})",

@@ -14,13 +14,20 @@ struct Sabotage {
     what: &'static str,
     fault: &'static str,
     loads: &'static [&'static str],
-    /// At least one of these invariants must be violated.
+    /// At least one of these invariants must be violated. With [`trial::PLATFORM_DEFECTS`], each one must.
     caught_by: &'static [&'static str],
 }
 
 const LOADS: &[&str] = &["pairs", "rooms", "tokens"];
 
-const ALL: [Sabotage; 4] = [
+const ALL: [Sabotage; 5] = [
+    Sabotage {
+        name: trial::PLATFORM_DEFECTS,
+        what: "the wall only counts, the journal's receiver loses records, and read markers are lost",
+        fault: "calm",
+        loads: &["pairs", "platform"],
+        caught_by: &["wall-holds", "journal-is-complete", "unread-counts-are-right"],
+    },
     Sabotage {
         name: "acks-before-backup",
         what: "effects are released before the backup has their changes",
@@ -142,12 +149,13 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool)
             sites: 1,
         };
         let plan = if of_sites { with_sites(plan) } else { plan };
+        let plan = if plan.has_defects() { Plan { minutes: 0.0, factor: 0.2, ..plan } } else { plan };
         let place = TrialPaths { muster: muster.to_owned(), other: None, out: out.join(sabotage.name) };
         std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
         let history = trial::run(&plan, &place)?;
         let broken = verdict::judge_and_report(&plan, &history, &place.out)?;
         let caught: Vec<_> = sabotage.caught_by.iter().filter(|name| broken.contains(name)).collect();
-        if caught.is_empty() {
+        if caught.is_empty() || plan.has_defects() && caught.len() < sabotage.caught_by.len() {
             eprintln!("NOT CAUGHT: {}", sabotage.name);
             all = false;
         } else {

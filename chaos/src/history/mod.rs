@@ -140,10 +140,25 @@ pub struct FinalState {
     pub refused_ids: Vec<(Archive, String)>,
     /// Received messages that their receiver's archive has under another id.
     pub changed_ids: Vec<MessageId>,
+    /// The results of the load `platform`, if the run has it.
+    pub platform: Option<PlatformState>,
     /// Whether all nodes were restarted.
     pub restarted: bool,
     /// For each live session: the number of sent stanzas, and the number of acknowledged ones.
     pub counts: Vec<(SessionId, u32, u32)>,
+}
+
+/// The results of the load `platform`.
+#[derive(Debug, Default, Serialize)]
+pub struct PlatformState {
+    /// The stanzas that have crossed the wall.
+    pub wall_violations: Vec<String>,
+    /// The lists of conversations that were wrong.
+    pub unread_violations: Vec<String>,
+    /// The output of each failed `muster journal verify`.
+    pub chain_violations: Vec<String>,
+    /// For each required record of the journal: the message, the event, and the number of such records.
+    pub records: Vec<(MessageId, String, usize)>,
 }
 
 /// How many logins with tokens were answered.

@@ -11,6 +11,7 @@ mod federation;
 mod memory;
 mod occupants;
 mod order;
+mod platform;
 mod pushes;
 mod refusals;
 mod room_messages;
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 pub(crate) use directory::DIRECTORY_LOGINS;
 pub(crate) use duplicates::NOTHING_TWICE;
+pub use platform::ALL as OF_PLATFORM;
+pub(crate) use platform::required_records;
 pub(crate) use refusals::POISON_CONTAINED;
 pub use sites::ALL as OF_SITES;
 pub(crate) use sites::{DELIVERED_ACROSS_SITES, ONE_HOME, RECOVERY, SITES_CONVERGE, STATE_KEPT};

@@ -7,6 +7,7 @@ mod contacts;
 mod offline;
 mod pairs;
 mod phones;
+mod platform;
 mod poison;
 mod probes;
 mod rooms;
@@ -84,6 +85,8 @@ pub struct Size {
     pub factor: f64,
     /// The number of sites, or 1.
     pub sites: usize,
+    /// Whether the load `platform` has its deliberate defects.
+    pub has_defects: bool,
 }
 
 impl Size {
@@ -103,8 +106,11 @@ impl Size {
 /// The kinds that `all` includes only in a run with sites.
 pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
 
+/// The kind that also changes the settings of the cluster.
+pub const PLATFORM: &str = "platform";
+
 /// All kinds.
-pub const ALL: [Kind; 15] = [
+pub const ALL: [Kind; 16] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -171,6 +177,12 @@ pub const ALL: [Kind; 15] = [
         name: "sleepers",
         description: "phones that sleep in a room through all faults; not with sites",
         make: sleepers::make,
+        by_name: true,
+    },
+    Kind {
+        name: PLATFORM,
+        description: "users who try to cross a wall and ask for unread counts, and a journal of the other loads",
+        make: platform::make,
         by_name: true,
     },
     Kind {

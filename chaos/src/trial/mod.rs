@@ -5,6 +5,7 @@ pub mod external;
 mod federation;
 mod injector;
 mod monitor;
+mod platform;
 mod population;
 mod probes;
 mod readers;
@@ -70,6 +71,15 @@ pub struct Plan {
     pub sites: usize,
 }
 
+/// The name of the sabotage that the harness causes itself, in the load `platform`.
+pub(crate) const PLATFORM_DEFECTS: &str = "platform-defects";
+
+impl Plan {
+    pub(crate) fn has_defects(&self) -> bool {
+        self.environment.iter().any(|(_, value)| value == PLATFORM_DEFECTS)
+    }
+}
+
 fn no_sites() -> usize {
     1
 }
@@ -110,6 +120,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let population = Population::new(plan, &driver);
     let testbeds = start(plan, place, directory, &accounts, &population);
     let testbeds = testbeds.context("the cluster could not be started")?;
+    let journal = platform::start(plan, &testbeds, &accounts, &place.out)?;
     shared_history.write().sites = population.site_history(&testbeds);
     driver.set_targets(population.targets(&testbeds));
     let addresses: Vec<_> =
@@ -143,6 +154,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     connect()?.run(&mut readers)?;
     let mut history = std::mem::take(&mut *shared_history.write());
     readers.conclude(&mut history);
+    journal.iter().try_for_each(|journal| journal.conclude(&testbeds, &mut history))?;
     sites::search_stores(&testbeds, &accounts, &mut history);
     history.writes = testbeds[0].commits();
     for (testbed, other) in testbeds.iter().skip(1).zip(others) {
@@ -252,6 +264,7 @@ fn traffic_of(plan: &Plan, domain: &str) -> anyhow::Result<Vec<Box<dyn Traffic>>
         domain: domain.into(),
         factor: plan.factor,
         sites: plan.sites,
+        has_defects: plan.has_defects(),
     };
     let (mut all, mut first) = (Vec::new(), 0);
     for name in &plan.loads {

@@ -96,7 +96,8 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
         }
     };
     let of_sites = invariants::OF_SITES.iter().filter(|_| history.sites.is_some());
-    of_sites.chain(invariants::ALL).map(judge).collect()
+    let of_platform = invariants::OF_PLATFORM.iter().filter(|_| history.final_state.platform.is_some());
+    of_sites.chain(invariants::ALL).chain(of_platform).map(judge).collect()
 }
 
 fn print_summary(report: &Report<'_>, out: &Path) {

@@ -4,6 +4,7 @@
 
 pub mod client;
 pub mod duplicates;
+pub mod platform;
 
 use std::fmt::Debug;
 use std::net::SocketAddr;

@@ -64,6 +64,12 @@ pub enum Invariant {
     Recovery,
     /// A fault of one site delays no traffic between the other sites.
     Independence,
+    /// No stanza crosses a wall between two groups, directly or through a room (docs/rules.md).
+    WallHolds,
+    /// An acknowledged message has a record at its sender and at its receiver or room. All chains are intact (docs/journal.md).
+    InJournal,
+    /// Each list of conversations counts exactly the archived texts after the read position (XEP-0430).
+    UnreadCounts,
 }
 
 impl Invariant {
@@ -80,6 +86,7 @@ impl Invariant {
             Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,
             Self::LocalService | Self::OneCrossing | Self::Residency => FaultTolerance::Always,
             Self::OneHome | Self::SitesConverge | Self::DataUnchanged => FaultTolerance::Always,
+            Self::WallHolds | Self::InJournal | Self::UnreadCounts => FaultTolerance::Always,
             Self::Recovery | Self::Independence => FaultTolerance::Always,
         }
     }

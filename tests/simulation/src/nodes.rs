@@ -185,9 +185,13 @@ impl Nodes {
             registries: Registries::new(all.setting.options.domains.clone()),
             ..all.setting.options.clone()
         };
+        let mut features = muster_features::all();
+        if !options.receivers.is_empty() {
+            features.push(Box::new(muster_proto::events::Events));
+        }
         let system = System::simulate(
             options,
-            muster_features::all(),
+            features,
             all.setting.more_kinds.clone(),
             SITES,
             config,

@@ -101,6 +101,11 @@ impl Oracle {
         self.known.borrow_mut().faults.push((invariant, what.to_owned()));
     }
 
+    /// Adds a stanza of a client to the history.
+    pub fn note(&self, client: usize, verb: &str, xml: &str) {
+        note!(self.history, "u{client} {verb} {xml}");
+    }
+
     /// All violations.
     pub fn faults(&self) -> Vec<(Invariant, String)> {
         self.known.borrow().faults.clone()

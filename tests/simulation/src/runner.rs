@@ -37,6 +37,7 @@ use crate::network::{Network, OUTSIDE};
 use crate::nodes::{self, NodeConfig, Nodes, SETTLE, SETTLE_LONG};
 use crate::note;
 use crate::oracle::{Oracle, Phase};
+use crate::platform::{self, Defect, Platform};
 use crate::rng::Rng;
 use crate::store::Store;
 
@@ -92,6 +93,10 @@ pub struct Script {
     pub partitions: u8,
     /// The number of further clients that send stanzas of all kinds, and look only for duplicates.
     pub probes: usize,
+    /// The history has a wall, a journal and lists of conversations. Not with `external`.
+    pub platform: bool,
+    /// A deliberate defect of these.
+    pub defect: Option<Defect>,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
 }
@@ -102,7 +107,11 @@ pub struct Script {
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
     let probes = if seed % 5 == 1 { 4 } else { 0 };
-    play_script(seed, Script { paired: seed % 4 == 3, probes, ..Script::default() }, loud)
+    play_script(
+        seed,
+        Script { paired: seed % 4 == 3, probes, platform: seed % 11 == 10, ..Script::default() },
+        loud,
+    )
 }
 
 /// Runs the history of a seed with given parameters.
@@ -136,6 +145,9 @@ pub(crate) fn simulate<F: Future + 'static>(
         let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
         if script.partitions > 0 {
             nodes.configure(|options| external::set_partitions(options, script.partitions));
+        }
+        if script.platform {
+            nodes.configure(platform::configure);
         }
         clusters.borrow_mut().push(nodes.clone());
         direct(FaultTargets { nodes, network, store, history }, script, rng)
@@ -286,6 +298,13 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
     }
     start(&scene, roles.len(), script.slow, &mut rng).await;
+    let mut platform = None;
+    if script.platform {
+        store
+            .put(Batch::unfenced(platform::users().map(|it| account(&format!("{it}@{DOMAIN}"))).into()))
+            .await;
+        platform = Some(Platform::start(std::slice::from_ref(&scene), script.defect, &mut rng).await);
+    }
     crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
@@ -310,6 +329,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
 
     heal(&scene);
     oracle.set_phase(Phase::Rest);
+    platform.iter().for_each(Platform::rest);
     let settle = if single { SETTLE } else { SETTLE_LONG };
     sleep(settle.min(REST)).await;
     look_under_way(&scene, &oracle).await;
@@ -319,6 +339,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let epoch = converged(&scene, &oracle);
     oracle.judge(&roles);
     archives::compare(|_| store.clone(), &roles, &oracle.accepted(), &oracle).await;
+    if let Some(platform) = platform {
+        platform.check(std::slice::from_ref(&store), &oracle).await;
+    }
     nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
     store.faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
     let demanded = |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;

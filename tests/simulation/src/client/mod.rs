@@ -3,10 +3,12 @@
 pub mod connection;
 pub mod session;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use muster_kit::platform::PlatformProbe;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::external::domain_of;
@@ -70,6 +72,8 @@ pub struct Client {
     roams: Option<Instant>,
     /// Chooses the site for each connection.
     locate: Option<Box<dyn FnMut() -> FaultTargets>>,
+    /// Composes the stanzas of the client, in place of its role.
+    probe: Option<Rc<RefCell<PlatformProbe>>>,
 }
 
 impl Client {
@@ -88,12 +92,32 @@ impl Client {
             said_last: false,
             roams: None,
             locate: None,
+            probe: None,
         }
     }
 
     /// The client chooses a site with this function before each connection.
     pub fn among_sites(self, locate: impl FnMut() -> FaultTargets + 'static) -> Self {
         Self { locate: Some(Box::new(locate)), ..self }
+    }
+
+    /// The client sends the stanzas of this probe.
+    pub fn with_probe(self, probe: Rc<RefCell<PlatformProbe>>) -> Self {
+        Self { probe: Some(probe), ..self }
+    }
+
+    /// Calls the probe, if there is one, and sends its stanzas. The session keeps all of them, even if the connection fails.
+    async fn run_probe<T: IntoIterator<Item = String>>(
+        &mut self,
+        connection: &mut Connection,
+        call: impl FnOnce(&mut PlatformProbe) -> T,
+    ) -> Result<(), DisconnectReason> {
+        let (stanzas, mut result) = (self.probe.as_ref().map(|probe| call(&mut probe.borrow_mut())), Ok(()));
+        for xml in stanzas.into_iter().flatten() {
+            self.oracle.note(self.role.number, "sends", &xml);
+            result = result.and(self.send(connection, xml, None).await);
+        }
+        result
     }
 
     /// Runs until the history ends.
@@ -167,6 +191,7 @@ impl Client {
         let id = enabled.attr("id").unwrap_or_default().to_owned();
         self.session = Some(Session { number: self.sessions, id, ..Session::default() });
         self.oracle.began(self.role.number, self.sessions, node);
+        self.run_probe(connection, PlatformProbe::begin_session).await?;
         self.send(connection, "<presence/>".into(), None).await?;
         self.enter(connection).await?;
         for message in std::mem::take(&mut self.again) {
@@ -292,6 +317,9 @@ impl Client {
                 if self.roams.is_some_and(|at| at <= Instant::now()) {
                     return Err(self.leave(connection).await);
                 }
+                if self.probe.is_some() {
+                    return self.run_probe(connection, PlatformProbe::compose).await;
+                }
                 let message = self.something();
                 self.send_message(connection, message).await
             }
@@ -304,6 +332,7 @@ impl Client {
             }
             Phase::Rest => Ok(()),
             Phase::Last => {
+                self.run_probe(connection, PlatformProbe::query_final_state).await?;
                 if std::mem::replace(&mut self.said_last, true) {
                     return Ok(());
                 }
@@ -354,6 +383,10 @@ impl Client {
                     session.received = session.received.wrapping_add(1);
                 }
                 self.take(received);
+                if self.probe.is_some() {
+                    self.oracle.note(self.role.number, "receives", &received.xml);
+                    self.run_probe(connection, |probe| probe.receive(&received.xml)).await?;
+                }
                 // A new room waits for the configuration by its owner (XEP-0045 §10.1.2).
                 if let (true, Some(room)) =
                     (received.has("code='201'"), received.attr("from").and_then(occupant))

@@ -21,6 +21,7 @@ use crate::invariant::Invariant;
 use crate::network::Port;
 use crate::note;
 use crate::oracle::{Oracle, Phase};
+use crate::platform::{self, Platform};
 use crate::rng::Rng;
 use crate::runner::{self, Outcome};
 
@@ -43,11 +44,15 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
 ///
 /// # Panics
 /// A node panics.
-pub fn play_plan(seed: u64, plan: Plan, loud: bool) -> Outcome {
+pub fn play_plan(seed: u64, mut plan: Plan, loud: bool) -> Outcome {
     let Plan { clocks_ahead, two_versions, .. } = plan;
     let mut layout = Layout { seed, nodes: NODES, clocks_ahead, two_versions, loud, ..Layout::default() };
     if plan.small_outboxes {
         layout.configure = |_, options| shrink_outboxes(options);
+    }
+    plan.platform &= !plan.small_outboxes && plan.recovered().is_none();
+    if plan.platform {
+        layout.configure = |_, options| platform::configure(options);
     }
     simulate(layout, async move |world| {
         note!(world.history, "{plan:?}");
@@ -91,6 +96,7 @@ impl Checks {
     async fn direct(self: Rc<Self>) -> Outcome {
         let Self { world, plan, oracle, roles, .. } = &*self;
         self.prepare().await;
+        let platform = if plan.platform { Some(self.start_platform().await) } else { None };
         let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
         awake.into_iter().for_each(|role| self.start_client(role));
         // A recovered site can forget a grant and a subscription, and a full outbox refuses a subscription.
@@ -111,6 +117,7 @@ impl Checks {
         world.heal();
         SITES.into_iter().for_each(|site| runner::heal(&world.site(site)));
         oracle.set_phase(Phase::Rest);
+        platform.iter().for_each(Platform::rest);
         self.sites_converge(&colleagues).await;
         for site in SITES {
             runner::look_under_way(&world.site(site), oracle).await;
@@ -120,6 +127,9 @@ impl Checks {
         let epochs = SITES.map(|site| runner::converged(&world.site(site), oracle));
         creations.await.expect("creations do not panic");
         self.check_all().await;
+        if let Some(platform) = platform {
+            platform.check(&SITES.map(|site| world.site(site).store), oracle).await;
+        }
         runner::verdict(oracle, |invariant, what| plan.demands(invariant, what), epochs[0], &world.history)
     }
 
@@ -137,6 +147,14 @@ impl Checks {
         drop(users);
         colleagues::prepare(&self.world, &mut self.world.rng()).await;
         sleep(Duration::from_secs(1)).await;
+    }
+
+    async fn start_platform(&self) -> Platform {
+        for (user, home) in platform::users().iter().zip(SITES.into_iter().cycle()) {
+            self.world.create_account(home, user).await.expect("the account is created");
+            self.world.wait_home(&account(user), home, Duration::from_secs(2)).await;
+        }
+        Platform::start(&SITES.map(|site| self.world.site(site)), None, &mut self.world.rng()).await
     }
 
     /// A client connects at the present home of its account. A traveller connects anywhere.

@@ -60,6 +60,8 @@ pub struct Plan {
     pub small_outboxes: bool,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
+    /// The history has a wall, a journal and lists of conversations, unless it has a recovery or small outboxes.
+    pub platform: bool,
 }
 
 impl Plan {
@@ -107,6 +109,7 @@ impl Plan {
             traveller: rng.one_in(3).then(|| rng.below(HOMES.len() - 1)),
             small_outboxes: seed % 20 == 2,
             two_versions: false,
+            platform: seed % 11 == 10,
         }
     }
 

@@ -1,0 +1,69 @@
+//! Histories with a wall, a journal and unread counts. `FIRST=n` plays `SEEDS` (100) other seeds, and `SEED=n` prints one history.
+
+use std::time::Duration;
+
+use muster_simulation::sites::{self, Plan};
+use muster_simulation::{Defect, Fault, Invariant, Outcome, ScheduledFault, Script, aloud, play_script};
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Plays the histories, and fails with the first violation of each.
+fn hold(seeds: std::ops::Range<u64>, play: impl Fn(u64, bool) -> Outcome) {
+    let (only, first) = (number("SEED").inspect(|_| aloud()), number("FIRST"));
+    let seeds = first.map_or(seeds, |first| first..first + number("SEEDS").unwrap_or(100));
+    let failure = |seed| Some(format!("seed {seed}: {:?}", play(seed, only.is_some()).violations.first()?));
+    let failures = Vec::from_iter(only.map_or(seeds, |seed| seed..seed + 1).filter_map(failure));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn script(fault: Fault) -> Script {
+    let act = ScheduledFault { at: Duration::from_secs(3), lasts: Duration::from_secs(6), fault };
+    Script { nodes: Some(3), acts: Some(vec![act]), platform: true, ..Script::default() }
+}
+
+#[test]
+fn invariants_hold_under_random_faults() {
+    hold(0..10, |seed, loud| {
+        play_script(seed, Script { paired: seed % 4 == 3, platform: true, ..Script::default() }, loud)
+    });
+}
+
+#[test]
+fn invariants_hold_when_the_store_or_all_nodes_fail() {
+    let faults = [Fault::KillAll, Fault::StoreAway, Fault::DiskFull, Fault::StoreCut(0)];
+    hold(0..4, |seed, loud| play_script(seed, script(faults[seed as usize % 4].clone()), loud));
+}
+
+/// The default seed moves an account and a room.
+#[test]
+fn invariants_hold_among_sites() {
+    hold(7..8, |seed, loud| sites::play_plan(seed, Plan { platform: true, ..Plan::of_seed(seed) }, loud));
+}
+
+/// Only this invariant finds the defect, and each text is in one of its violations.
+fn is_found(defect: Defect, by: Invariant, texts: &[&str]) {
+    let found = play_script(0, Script { defect: Some(defect), ..script(Fault::Join) }, false).violations;
+    assert!(found.iter().all(|(invariant, _)| *invariant == by), "{found:#?}");
+    for text in texts {
+        assert!(found.iter().any(|(_, what)| what.contains(text)), "{text} is not in {found:#?}");
+    }
+}
+
+#[test]
+fn each_way_through_an_open_wall_is_found() {
+    let ways = "id='chat' id='headline' id='call' id='vcard' id='nick' id='ping' id='direct' id='private' \
+                id='groupchat' queryid='history' <invite <status>";
+    is_found(Defect::OpenWall, Invariant::WallHolds, &Vec::from_iter(ways.split(' ')));
+}
+
+#[test]
+fn lost_records_are_found() {
+    is_found(Defect::LostRecords, Invariant::InJournal, &["has no record", "record 5 is missing"]);
+}
+
+#[test]
+fn wrong_counts_of_chats_and_rooms_are_found() {
+    is_found(Defect::LostMarkers, Invariant::UnreadCounts, &["for u200@", "for east@"]);
+}
