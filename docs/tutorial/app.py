@@ -1,0 +1,98 @@
+"""The back end of a support chat. docs/tutorial.md explains it."""
+import re
+import secrets
+import time
+from pathlib import Path
+
+import jwt
+from flask import Flask, abort, request, session
+from standardwebhooks.webhooks import Webhook, WebhookVerificationError
+
+from muster_client import AuthenticatedClient
+from muster_client.api.archives import archives_of_account
+from muster_client.api.conversations import conversations_list, conversations_mark_read
+from muster_client.api.messages import messages_send
+from muster_client.api.push import push_add, push_list
+from muster_client.models import Message, PushDevice, ReadPosition
+
+HELPDESK = "helpdesk@localhost"
+TOKEN, JWT_SECRET, SIGNING_SECRET = (Path(f"{name}.secret").read_text().strip() for name in ("token", "jwt", "signing"))
+
+muster = AuthenticatedClient("http://localhost:5280/api/v1", TOKEN)
+app = Flask(__name__, static_url_path="")
+app.secret_key = secrets.token_bytes()
+
+
+def call(operation, *path, **arguments):
+    """The result of an operation of the API. After an error, the present request fails with the same status."""
+    response = operation.sync_detailed(*path, client=muster, **arguments)
+    if response.status_code >= 400:
+        abort(response.status_code, response.content.decode())
+    return response.parsed
+
+
+def user():
+    """The address of the logged-in user."""
+    return session.get("jid") or abort(401)
+
+
+def signed_json():
+    """The body of a request that Muster has signed."""
+    try:
+        return Webhook(SIGNING_SECRET).verify(request.get_data(), request.headers)
+    except WebhookVerificationError:
+        abort(401)
+
+
+@app.get("/")
+def page():
+    return app.send_static_file("index.html")
+
+
+@app.post("/login")
+def login():
+    name = request.json["name"].lower()  # Check the user's password here.
+    session["jid"] = f"{name}@localhost"
+    claims = {"jid": user(), "sub": name, "exp": int(time.time()) + 300}
+    return {"jid": user(), "token": jwt.encode(claims, JWT_SECRET, "HS256")}
+
+
+@app.get("/conversations")
+def conversations():
+    return call(conversations_list, user(), limit=20).to_dict()
+
+
+@app.post("/read")
+def read():
+    peer = request.json["peer"]
+    messages = call(archives_of_account, user(), with_=peer, newest_first=True).messages
+    if messages:
+        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].id))
+    return [message.to_dict() for message in reversed(messages) if message.body]
+
+
+@app.post("/webhook")
+def webhook():
+    event = signed_json()
+    if "hours" in (event["body"] or ""):
+        answer = Message(from_=HELPDESK, to=event["from"], body="We are open from 9 to 5.")
+        call(messages_send, body=answer, idempotency_key=event["event_id"])
+    return {}
+
+
+@app.post("/filter")
+def hide_card_numbers():
+    body, count = re.subn(r"\d(?:[ -]?\d){12,18}", "[card number]", signed_json()["body"])
+    return {"action": "change", "body": body} if count else {"action": "pass"}
+
+
+@app.get("/push")
+def push_key():
+    return {"key": call(push_list, user()).vapid_public_key}
+
+
+@app.post("/push")
+def subscribe():
+    endpoint, keys = request.json["endpoint"], request.json["keys"]
+    device = PushDevice(service="webpush", endpoint=endpoint, p256dh=keys["p256dh"], auth=keys["auth"])
+    return call(push_add, user(), body=device).to_dict()
