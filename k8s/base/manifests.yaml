@@ -166,7 +166,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
-      terminationGracePeriodSeconds: 345
+      terminationGracePeriodSeconds: 945
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

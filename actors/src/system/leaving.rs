@@ -16,10 +16,16 @@ const STEP: Duration = Duration::from_millis(100);
 const LOG_EVERY: Duration = Duration::from_secs(2);
 /// The time that clients of a replaced node have to close their connections.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
-/// A drain closes at least so many connections in each step. Their clients resume on other nodes.
+/// While its clients keep up, a drain closes at least so many connections in each step. The clients resume on other nodes.
 const CLOSED_PER_STEP_MIN: usize = 200;
-/// A drain closes any number of connections within so many steps, because service managers limit the time of a stop.
+/// While its clients keep up, a drain closes any number of connections within so many steps.
 const CLOSE_STEPS_MAX: usize = 300;
+/// A drain slows down when so many clients have not connected again. At the slowest rate, they need 200 seconds.
+const ABSENT_MAX: usize = 10_000;
+/// The connections in each step at the slowest rate: 50 in a second.
+const SLOWEST_PER_STEP: usize = 5;
+/// A drain stops waiting for the absent clients if they have returned below the slowest rate for so many steps.
+const WAIT_STEPS_MAX: usize = 50;
 
 impl System {
     /// Makes the node not ready for this time before a drain, so that load balancers send clients elsewhere. The node
@@ -68,7 +74,8 @@ impl System {
             if is_cancelled() {
                 return 0;
             }
-            queue.next_batch(|| sockets.numbers()).into_iter().for_each(|number| sockets.close(number, &why));
+            let batch = queue.next_batch(|| sockets.numbers(), self.connections_of_peers());
+            batch.into_iter().for_each(|number| sockets.close(number, &why));
             sockets.count()
         };
         let mut is_empty = progress.wait_while("connections", close_some).await;
@@ -101,6 +108,16 @@ impl System {
         self.context.lifecycle.draining.store(false, Ordering::Release);
         tracing::info!("the drain was cancelled; this node takes sessions and rooms again");
         Ok(())
+    }
+
+    /// The connections of all other nodes, by gossip. Draining nodes count too, so simultaneous drains slow each other down.
+    /// `None`: no node could take a client.
+    fn connections_of_peers(&self) -> Option<usize> {
+        let status = self.cluster.status();
+        let peers =
+            status.members.iter().filter(|it| it.member.node != status.me && it.member.state != State::Down);
+        let sum: u64 = peers.filter_map(|it| Some(it.gossip.as_ref()?.load.connections)).sum();
+        usize::try_from(sum).ok().filter(|_| !self.is_last())
     }
 
     /// The number of replicas on this node that others may need until they have their own.
@@ -170,16 +187,47 @@ impl System {
 struct CloseQueue {
     numbers: Vec<u64>,
     per_step: usize,
+    closed: usize,
+    absent: AbsentClients,
 }
 
 impl CloseQueue {
-    /// The connections to close in this step. `open` lists all connections.
-    fn next_batch(&mut self, open: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
+    /// The connections to close in this step. `open` lists all connections, and `of_peers` counts those of the other nodes.
+    fn next_batch(&mut self, open: impl FnOnce() -> Vec<u64>, of_peers: Option<usize>) -> Vec<u64> {
         if self.numbers.is_empty() {
             self.numbers = open();
             self.per_step = self.numbers.len().div_ceil(CLOSE_STEPS_MAX).max(CLOSED_PER_STEP_MIN);
         }
-        self.numbers.split_off(self.numbers.len().saturating_sub(self.per_step))
+        let absent = of_peers.map_or(0, |count| self.absent.update(count)).min(self.closed);
+        let count =
+            ABSENT_MAX.saturating_sub(absent).clamp(SLOWEST_PER_STEP, self.per_step).min(self.numbers.len());
+        self.closed += count;
+        self.absent.expected += count;
+        self.numbers.split_off(self.numbers.len() - count)
+    }
+}
+
+/// Estimates the clients that a drain has disconnected and that have not returned. Their sessions expire if they wait too long.
+#[derive(Default)]
+struct AbsentClients {
+    /// The connections of the other nodes when all these clients have returned.
+    expected: usize,
+    /// The lowest number of those connections in the last `steps`.
+    lowest: usize,
+    steps: usize,
+}
+
+impl AbsentClients {
+    /// Takes the connections of the other nodes, once in each step. Returns the estimate.
+    fn update(&mut self, connections: usize) -> usize {
+        (self.lowest, self.steps) = (self.lowest.min(connections), self.steps + 1);
+        self.expected = self.expected.max(connections);
+        if connections >= self.lowest + SLOWEST_PER_STEP * WAIT_STEPS_MAX {
+            (self.lowest, self.steps) = (connections, 0);
+        } else if self.steps >= WAIT_STEPS_MAX {
+            *self = Self { expected: connections, lowest: connections, steps: 0 };
+        }
+        self.expected - connections
     }
 }
 
@@ -230,8 +278,41 @@ mod tests {
     #[test]
     fn a_drain_closes_each_of_many_connections_once_although_none_has_ended() {
         let (mut queue, open) = (CloseQueue::default(), || (0..200_000).collect::<Vec<u64>>());
-        let mut closed: Vec<u64> = (0..CLOSE_STEPS_MAX).flat_map(|_| queue.next_batch(open)).collect();
+        let mut closed: Vec<u64> = (0..CLOSE_STEPS_MAX).flat_map(|_| queue.next_batch(open, None)).collect();
         closed.sort_unstable();
         assert!(closed == open());
+    }
+
+    /// Drains a node. This percentage of its clients returns, at a limited rate, and gossip reports once a second.
+    /// Returns the steps of the drain, and the longest wait of a client in steps.
+    fn drain(connections: u64, percent: u64, resumed_per_step: usize) -> (usize, usize) {
+        let (mut queue, mut waiting) = (CloseQueue::default(), 0);
+        let (mut of_peers, mut reported, mut steps, mut wait_max) = (70_000, 0, 0, 0);
+        while steps == 0 || !queue.numbers.is_empty() {
+            if steps % 10 == 0 {
+                reported = of_peers;
+            }
+            let batch = queue.next_batch(|| (0..connections).collect(), Some(reported));
+            waiting += batch.iter().filter(|number| *number % 100 < percent).count();
+            wait_max = wait_max.max(waiting / resumed_per_step);
+            let resumed = waiting.min(resumed_per_step);
+            (waiting, of_peers, steps) = (waiting - resumed, of_peers + resumed, steps + 1);
+        }
+        (steps, wait_max)
+    }
+
+    #[test]
+    fn a_drain_follows_the_rate_of_resumptions() {
+        for percent in [100, 70, 10] {
+            let (steps, wait_max) = drain(200_000, percent, 15);
+            assert!(steps <= 200_000 / 15 && wait_max <= 700, "{percent}: {steps}, {wait_max}");
+        }
+        assert_eq!(drain(200_000, 100, 1_000).0, CLOSE_STEPS_MAX);
+    }
+
+    #[test]
+    fn clients_that_never_return_do_not_stall_a_drain() {
+        assert_eq!(drain(10_000, 0, 1).0, 10_000 / CLOSED_PER_STEP_MIN);
+        assert!(drain(200_000, 0, 1).0 <= 1_000);
     }
 }

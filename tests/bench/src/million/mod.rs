@@ -36,8 +36,8 @@ const REASON_CHARS_MAX: usize = 80;
 const PRINT_EVERY: u32 = 10;
 /// A run fails after this time without progress.
 const STALL_MAX: Duration = Duration::from_secs(180);
-/// The time in which an ending node must have closed its connections.
-const END_TIME_MAX: Duration = Duration::from_secs(600);
+/// The time in which an ending node must close its first or its next connection.
+const CLOSE_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 /// Concurrent logins for each node. So a node finds several logins each time it is scheduled.
@@ -288,10 +288,14 @@ impl MillionRun<'_> {
             if self.options.drain { (Signal::TERM, self.options.sessions) } else { (Signal::KILL, 1) };
         eprintln!("ending process {victim:?}");
         kill_process(victim, signal)?;
+        let mut last = (0, began);
         self.wait(fleet, "come back", |status| {
             let back = status.connected + usize_of(status.gone) >= status.clients;
             let broken = usize_of(status.broken - before);
-            back && (broken >= clients_min || began.elapsed() > END_TIME_MAX)
+            if broken > last.0 {
+                last = (broken, Instant::now());
+            }
+            back && (broken >= clients_min || last.1.elapsed() > CLOSE_PAUSE_MAX)
         })?;
         let broken = usize_of(fleet.status()?.broken - before);
         ensure!(broken >= clients_min, "the end of the node has closed only {broken} connections");
