@@ -2,6 +2,7 @@
 //! nothing. Only this file and its transport use chitchat.
 
 mod encryption;
+mod fanout;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,17 +11,19 @@ use std::time::Duration;
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
 };
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 
 pub(crate) use encryption::DatagramCipher;
+use fanout::Fanout;
 
 use crate::log_throttle::LogThrottle;
 use crate::map::{HashMap, HashSet};
 use crate::{Fitness, GossipReport, Incarnation, Load, Member, NodeId};
 
-/// How often a node gossips, each time with three others.
+/// How often a node gossips, each time with up to three others.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The phi value above which a node counts as dead: one to two seconds after its last heartbeat.
+/// The phi value above which a node counts as dead: one to two seconds after its last heartbeat, and more in large clusters.
 const PHI_MAX: f64 = 8.0;
 /// How long dead nodes are remembered.
 const DEAD_NODE_RETENTION: Duration = Duration::from_secs(3600);
@@ -38,6 +41,7 @@ const REGISTER: &str = "register";
 /// The gossip of one incarnation. Ends when dropped.
 pub(crate) struct Gossip {
     handle: ChitchatHandle,
+    fanout: Arc<Mutex<Fanout>>,
 }
 
 /// The parameters of gossip.
@@ -95,7 +99,7 @@ impl Gossip {
         let transport =
             encryption::EncryptedSocket::new(setting.socket, setting.cipher, setting.log_throttle);
         let handle = spawn_chitchat(config, keys, &transport).await.map_err(std::io::Error::other)?;
-        Ok(Gossip { handle })
+        Ok(Gossip { handle, fanout: transport.fanout })
     }
 
     /// Contacts the node at that address now.
@@ -133,6 +137,7 @@ impl Gossip {
             .with_chitchat(|chitchat| {
                 let mut facts = NodeReports::default();
                 let alive: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
+                self.fanout.lock().live = alive.iter().map(|id| id.gossip_advertise_addr).collect();
                 for (id, state) in chitchat.node_states() {
                     let Ok(node) = NodeId::new(&id.node_id) else { continue };
                     let incarnation = Incarnation(id.generation_id);

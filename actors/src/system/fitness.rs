@@ -18,6 +18,10 @@ const PROVEN_WITHIN: Duration = Duration::from_millis(300);
 const LATE_AFTER: Duration = Duration::from_secs(1);
 /// Probes continue for this time after their cause, because an impairment can be intermittent.
 const PROBE_FOR: Duration = Duration::from_secs(3);
+/// A result is repeated in one further report for so many members. Otherwise the probes of many nodes would delay each other.
+const MEMBERS_PER_REPEAT: usize = 16;
+/// The limit of those reports. They span less time than a node needs to withdraw.
+const REPEATS_MAX: usize = 3;
 /// The number of record owners in a probe. Their slots lie on different servers of a sharded store.
 const PROBE_OWNERS: usize = 16;
 
@@ -26,6 +30,8 @@ const PROBE_OWNERS: usize = 16;
 struct WriteProbe {
     running: Option<(Instant, Pending<()>)>,
     needed_at: Option<Instant>,
+    /// The results for the next reports, which need no write.
+    repeated: Vec<Fitness>,
 }
 
 impl WriteProbe {
@@ -39,17 +45,19 @@ impl WriteProbe {
     }
 
     /// Waits briefly for the running write.
-    async fn result(&mut self) -> Fitness {
-        let Some((since, answer)) = &mut self.running else { return Fitness::Normal };
+    async fn result(&mut self, members: usize) -> Fitness {
+        let Some((since, answer)) = &mut self.running else { return self.repeated.pop().unwrap_or_default() };
         let (answer, took) = (timeout(PROVEN_WITHIN, answer).await, since.elapsed());
-        if answer.is_ok() {
-            self.running = None;
-        }
-        match answer {
+        let fitness = match answer {
             _ if took >= LATE_AFTER => Fitness::NoStore,
             Ok(Ok(())) if took < PROVEN_WITHIN => Fitness::Proven,
             _ => Fitness::Normal,
+        };
+        if answer.is_ok() {
+            self.running = None;
+            self.repeated = vec![fitness; REPEATS_MAX.min(members / MEMBERS_PER_REPEAT)];
         }
+        fitness
     }
 }
 
@@ -79,10 +87,12 @@ impl System {
             probe.needed_at = Some(Instant::now());
         }
         let is_needed = probe.needed_at.is_some_and(|at| at.elapsed() < PROBE_FOR);
-        if is_needed && probe.running.is_none() && self.cluster.status().register {
+        if is_needed && probe.running.is_none() && probe.repeated.is_empty() && self.cluster.status().register
+        {
             probe.start(storage);
         }
-        let fitness = match probe.result().await {
+        let members = self.cluster.table().view().voters().count();
+        let fitness = match probe.result(members).await {
             _ if !storage.is_reachable() => Fitness::NoStore,
             Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => Fitness::Normal,
             fitness => fitness,
@@ -105,6 +115,29 @@ impl System {
             Fitness::NoDescriptors => Some("withdrawn: this node ran out of file descriptors"),
             Fitness::NoStore => Some("withdrawn: this node could not use the store, and other nodes could"),
             Fitness::Slow => Some("withdrawn: this node was much slower than other nodes"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{self, Config, Kind};
+
+    #[tokio::test]
+    async fn only_large_clusters_repeat_the_result_of_a_probe() {
+        let storage = storage::open(&Config { kind: Kind::Memory, ..Config::default() }).await.unwrap();
+        for (members, repeats) in [(10, 0), (16, 1), (200, REPEATS_MAX)] {
+            let mut probe = WriteProbe::default();
+            probe.start(&*storage);
+            probe.running.as_mut().unwrap().0 -= LATE_AFTER;
+            while probe.running.is_some() {
+                assert_eq!(probe.result(members).await, Fitness::NoStore);
+            }
+            for _ in 0..repeats {
+                assert_eq!(probe.result(members).await, Fitness::NoStore);
+            }
+            assert_eq!(probe.result(members).await, Fitness::Normal);
         }
     }
 }

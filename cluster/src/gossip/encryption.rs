@@ -17,8 +17,10 @@ use openssl::pkey::PKey;
 use openssl::rand::rand_bytes;
 use openssl::sign::Signer;
 use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 
+use super::Fanout;
 use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
 use crate::{Keyring, Secret, StartError, metrics};
@@ -146,6 +148,7 @@ pub(super) struct EncryptedSocket {
     buffer: Vec<u8>,
     received: Counter,
     sent: Counter,
+    pub(super) fanout: Arc<Mutex<Fanout>>,
 }
 
 impl EncryptedSocket {
@@ -155,7 +158,15 @@ impl EncryptedSocket {
         log_throttle: Arc<LogThrottle>,
     ) -> EncryptedSocket {
         let [received, sent] = ["in", "out"].map(metrics::muster_gossip_datagrams_total);
-        EncryptedSocket { socket, cipher, log_throttle, buffer: Vec::new(), received, sent }
+        EncryptedSocket {
+            socket,
+            cipher,
+            log_throttle,
+            buffer: Vec::new(),
+            received,
+            sent,
+            fanout: Arc::default(),
+        }
     }
 
     fn dropped(&self, reason: &'static str, peer: SocketAddr) {
@@ -177,6 +188,9 @@ impl Transport for EncryptedSocket {
 impl Socket for EncryptedSocket {
     /// Never fails. A datagram that cannot be sent is lost, as UDP permits.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        if matches!(message, ChitchatMessage::Syn { .. }) && !self.fanout.lock().admits(to) {
+            return Ok(());
+        }
         let mut plain = Vec::new();
         message.serialize(&mut plain);
         match self.cipher.seal(&plain) {

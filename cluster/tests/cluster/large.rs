@@ -50,6 +50,18 @@ async fn many_keep_their_leases_and_know_their_round_trips_and_put_down_who_dies
     };
     timeout(PATIENCE, told).await.expect("round trips without the time for which answers are held");
 
+    nodes[0].cluster.report_load(muster_cluster::Load { rooms: 5, ..Default::default() });
+    let knows = |node: &Node| {
+        let mut reports = node.cluster.status().members.into_iter().filter_map(|seen| seen.gossip);
+        reports.any(|report| report.alive && report.load.rooms == 5)
+    };
+    let spread = async {
+        while !nodes.iter().all(knows) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, spread).await.expect("gossip reaches all nodes although it skips exchanges");
+
     let dead = nodes.pop().unwrap();
     dead.cluster.stop();
     for node in &nodes {

@@ -133,8 +133,13 @@ fn wait_for_lock(attempt: i32) -> bool {
     if now.duration_since(since) >= LOCK_TIME_MAX {
         return false;
     }
-    thread::sleep(Duration::from_micros(rand::random_range(200..2_000)));
+    thread::sleep(Duration::from_micros(rand::random_range(200..lock_pause_micros_max(attempt))));
     true
+}
+
+/// The pause grows after 50 attempts. Otherwise dozens of waiting processes take the CPU time that the lock's holder needs.
+fn lock_pause_micros_max(attempt: i32) -> u64 {
+    (40 * u64::from(attempt.unsigned_abs())).clamp(2_000, 10_000)
 }
 
 /// The version of the schema, which is 0 in a new file. A file of another program or of another version is refused.
@@ -174,4 +179,9 @@ fn create_tables(connection: &mut Connection, config: &Config) -> Result<(), Sta
         search::create(&transaction).map_err(to_error)?;
     }
     transaction.commit().map_err(to_error)
+}
+
+#[test]
+fn only_a_long_wait_for_the_lock_has_longer_pauses() {
+    assert_eq!([0, 50, 100, i32::MAX].map(lock_pause_micros_max), [2_000, 2_000, 4_000, 10_000]);
 }
