@@ -168,15 +168,16 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Optio
         let occupied = occupancies.occupied_by(client);
         occupancies.rooms().filter(move |room| occupied.get(room).is_none())
     });
-    let (is_registered, is_inside) =
-        (push::registration_of(cx.session, client).is_some(), occupancy.is_some());
+    let is_registered = push::registration_of(cx.session, client).is_some();
+    let known = client.features.get::<Occupancies>().and_then(|occupancies| occupancies.get(&room));
+    let is_new = occupancy.as_ref().is_some_and(|new| known.is_none_or(|known| known.nick != new.nick));
     let changes: Vec<_> = stale.map(|room| (room.clone(), None)).chain([(room.clone(), occupancy)]).collect();
     for change in changes {
         cx.commit(session::Change::ClientFeature(sid, FeatureChange::new::<Occupancies>(&change)));
     }
     if is_registered {
         stored::write_later(cx);
-        if is_inside {
+        if is_new {
             stored::ask_to_keep(cx, sid, room);
         }
     }

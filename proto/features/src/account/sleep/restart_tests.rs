@@ -1,6 +1,7 @@
 //! All nodes restart, or an entity is lost together with its replica.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::machine::{Input, Order};
@@ -180,4 +181,34 @@ fn a_stopping_server_tells_only_the_occupants_of_other_servers() {
         assert!(told.contains(part), "{told}");
     }
     assert_eq!((scene.occupants().len(), scene.world.room(HALL).unwrap().occupant_count()), (1, 2));
+}
+
+#[test]
+fn a_phone_asks_a_persistent_room_once_to_keep_it() {
+    /// Counts the answers to requests that a room keep a session.
+    struct KeepAnswers(Arc<AtomicUsize>);
+
+    impl Feature for KeepAnswers {
+        fn spec(&self) -> Spec {
+            Spec { name: "keep-answers", version: "1", title: "Keep Answers" }
+        }
+
+        fn register(&self, hooks: &mut Hooks) {
+            let count = self.0.clone();
+            hooks.filter(Filter::ToAccount, move |_, stanza| {
+                count.fetch_add(usize::from(stanza.id.as_deref() == Some("sleep-keep")), Ordering::Relaxed);
+                Verdict::Pass
+            });
+        }
+    }
+
+    let (count, mut features) = (Arc::new(AtomicUsize::new(0)), crate::all());
+    features.insert(0, Box::new(KeepAnswers(count.clone())));
+    let mut world = World::with_features(muster_proto::testing::options(), features);
+    let mut scene = Scene { romeo: world.enter(ROMEO), world };
+    scene.join(scene.romeo, HALL, "Romeo");
+    scene.configure(&[("persistentroom", "1")]);
+    let phone = scene.phone(PHONE);
+    scene.join(phone, HALL, "Jul");
+    assert_eq!(count.load(Ordering::Relaxed), 1);
 }
