@@ -111,9 +111,12 @@ impl Membership {
             (DesiredState::Up | DesiredState::Draining, State::Up | State::Draining)
                 if self.should_leave(mine.state, now) =>
             {
-                tracing::warn!(
-                    "this node lacks a link that others have; it leaves the cluster and joins again when its links work"
-                );
+                // The proposal is repeated until the view changes.
+                if self.resigned.is_none() {
+                    tracing::warn!(
+                        "this node lacks a link that others have; it leaves the cluster and joins again when its links work"
+                    );
+                }
                 return self.view.with_state(me, State::Down);
             }
             _ => {}
