@@ -96,10 +96,9 @@ impl CredentialCache {
         match &answer {
             Ok(found) => self.record(account, found.as_ref(), revision, is_complete),
             Err(StoreError::Unavailable(_)) => {
-                let entries = self.entries.lock();
-                let cached = entries.accounts.get(account);
+                let cached = self.entries.lock().accounts.get(account).cloned();
                 if let Some((json, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max)
-                    && let Ok(found) = serde_json::from_slice::<Credentials>(json)
+                    && let Ok(found) = serde_json::from_slice::<Credentials>(&json)
                 {
                     crate::metrics::muster_logins_with_cached_keys_total().increment(1);
                     return Ok(Some(found));
@@ -118,12 +117,15 @@ impl CredentialCache {
         revision: u64,
         is_complete: fn(&Credentials) -> bool,
     ) {
+        if self.limits.accounts_max == 0 || found.is_some_and(|found| !is_complete(found)) {
+            return;
+        }
+        let json = found.and_then(|found| Some(serde_json::to_vec(found).ok()?.as_slice().into()));
         let mut entries = self.entries.lock();
-        match found {
-            Some(found) if !is_complete(found) => {}
+        match json {
             // After a change in the meantime, the answer can be out of date.
-            Some(found) if revision == self.revision() => {
-                entries.insert(account, found, self.limits.accounts_max);
+            Some(json) if revision == self.revision() => {
+                entries.insert(account, json, self.limits.accounts_max);
             }
             _ => entries.remove(account),
         }
@@ -131,16 +133,12 @@ impl CredentialCache {
 }
 
 impl CacheEntries {
-    fn insert(&mut self, account: &str, found: &Credentials, accounts_max: usize) {
-        if accounts_max == 0 {
-            return;
-        }
+    fn insert(&mut self, account: &str, json: EncodedCredentials, accounts_max: usize) {
         self.remove(account);
-        let Ok(json) = serde_json::to_vec(found) else { return };
         self.confirmations += 1;
         let name = Arc::<str>::from(account);
         self.order.insert(name.clone(), self.confirmations, 1);
-        self.accounts.insert(name, (json.as_slice().into(), Instant::now(), self.confirmations));
+        self.accounts.insert(name, (json, Instant::now(), self.confirmations));
         if self.accounts.len() > accounts_max
             && let Some(oldest) = self.order.first()
         {
