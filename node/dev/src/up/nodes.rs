@@ -39,10 +39,7 @@ impl Nodes {
             if let Some(earlier) = number.checked_sub(STARTING_NODES_MAX) {
                 let deadline = Instant::now() + READY_TIME_PER_NODE;
                 // The earlier node may need this one for a majority.
-                while server.check_ready(plan.nodes[earlier].http).is_err() && Instant::now() < deadline {
-                    self.check()?;
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
+                self.why_not_ready(server, plan.nodes[earlier].http, deadline).await?;
             }
             configure(plan, node, storage)?;
             let child = launch(&node.directory);
@@ -80,16 +77,28 @@ impl Nodes {
         let nodes = u32::try_from(plan.nodes.len()).unwrap_or(u32::MAX);
         let deadline = Instant::now() + READY_TIME_MAX + READY_TIME_PER_NODE.saturating_mul(nodes);
         for node in &plan.nodes {
-            while let Err(why) = server.check_ready(node.http) {
-                self.check()?;
-                if Instant::now() > deadline {
-                    let log = node.directory.join("log");
-                    bail!("{} is not ready ({why}); see {}", node.id, log.display());
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
+            if let Some(why) = self.why_not_ready(server, node.http, deadline).await? {
+                bail!("{} is not ready ({why}); see {}", node.id, node.directory.join("log").display());
             }
         }
         Ok(())
+    }
+
+    /// Waits until a node is ready. Returns the reason if it is not ready at the deadline. Fails if any process has exited.
+    async fn why_not_ready(
+        &mut self,
+        server: &dyn Server,
+        http: SocketAddr,
+        deadline: Instant,
+    ) -> Result<Option<anyhow::Error>> {
+        while let Err(why) = server.check_ready(http) {
+            self.check()?;
+            if Instant::now() > deadline {
+                return Ok(Some(why));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(None)
     }
 
     /// Fails if any process has exited.

@@ -11,7 +11,6 @@ use anyhow::{Context, ensure};
 use muster_dev::postgres::Postgres;
 use muster_testbed::client::{Security, Targets};
 use muster_testbed::interrupt;
-use muster_testbed::measure::Processes;
 use muster_testbed::phones::population::{MEMBERS, phone};
 use muster_testbed::phones::stanzas;
 use rustix::process::{Signal, kill_process};
@@ -21,13 +20,10 @@ use super::{Options, POLL_INTERVAL, STALL_MAX};
 use crate::load::{RealUse, Relay};
 use crate::nodes::{Nodes, free_range};
 
-/// The nodes are idle when each uses at most this share of a core on average, in several consecutive samples.
-const IDLE_CPU_MAX: f64 = 0.02;
-/// The samples span the five seconds after which the check of sleeping accounts begins.
-const IDLE_SAMPLES: u32 = 7;
-/// The longest wait for idle nodes. It grows by a second for each [`SLEEPERS_PER_SECOND_MIN`].
-const IDLE_WAIT_SECONDS_MAX: usize = 60;
-const SLEEPERS_PER_SECOND_MIN: usize = 200;
+/// The tasks that build the indexes and check the sleeping accounts after a restore.
+const CHECK_TASKS: [&str; 2] = ["list-checks", "sleeping-accounts"];
+/// The longest wait for a step of such a task grows by a second for so many accounts.
+const ACCOUNTS_PER_SECOND_MIN: usize = 100;
 /// The rooms of sleeping accounts that get a message at the end.
 const ROOMS_CHECKED_MAX: usize = 20;
 /// The time in which an added node must have received its slots.
@@ -81,7 +77,7 @@ impl<'a> Cluster<'a> {
         let nodes = Nodes::start_with(&program, &dir, count, domain, &variables, &arguments)?;
         let (name, secret) = (format!("relay.{domain}"), nodes.component_secret()?);
         let push_service = Relay::connect(nodes.component, &name, &secret, &options.users.accounts(0))?;
-        wait_until_idle(&nodes, options.sleepers)?;
+        wait_for_checks(&nodes, options.first_sleeper() + options.sleepers)?;
         Ok(Self { options, nodes, settings, directory: dir, push_service, _database: database })
     }
 
@@ -98,8 +94,7 @@ impl<'a> Cluster<'a> {
     /// Starts one more node, and waits until it is ready.
     pub(super) fn add_node(&mut self) -> anyhow::Result<()> {
         let address = self.nodes.add(&borrowed(&self.settings))?;
-        wait_until(JOIN_TIME_MAX, || is_ready(address).unwrap_or(false))
-            .context("the added node is not ready")
+        wait_until(JOIN_TIME_MAX, || fetch(address, "/ready").is_ok()).context("the added node is not ready")
     }
 
     /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a notification, and no phone got one before.
@@ -172,12 +167,14 @@ fn execute(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_ready(address: SocketAddr) -> std::io::Result<bool> {
-    let (mut stream, mut status) = (TcpStream::connect(address)?, [0_u8; 12]);
+/// The response to a GET request. Fails unless its status is 200.
+fn fetch(address: SocketAddr, path: &str) -> anyhow::Result<String> {
+    let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
     stream.set_read_timeout(Some(STALL_MAX))?;
-    stream.write_all(b"GET /ready HTTP/1.0\r\n\r\n")?;
-    stream.read_exact(&mut status)?;
-    Ok(status.ends_with(b"200"))
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    stream.read_to_string(&mut response)?;
+    ensure!(response.split(' ').nth(1) == Some("200"), "{address}{path}: {response}");
+    Ok(response)
 }
 
 fn wait_until(time_max: Duration, is_done: impl Fn() -> bool) -> anyhow::Result<()> {
@@ -201,18 +198,24 @@ fn prepare(dir: &Path) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Waits until the nodes are idle. After a restore, ready nodes still build their indexes and check the sleeping accounts.
-fn wait_until_idle(nodes: &Nodes, sleepers: usize) -> anyhow::Result<()> {
-    eprintln!("waiting until the nodes are idle");
-    let (servers, mut samples) = (Processes::new(nodes.pids.clone()), 0);
-    for _ in 0..IDLE_WAIT_SECONDS_MAX + sleepers / SLEEPERS_PER_SECOND_MIN {
-        let before = servers.cpu();
-        interrupt::sleep(POLL_INTERVAL)?;
-        let used = servers.cpu().saturating_sub(before).as_secs_f64();
-        samples = if used <= IDLE_CPU_MAX * nodes.pids.len() as f64 { samples + 1 } else { 0 };
-        if samples == IDLE_SAMPLES {
-            break;
+/// Waits until each node has finished a whole step of each of [`CHECK_TASKS`].
+fn wait_for_checks(nodes: &Nodes, accounts: usize) -> anyhow::Result<()> {
+    eprintln!("waiting for the indexes and for the check of the sleeping accounts");
+    let time_max = STALL_MAX + Duration::from_secs((accounts / ACCOUNTS_PER_SECOND_MIN) as u64);
+    // The first step that ends may have begun before the last node joined.
+    for task in CHECK_TASKS.repeat(2) {
+        let since = std::time::UNIX_EPOCH.elapsed()?.as_secs_f64();
+        for address in &nodes.websockets {
+            let is_done =
+                || fetch(*address, "/metrics").is_ok_and(|it| last_success(&it, task) > Some(since));
+            wait_until(time_max, is_done).with_context(|| format!("{address} has not finished {task}"))?;
         }
     }
     Ok(())
+}
+
+/// The end of a task's last successful step, in seconds since 1970.
+fn last_success(metrics: &str, task: &str) -> Option<f64> {
+    let series = format!("muster_task_last_success_seconds{{task=\"{task}\"}} ");
+    metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
 }
