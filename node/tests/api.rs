@@ -2,14 +2,20 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/content.rs"]
+mod content;
 #[path = "api/dashboard.rs"]
 mod dashboard;
 #[path = "api/diagnostics.rs"]
 mod diagnostics;
 #[path = "api/domains.rs"]
 mod domains;
+#[path = "api/filters.rs"]
+mod filters;
 #[path = "api/groups.rs"]
 mod groups;
+#[path = "api/journal.rs"]
+mod journal;
 #[path = "api/link.rs"]
 mod link;
 #[path = "api/live.rs"]
@@ -20,6 +26,8 @@ mod password_links;
 mod push;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/rules.rs"]
+mod rules;
 #[path = "api/settings.rs"]
 mod settings;
 #[path = "api/tasks.rs"]

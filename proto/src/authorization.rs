@@ -21,15 +21,18 @@ pub enum Scope {
     Accounts,
     /// Create and delete rooms.
     Rooms,
-    /// Send messages.
+    /// Send messages, also in the name of a user.
     Messages,
+    /// Read the content of messages. Each request is audited. The administrators of a domain lack this scope.
+    Content,
     /// Drain and remove nodes, and kill nodes of a development cluster.
     Nodes,
 }
 
 impl Scope {
     /// All scopes. A token that has them all is equal to an administrator of the cluster.
-    pub const ALL: [Self; 5] = [Self::Read, Self::Accounts, Self::Rooms, Self::Messages, Self::Nodes];
+    pub const ALL: [Self; 6] =
+        [Self::Read, Self::Accounts, Self::Rooms, Self::Messages, Self::Content, Self::Nodes];
 
     /// The name in the file of tokens and in the API.
     pub fn name(self) -> &'static str {
@@ -38,6 +41,7 @@ impl Scope {
             Self::Accounts => "accounts",
             Self::Rooms => "rooms",
             Self::Messages => "messages",
+            Self::Content => "content",
             Self::Nodes => "nodes",
         }
     }
@@ -48,6 +52,8 @@ impl Scope {
 pub enum Principal<'a> {
     /// A program whose token has these scopes, and the site that has checked the token.
     Token(&'a [Scope], SiteId),
+    /// The same with a token that is limited to the domain of this name and its services.
+    DomainToken(&'a [Scope], &'a str, SiteId),
     /// A user of the dashboard of this site.
     Account(&'a BareJid, SiteId),
     /// The sender of a stanza.
@@ -84,14 +90,14 @@ impl<'a> Principal<'a> {
     /// The site that has taken an HTTP request.
     pub fn site(self) -> Option<SiteId> {
         match self {
-            Self::Token(_, site) | Self::Account(_, site) => Some(site),
+            Self::Token(_, site) | Self::DomainToken(_, _, site) | Self::Account(_, site) => Some(site),
             Self::Client(_) => None,
         }
     }
 
     fn account(self) -> Option<&'a BareJid> {
         match self {
-            Self::Token(..) => None,
+            Self::Token(..) | Self::DomainToken(..) => None,
             Self::Account(account, _) => Some(account),
             Self::Client(requester) => Some(requester),
         }
@@ -183,6 +189,16 @@ impl Options {
             Principal::Token(scopes, _) => {
                 (Scope::ALL.iter().all(|scope| scopes.contains(scope)), scopes.contains(&scope))
             }
+            Principal::DomainToken(scopes, own, _) => {
+                let name = match target {
+                    Target::Cluster => return false,
+                    Target::Domain(name) => name,
+                    Target::Address(address) => address.domain().as_str(),
+                };
+                let is_own = self.domains.find(name).is_some_and(|(domain, _)| domain.name == own);
+                let is_usable = is_own && scope != Scope::Nodes && self.unavailability(own).is_none();
+                (false, is_usable && scopes.contains(&scope))
+            }
             Principal::Client(Requester { has_main_login: false, .. }) => return false,
             // A login by XMPP has no second factor.
             Principal::Client(_) if self.roles.totp_required => return false,
@@ -193,7 +209,8 @@ impl Options {
         let account = principal.account();
         let is_admin_of = |domain: &Domain| account.is_some_and(|it| self.is_domain_admin(it, domain));
         let is_admin_at = |name| self.domains.find(name).is_some_and(|(domain, _)| is_admin_of(&domain));
-        let has_scope_in = |name| has_scope || (scope != Scope::Nodes && is_admin_at(name));
+        let has_scope_in =
+            |name| has_scope || (!matches!(scope, Scope::Nodes | Scope::Content) && is_admin_at(name));
         let is_inactive = |account: &BareJid| self.unavailability(account.domain().as_str()).is_some();
         match target {
             _ if account.is_some_and(is_inactive) => false,

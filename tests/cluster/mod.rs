@@ -1,6 +1,7 @@
 //! Effects on users when nodes join, leave and die. Each scene here has nodes of its own.
 
 mod catalogue;
+mod conversations;
 mod failover;
 mod files;
 mod groups;
@@ -13,6 +14,7 @@ mod site_administration;
 mod site_membership;
 mod site_moves;
 mod slow_reader;
+mod submissions;
 
 use muster_tests::setup::gather;
 use muster_tests::{Player, Stage};

@@ -81,7 +81,8 @@ impl<M: EntityKind> EntityActor<M> {
                         key,
                         self.context.store_outage.journal_time(self.context.now()).with_fanout(M::FANS_OUT),
                     )
-                }) {
+                }) && !matches!((&self.state, &input), (State::Ready(it), Input::Stanza(stanza)) if it.is_new_attempt(stanza))
+                {
                     crate::metrics::muster_deliveries_duplicate_total().increment(1);
                     return self.confirm_duplicate(delivery, ctx);
                 }

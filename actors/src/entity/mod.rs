@@ -16,6 +16,7 @@ mod limits;
 pub mod memory;
 mod poison;
 mod queries;
+mod questions;
 mod replica;
 mod session_count;
 mod size;
@@ -104,6 +105,8 @@ pub struct EntityActor<M: EntityKind> {
     duplicates: Vec<DeliveryContext>,
     /// Inputs of a room that wait for the pacer or for a link.
     postponed: Option<Box<PostponedInputs>>,
+    /// Inputs that wait for a filter.
+    questions: Option<Box<questions::HeldInputs>>,
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
@@ -199,6 +202,7 @@ impl<M: EntityKind> EntityActor<M> {
             replayed_writes: 0,
             duplicates: Vec::new(),
             postponed: None,
+            questions: None,
             leaving: None,
             lingering: false,
             compress_timer: compression::CompressTimer::Off,
@@ -330,7 +334,7 @@ impl<M: EntityKind> EntityActor<M> {
             Call::Evict => self.evict(ctx),
             Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
             Call::Discard => {
-                (self.state, self.postponed) = (State::Gone, None);
+                (self.state, self.postponed, self.questions) = (State::Gone, None, None);
                 ctx.stop();
             }
         }
@@ -355,6 +359,12 @@ impl<M: EntityKind> EntityActor<M> {
     /// input changes their sessions.
     fn feed(&mut self, input: Input, delivery: DeliveryContext, counts_safe: bool, ctx: &mut Context<Self>) {
         let is_awaited = input::stanza(&input).is_some_and(|stanza| stanza.trace.is_awaited());
+        // The confirmation of a submitted message passes this node, and could overtake the report of the receiver's node.
+        if let Some(error) =
+            input::stanza(&input).filter(|it| M::IS_ACCOUNT && self.context.is_awaited_refusal(it))
+        {
+            self.context.report_awaited_refusal(error);
+        }
         let retry_key = delivery.key.filter(|key| is_awaited && key.is_single());
         let Some((input, delivery)) = self.admit(input, delivery) else {
             return retry_key.into_iter().for_each(|key| self.journal.forget(key));
@@ -459,9 +469,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if let Some((to, since)) = self.leaving {
             let is_safe = self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear();
-            if is_safe || since.elapsed() >= LEAVE_WAIT_MAX {
+            if is_safe && self.questions.is_none() || since.elapsed() >= LEAVE_WAIT_MAX {
                 self.report_all_safe(ctx);
-                if self.awaits_writes() {
+                if self.awaits_writes() || self.holds_local_input() {
                     self.release_later(ctx);
                 } else if self.held.is_empty() {
                     self.leave(to, ctx);

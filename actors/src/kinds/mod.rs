@@ -21,6 +21,7 @@ use muster_proto::machine::{
     ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
+use muster_proto::rules::ask::Question;
 use muster_proto::session::unreplicated::Client;
 use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::Stanza;
@@ -58,6 +59,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// `stanza` is the stanza that is being routed; an order has none.
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid>;
 
+    /// The question that a filter must answer before the machine gets this input. `asked` names the filters that have answered.
+    fn question(&self, _: &Input, _asked: &[String], _: &Env<'_>) -> Option<Question> {
+        None
+    }
+
     /// The size of a snapshot, in records that take about a microsecond to encode. Another thread encodes a large one.
     fn records(&self) -> usize {
         0
@@ -92,6 +98,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// Completes a replica with the copy of each session. Returns the work for a later step.
     fn recover(&mut self, _copies: Vec<(u64, Option<SocketCopy>)>, _: &Features) -> Then<Self, ()> {
         Box::new(|_, (), _| {})
+    }
+
+    /// Whether the entity must handle this stanza although it knows its idempotency key.
+    fn is_new_attempt(&self, _stanza: &Stanza) -> bool {
+        false
     }
 
     /// Whether the machine has been created. A room needs its name for that.

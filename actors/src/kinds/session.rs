@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Env, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput};
+use muster_proto::machine::{ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput};
 use muster_proto::options::Options;
+use muster_proto::rules::ask::Question;
 use muster_proto::session::unreplicated::Client;
 use muster_proto::session::{Change, Session};
 use muster_proto::sm_queue::SmQueue;
@@ -22,6 +23,14 @@ impl EntityKind for Session {
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         (to.node().is_some() && options.domain(to.domain().as_str()).is_some()).then(|| to.to_bare())
+    }
+
+    fn is_new_attempt(&self, stanza: &Stanza) -> bool {
+        Self::is_new_attempt(self, stanza)
+    }
+
+    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
+        Question::at_account(self, input, asked, env)
     }
 
     fn records(&self) -> usize {

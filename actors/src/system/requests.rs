@@ -27,7 +27,7 @@ impl System {
         self.context().request_entity(request).await
     }
 
-    /// Sends a message from a hosted domain or a local account, and waits until it is replicated, stored or refused.
+    /// Sends a message from a hosted domain, or the envelope of an account, and waits until it is replicated, stored or refused.
     /// Returns the error of a refusal. A message with the same key is accepted once within ten minutes, whichever nodes
     /// send it. A refusal does not use up the key.
     ///
@@ -41,6 +41,11 @@ impl System {
         until_safe(|completion| context.route(message, DeliveryContext::new(completion, key))).await?;
         // A node reports a refusal before it confirms the message, and links keep the order.
         pending.response.try_recv().ok().map(|xml| parse_response(&xml?)).transpose()
+    }
+
+    /// Sets the client with which delivery rules ask their filters. Only the first call has an effect.
+    pub fn ask_filters_with(&self, client: crate::context::FilterClient) {
+        _ = self.context().clients.filters.set(client);
     }
 
     /// Sends an order to the session of an account, and waits until its owner has carried it out.

@@ -29,6 +29,9 @@ use serde_json::{Value, json};
 const CONCURRENT_QUERIES_MAX: usize = 256;
 /// The number of messages in one read.
 const PAGE: usize = 500;
+/// A page of an export ends at this number of messages of one log, or at this size.
+const EXPORT_PAGE: usize = 100;
+const EXPORT_PAGE_BYTES: usize = 1024 * 1024;
 /// The number of messages in one size query.
 const SIZE_PAGE: usize = 4_096;
 
@@ -44,6 +47,12 @@ pub enum ArchiveError {
     /// The account does not exist.
     #[error("{0} does not exist")]
     Unknown(BareJid),
+    /// The archive is under a legal hold.
+    #[error("{}", archive::HELD)]
+    Held,
+    /// The position in an export is malformed.
+    #[error("`after` must be the `next` of an earlier page")]
+    Cursor,
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -120,10 +129,14 @@ impl Archives {
     /// Removes all messages of an archive.
     ///
     /// # Errors
-    /// The address is invalid, or the store has failed.
-    pub async fn erase(&self, address: &str) -> Result<(), ArchiveError> {
+    /// The address is invalid, a legal hold applies, or the store has failed.
+    pub async fn erase(&self, address: &str, options: &Options) -> Result<(), ArchiveError> {
         let (archive, owner) = self.archive_of(address)?;
-        let writes = vec![archive.log().clear(&owner), ARCHIVE_SIZE.clear(&owner)];
+        if options.is_held(&owner) {
+            return Err(ArchiveError::Held);
+        }
+        let mut writes = vec![archive.log().clear(&owner), ARCHIVE_SIZE.clear(&owner)];
+        writes.extend(muster_features::account::inbox::erasure_writes(&owner));
         Ok(self.storage.write(Batch::unfenced(writes)).await?)
     }
 
@@ -132,13 +145,36 @@ impl Archives {
     /// # Errors
     /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
-        let account = self.account(address).await?;
-        let contacts = ROSTER.all(&account).read(&*self.storage).await?;
-        for (contact, item) in self.with_shared_contacts(&account, contacts).await? {
-            writeln!(out, "{}", json!({"kind": ROSTER.name, "name": contact, "value": item}))?;
+        let mut after = None;
+        loop {
+            let (records, next) = self.export_page(address, after.as_deref()).await?;
+            records.iter().try_for_each(|record| writeln!(out, "{record}"))?;
+            let Some(next) = next else { return Ok(()) };
+            after = Some(next);
         }
-        for table in catalogue::all().filter(|table| is_exported(table)) {
-            let (kind, store) = (table.name, &*self.storage);
+    }
+
+    /// Some records of [`Archives::export_json`], and the `after` of the next page: a table and an id. Only a log ends a page.
+    pub(crate) async fn export_page(
+        &self,
+        address: &str,
+        after: Option<&str>,
+    ) -> Result<(Vec<Value>, Option<String>), ArchiveError> {
+        let (account, store, mut records) = (self.account(address).await?, &*self.storage, vec![]);
+        let tables = Vec::from_iter(catalogue::all().filter(|table| is_exported(table)));
+        let position = |text: &str| {
+            let (name, id) = text.rsplit_once('.')?;
+            Some((tables.iter().position(|table| table.name == name)?, Some(id.parse::<u64>().ok()?)))
+        };
+        let (first, mut after) = after.map_or(Some((0, None)), position).ok_or(ArchiveError::Cursor)?;
+        if after.is_none() {
+            let contacts = ROSTER.all(&account).read(store).await?;
+            for (contact, item) in self.with_shared_contacts(&account, contacts).await? {
+                records.push(json!({"kind": ROSTER.name, "name": contact, "value": item}));
+            }
+        }
+        for table in tables.into_iter().skip(first) {
+            let kind = table.name;
             let fields = match table.shape {
                 Shape::Map => table.map().all(&account).read(store).await?,
                 Shape::Document => {
@@ -146,23 +182,25 @@ impl Archives {
                     Vec::from_iter(document.map(|content| (String::new(), content)))
                 }
                 Shape::Log => {
-                    let write = |id: u64, xml: &[u8]| {
-                        let time = datetime::stamp(archive::imported::date_of(id, xml, account.as_str()));
-                        let line =
-                            json!({"kind": kind, "id": id.to_string(), "time": time, "value": to_json(xml)});
-                        Ok(writeln!(out, "{line}")?)
-                    };
-                    self.for_each_entry(table, &account, write).await?;
+                    let page = Page { after: after.take(), limit: EXPORT_PAGE, ..Page::default() };
+                    let mut bytes = 0;
+                    for (count, (id, xml)) in (1..).zip(table.log().page(&account, page).read(store).await?) {
+                        let time = datetime::stamp(archive::imported::date_of(id, &xml, account.as_str()));
+                        records.push(
+                            json!({"kind": kind, "id": id.to_string(), "time": time, "value": to_json(&xml)}),
+                        );
+                        bytes += xml.len();
+                        if count == EXPORT_PAGE || bytes >= EXPORT_PAGE_BYTES {
+                            return Ok((records, Some(format!("{kind}.{id}"))));
+                        }
+                    }
                     continue;
                 }
             };
-            for (field, content) in fields {
-                if let Some(record) = exported(kind, &field, to_json(&content)) {
-                    writeln!(out, "{record}")?;
-                }
-            }
+            records
+                .extend(fields.iter().filter_map(|(field, content)| exported(kind, field, to_json(content))));
         }
-        Ok(())
+        Ok((records, None))
     }
 
     /// Writes an account in the portable format of XEP-0227.
@@ -377,7 +415,7 @@ mod tests {
         assert_eq!(xml.matches("<forwarded ").count() as u64, count);
         assert!(xml.contains("subscription='to'") && !xml.contains("secret"));
 
-        archives.erase(ROMEO).await.unwrap();
+        archives.erase(ROMEO, &Options::default()).await.unwrap();
         assert_eq!(archives.all().await.unwrap(), []);
     }
 

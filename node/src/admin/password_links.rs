@@ -76,6 +76,8 @@ pub(crate) async fn create(
     let token = SessionToken::new(account);
     let site = issuer.site();
     let issuer = match issuer {
+        // Such a token has no rights over administrators, whichever scopes it has.
+        Principal::DomainToken(..) => Issuer::Token(vec![Scope::Accounts.name().to_owned()]),
         Principal::Token(scopes, _) => {
             Issuer::Token(scopes.iter().map(|scope| scope.name().to_owned()).collect())
         }

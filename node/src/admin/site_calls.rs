@@ -67,8 +67,8 @@ pub(crate) struct HttpCall {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KnownCaller {
-    /// The name of a token, and the names of its scopes.
-    Token(String, Vec<String>),
+    /// The name of a token, the names of its scopes, and the domain to which it is limited.
+    Token(String, Vec<String>, Option<String>),
     /// An administrator.
     Account(BareJid),
 }

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{Failure, cluster, diagnostics, room, site, user};
+use super::{Failure, cluster, diagnostics, room, rules, site, user};
 use crate::config::Config;
 
 type Preparation = fn(&mut Value) -> Result<(), Failure>;
@@ -77,6 +77,7 @@ pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
     ("other", "The name of the other site"),
     ("name", "Its name"),
     ("report", "The id of the report"),
+    ("message", "The id of the message in this archive"),
     ("trace", "The id of the trace"),
 ];
 
@@ -152,6 +153,12 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user waiting" [""] call: "GET /cluster/waiting", list: "sessions";
     /// Show the recent logins of an account on all nodes, and the reasons of failures
     "user logins JID" ["juliet@example.org"] call: "GET /accounts/{jid}/logins", print: Some(diagnostics::print_logins);
+    /// Show the presence of an account's clients
+    "user presence JID" ["juliet@example.org"] call: "GET /accounts/{jid}/presence";
+    /// Show the profile of an account
+    "user profile JID" ["juliet@example.org"] call: "GET /accounts/{jid}/profile";
+    /// Replace the names and the mail address in a profile
+    "user set-profile JID" ["juliet@example.org --name Juliet"] call: "PUT /accounts/{jid}/profile", done: "{jid}: changed";
     /// List the shared groups of an account
     "user groups JID" ["juliet@example.org"]
         call: "GET /accounts/{jid}/groups", list: "groups", columns: "id members name role";
@@ -208,6 +215,19 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "group add-member" ["sales juliet romeo"] uses: "POST /groups/{domain}/{id}/members";
     "group remove-member" ["sales romeo"] uses: "POST /groups/{domain}/{id}/members";
 
+    /// Delivery rules: who may reach whom, and with what
+    "rules";
+    /// Print the rules of the cluster or of a domain, as a file for `muster rules set`
+    "rules list" ["", "--domain example.org"] call: "GET /rules", print: Some(rules::print_file);
+    /// Replace a list by the rules of TOML files. A file with `rules = []` removes all
+    "rules set FILE" ["wall.toml strangers.toml", "strangers.toml --domain example.org"]
+        call: "PUT /rules", rename: "rules=file", prepare: Some(rules::read_files), list: "counters";
+    /// Show how often each rule has matched
+    "rules counters" [""] call: "GET /rules/counters", list: "counters";
+    /// Show which rule decides on a stanza
+    "rules explain FROM TO" ["ann@example.org bob@example.org --text 'Buy now'", "ann@example.org bob@example.org --kind room"]
+        call: "GET /rules/explain", print: Some(rules::print_explanation);
+
     /// Group chats, their settings and their members
     "room";
     /// List all persistent rooms, and the public rooms in use
@@ -234,6 +254,14 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Set the role of an occupant, until the occupant leaves
     "room set-role ROOM NICK ROLE" ["hall@conference.example.org Romeo moderator"]
         call: "POST /rooms/{room}/roles", done: "{nick} has the role {role} in {room}";
+    /// Set the subject of a room
+    "room subject ROOM SUBJECT" ["hall@conference.example.org Masks"] call: "PUT /rooms/{room}/subject", done: "{room}: changed";
+    /// List or search the archived messages of a room
+    "room messages ROOM" ["hall@conference.example.org --search feast"]
+        call: "GET /rooms/{room}/archive", list: "messages", columns: "id time sender body";
+    /// Retract one message for all occupants
+    "room retract ROOM MESSAGE" ["hall@conference.example.org 1798465365739000"]
+        call: "DELETE /rooms/{room}/archive/{message}", ask: "Retract the message {message}?", done: "{message}: removed";
     /// Remove an occupant, who can join again
     "room kick ROOM NICK" ["hall@conference.example.org Tybalt"]
         call: "POST /rooms/{room}/roles", fixed: "role=none", done: "{nick} was removed from {room}";
@@ -241,10 +269,16 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "room ban ROOM JID" ["hall@conference.example.org tybalt@example.org --reason Insults"]
         call: "POST /rooms/{room}/affiliations", fixed: "affiliation=outcast", done: "{jid} is banned from {room}";
 
-    /// Messages from the server or from scripts
+    /// Send, read and remove messages
     "message";
     /// Send a message to an account or a room
     "message send TO BODY" ["juliet@example.org 'The backup is complete.'"] call: "POST /messages", done: "sent: {id}";
+    /// List or search the archived messages of an account
+    "message list JID" ["juliet@example.org --with romeo@example.org"]
+        call: "GET /accounts/{jid}/archive", list: "messages", columns: "id time from to body";
+    /// Remove one message from the archive of an account
+    "message remove JID MESSAGE" ["juliet@example.org 1798465365739000"]
+        call: "DELETE /accounts/{jid}/archive/{message}", ask: "Remove the message {message}?", done: "{message}: removed";
 
     /// Hosted domains
     "domain";
@@ -320,9 +354,13 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Message archives, and the export of one user's data
     "archive";
     "archive size" ["", "juliet@example.org"];
-    "archive export" ["juliet@example.org"];
+    "archive export" ["juliet@example.org"] uses: "GET /accounts/{jid}/export";
     "archive erase" ["juliet@example.org"]
         uses: "DELETE /accounts/{jid}/archive, DELETE /rooms/{jid}/archive", ask: "Erase all archived messages of {address}?";
+    /// Check the records of a journal. `muster webhook add --journal` starts one
+    "journal";
+    "journal heads" ["vault"];
+    "journal verify" ["vault records.json", "vault 2027.json --since heads-2026.json --heads heads-2027.json"];
     "backup" ["/var/backups/muster.backup", "/var/backups --keep 7"];
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";

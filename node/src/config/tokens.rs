@@ -16,6 +16,8 @@ const TOKEN_BYTES_MIN: usize = 16;
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StoredToken {
     pub(crate) scopes: Vec<String>,
+    /// The domain to which the token is limited.
+    pub(crate) domain: Option<String>,
     /// The hash of the secret, which is random.
     pub(crate) digest: String,
     /// Milliseconds since 1970.
@@ -33,8 +35,9 @@ impl StoredToken {
 pub(crate) fn scopes(names: &str) -> Result<Vec<Scope>, String> {
     let scope = |name: &str| {
         let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);
-        known
-            .ok_or_else(|| format!("{name:?} is not a scope: read, accounts, rooms, messages, nodes, or all"))
+        known.ok_or_else(|| {
+            format!("{name:?} is not a scope: read, accounts, rooms, messages, content, nodes, or all")
+        })
     };
     if names == "all" { Ok(Scope::ALL.to_vec()) } else { names.split(',').map(scope).collect() }
 }

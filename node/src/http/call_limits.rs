@@ -81,7 +81,7 @@ mod tests {
         assert!(waiting.iter_mut().all(|admitted| admitted.now_or_never().is_none()));
 
         assert!(try_admit(&login).is_none() && try_admit(&http(None)).is_some());
-        assert!(try_admit(&http(Some(KnownCaller::Token("ci".into(), vec![])))).is_some());
+        assert!(try_admit(&http(Some(KnownCaller::Token("ci".into(), vec![], None)))).is_some());
         assert!(try_admit(&Call::CheckSession(String::new())).is_some());
         running.pop();
         assert!(waiting.remove(0).now_or_never().unwrap().is_some());

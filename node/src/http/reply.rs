@@ -67,8 +67,10 @@ impl HttpReply {
         if status.is_success() {
             return Ok(self.body);
         }
-        let Refusal { error, totp } = parse(&self.body).unwrap_or(Refusal { error: self.body, totp: None });
-        let error = ApiError::new(status, String::from_iter(error.chars().take(ERROR_CHARS_MAX)));
+        let Refusal { error, condition, totp, .. } =
+            parse(&self.body).unwrap_or(Refusal { error: self.body, ..Refusal::default() });
+        let error = ApiError::new(status, String::from_iter(error.chars().take(ERROR_CHARS_MAX)))
+            .with_condition(&condition.unwrap_or_default());
         Err(match totp {
             Some(challenge) => error.with_totp(challenge),
             None => error,

@@ -26,7 +26,7 @@ table! {
 }
 
 /// Each partition has its own limits. So strangers and tenants cannot displace the changes of the cluster's administrators.
-const PARTITIONS: [&str; 3] = ["audit/cluster", "audit/domains", "audit/access"];
+const PARTITIONS: [&str; 4] = ["audit/cluster", "audit/domains", "audit/access", "audit/content"];
 /// The number of stored entries of a partition.
 const ENTRIES_MAX: u64 = 10_000;
 /// The age at which an entry is removed.
@@ -69,7 +69,7 @@ pub(crate) struct AuditPage {
 
 impl AuditEntry {
     fn partition(&self, options: &Options) -> &'static str {
-        let [cluster, domains, access] = PARTITIONS;
+        let [cluster, domains, access, content] = PARTITIONS;
         let field = |name: &str| self.fields.get(name).map(String::as_str);
         let account = field("who").or(field("requester")).and_then(|who| BareJid::new(who).ok());
         let has_fewer_rights = account.filter(|it| it.node().is_some()).is_some_and(|account| {
@@ -83,11 +83,15 @@ impl AuditEntry {
             || (field("account").is_some() && field("who").is_none())
             || field("credential") == Some(SITE_CERTIFICATE)
             || field("status") == Some("403")
-            || field("path")
-                .is_some_and(|path| path.ends_with("/v1/messages") || path.ends_with("/v1/session"))
+            || field("path").is_some_and(|path| {
+                ["/v1/messages", "/v1/session"].iter().any(|end| path.ends_with(end))
+                    || path.contains("/conversations/")
+            })
         {
             access
-        } else if has_fewer_rights || is_of_other_site {
+        } else if field("method") == Some("GET") {
+            content
+        } else if has_fewer_rights || field("token_domain").is_some() || is_of_other_site {
             domains
         } else {
             cluster

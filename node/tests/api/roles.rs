@@ -45,7 +45,7 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 15] = [
+const CHANGES: &[&str] = &[
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,

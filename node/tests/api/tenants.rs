@@ -58,6 +58,9 @@ const SIZES: &[Limit] = &[
     ("PATCH /rooms/{jid}/configuration", 4_096, "4096 bytes", |_, n| json!({ "values": { "muc#roomconfig_roomdesc": [text(n)] } })),
     (AFFILIATION, 2_048, "reason", |_, n| json!({ "jid": "1@b.test", "affiliation": "outcast", "reason": text(n) })),
     ("POST /traces", 3_600, "3600 seconds", |_, n| json!({ "jid": USER, "seconds": n })),
+    ("PUT /accounts/{jid}/profile", 256, "256 characters", |_, n| json!({ "name": text(n) })),
+    ("PUT /rooms/{jid}/subject", 65_536, "65536", |_, n| padded(n, |subject| json!({ "subject": subject }))),
+    ("PUT /rules", 2_000, "2000 rules", |_, n| json!({ "rules": Value::from_iter(names(n, "").iter().map(|name| json!({ "name": name, "from": ["b.test"], "action": "drop" }))) })),
     ("POST /messages", 65_536, "65536", |_, n| padded(n, |body| json!({ "to": USER, "body": body }))),
     ("announce", 8_192, "8192 bytes", |_, n| json!({ "announcement": [text(n)] })),
     ("set-motd", 8_192, "8192 bytes", |_, n| json!({ "motd": [text(n)] })),
@@ -85,8 +88,10 @@ const NUMBERS: &[Limit] = &[
     (MEMBERS, 1, "bytes for groups", |tenant, n| tenant.last_member(n)),
 ];
 
-/// These operations keep nothing, or replace one value of a fixed size.
-const WITHOUT_GROWTH: [&str; 7] = [
+/// These operations keep nothing, or replace one of a fixed number of values.
+const WITHOUT_GROWTH: [&str; 9] = [
+    "POST /accounts/{jid}/conversations/{contact}/read",
+    "POST /accounts/{jid}/push",
     "POST /accounts/{jid}/password-link",
     "POST /directories/{domain}/sync",
     "POST /directories/{domain}/confirm",
@@ -164,6 +169,7 @@ impl Tenant {
             ("{domain}", DOMAIN),
             ("{id}", "staff"),
             ("{contact}", BOSS),
+            ("/rules", "/rules?domain=a.test"),
         ];
         let request = values.iter().fold(route.to_owned(), |route, (name, value)| route.replace(name, value));
         self.0.send(&self.1, &format!("{request} {}", body.as_str().map_or(body.to_string(), str::to_owned)))
@@ -333,7 +339,7 @@ fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
 }
 
 /// Accepts one event, and returns its body.
-fn next_event(webhook: &TcpListener) -> String {
+pub(super) fn next_event(webhook: &TcpListener) -> String {
     let (mut socket, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
     let (mut reader, mut body) = (BufReader::new(&socket), String::new());
     let head = reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());

@@ -7,8 +7,17 @@ use std::path::Path;
 use clap::{Arg, Command};
 use serde_json::Value;
 
-/// The login of the dashboard. The command line has the token of its node.
-const WITHOUT_COMMAND: [&str; 3] = ["POST /session", "GET /session", "DELETE /session"];
+/// The login of the dashboard. The command line has the token of its node. The other operations serve only apps.
+const WITHOUT_COMMAND: [&str; 8] = [
+    "POST /session",
+    "GET /session",
+    "DELETE /session",
+    "GET /accounts/{jid}/push",
+    "POST /accounts/{jid}/push",
+    "DELETE /accounts/{jid}/push/{id}",
+    "GET /accounts/{jid}/conversations",
+    "POST /accounts/{jid}/conversations/{contact}/read",
+];
 
 /// Each command and each group of commands with its words, in the order of the help.
 fn commands() -> Vec<(String, Command)> {

@@ -9,9 +9,10 @@ import { date, items } from "./words.js";
 
 const SCOPES = {
   read: "read: see everything except secrets and messages", accounts: "accounts: manage users and groups", rooms: "rooms: manage rooms",
-  messages: "messages: send messages", nodes: "nodes: drain and remove nodes",
+  messages: "messages: send messages", content: "content: read messages", nodes: "nodes: drain and remove nodes",
 };
-const EVENTS = ["message", "room_message", "connected", "disconnected", "available", "unavailable", "subscription", "push_needed"];
+const EVENTS = ["message", "message_sent", "room_message", "room_private_message", "joined", "left", "affiliation", "account", "group_member",
+  "connected", "disconnected", "available", "unavailable", "subscription", "push_needed"];
 
 /** The page for one kind. `body` makes the request from the form, and `usage` says what to do with the secret. */
 function page(main, { kind, title, intro, columns, cells, fields, body, usage, removal: [verb, effect] }) {
@@ -45,9 +46,12 @@ function page(main, { kind, title, intro, columns, cells, fields, body, usage, r
 
 export const tokens = (main) => page(main, {
   kind: "token", title: "API tokens", intro: "A program needs a token to use the API. Give each program its own, with only the scopes that it needs.",
-  columns: ["Scopes", "Created"], cells: (one) => [one.scopes.join(", "), `${date(one.created / 1000)} by ${one.author}`],
-  fields: [{ label: "Scopes", name: "scopes", choices: SCOPES, value: ["read"], hint: "Only the command line creates a token with all scopes." }],
-  body: (values) => values,
+  columns: ["Scopes", "Created"], cells: (one) => [one.scopes.join(", ") + (one.domain ? ` in ${one.domain}` : ""), `${date(one.created / 1000)} by ${one.author}`],
+  fields: [
+    { label: "Scopes", name: "scopes", choices: SCOPES, value: ["read"], hint: "Only the command line creates a token with all scopes." },
+    { label: "Domain", name: "domain", autocapitalize: "none", hint: "Limits the token to this domain. Leave it empty for all domains." },
+  ],
+  body: (values) => ({ ...values, domain: values.domain || null }),
   usage: "The program sends it in the header Authorization: Bearer.",
   removal: ["Revoke", "Programs that use it are refused at once."],
 });

@@ -170,7 +170,7 @@ impl ArchiveQuery {
             match field.var.as_str() {
                 "FORM_TYPE" => {}
                 "with" => self.with = form.jids("with")?.unwrap_or_default().pop(),
-                FULL_TEXT if env.options.archive_search => {
+                FULL_TEXT if env.options.archive_search || env.options.is_node_request(&self.iq) => {
                     self.words = Some(full_text::search(field.first())?.into())
                 }
                 "start" => start = Some(time(field)?.0),
@@ -357,8 +357,14 @@ impl ArchiveQuery {
             true => self.visible(id, xml, machine, env).is_some_and(|message| is_author(&message, with)),
             false => is_with(xml, with, &self.key),
         };
+        // A search must not reveal the words of a message that a rule hides.
+        let is_shown = || {
+            !self.is_of_room()
+                || env.options.rules.is_empty()
+                || self.visible(id, xml, machine, env).is_some_and(|it| it.children().next().is_some())
+        };
         self.with.as_ref().is_none_or(is_with)
-            && self.words.as_ref().is_none_or(|words| words.matches(xml))
+            && self.words.as_ref().is_none_or(|words| words.matches(xml) && is_shown())
             && self
                 .dates
                 .as_ref()
@@ -385,7 +391,8 @@ impl ArchiveQuery {
         let page = Page { after: self.after, before: self.before, limit, newest: self.backwards };
         let (log, owner) = (M::log(), &self.key.owner);
         let query = match (&self.words, &self.with) {
-            (Some(words), _) => log.search(owner, page, words.clone()),
+            // Without the setting the store has no index, so a search of the API reads all entries.
+            (Some(words), _) if step.options.archive_search => log.search(owner, page, words.clone()),
             (_, Some(with)) if !self.is_of_room() => {
                 log.tagged(owner, page, conversation::with(with.to_bare().as_str()))
             }
@@ -397,7 +404,9 @@ impl ArchiveQuery {
                 Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
-            machine.charge_reading(self.iq.from.as_ref(), bytes, step);
+            if !step.options.is_node_request(&self.iq) {
+                machine.charge_reading(self.iq.from.as_ref(), bytes, step);
+            }
             self.record_read(entries.len(), bytes);
             let is_last = entries.len() < limit;
             if self.backwards {
@@ -473,6 +482,14 @@ impl ArchiveQuery {
         if self.flip {
             results.reverse();
         }
+        // A node waits for one stanza, so the response contains the results.
+        if step.options.is_node_request(&self.iq) {
+            let mut response = self.iq.result(Some(&fin));
+            results
+                .iter()
+                .for_each(|result| response.splice(&result.without_internal().inner, Facts::empty()));
+            return step.route(response);
+        }
         results.into_iter().for_each(|result| machine.send_result(result, step));
         machine.send_result(self.iq.result(Some(&fin)), step);
     }
@@ -488,7 +505,7 @@ impl ArchiveQuery {
 }
 
 /// An archived message with its id and its time.
-pub(crate) fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
+pub fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
     let (_, at) = imported::identify(id, message.as_mut(), archive);
     result_at(None, &id.to_string(), at, message)
 }

@@ -22,6 +22,7 @@ pub(crate) use self::changes::{leave_all, resume};
 pub use self::live::{Affected, LiveGroups, Totals};
 pub use self::member_list::{MemberList, Patch};
 pub use self::quota::GROUP_BYTES;
+pub(crate) use self::reload::differing;
 pub use self::reload::{reload, reload_all};
 pub use self::stored::{
     ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS, count_members, get,
@@ -188,7 +189,9 @@ impl Options {
     /// The principal must have everything that the group grants. For a change of settings, ask for the old and the new ones.
     pub fn may_change_group(&self, principal: Principal<'_>, id: &GroupId, group: &Group) -> bool {
         let has_all = |target| {
-            let is_needed = |scope: &Scope| *scope != Scope::Nodes || matches!(target, Target::Cluster);
+            let is_needed = |scope: &Scope| {
+                !matches!(scope, Scope::Nodes | Scope::Content) || matches!(target, Target::Cluster)
+            };
             Scope::ALL.into_iter().filter(is_needed).all(|scope| self.allows(principal, scope, target))
         };
         let has_role = match group.role {

@@ -68,6 +68,10 @@ impl Session {
         {
             return self.bounce(sid, &stanza, error, step);
         }
+        if let Err(error) = crate::events::admit_sent(&self.address, &stanza, step.options) {
+            self.commit(Change::InputRecorded, step);
+            return self.bounce(sid, &stanza, error, step);
+        }
         let address_kind = self.address_kind(stanza.to.as_ref(), step);
         let charged = match is_closing {
             true => self.charge_at_close(sid, &stanza, address_kind, step),
@@ -76,9 +80,8 @@ impl Session {
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, step)) {
             return self.bounce(sid, &stanza, error, step);
         }
-        let mut cx = Cx::new(address_kind, self, Some(sid), step);
-        match cx.step.features.filter(Filter::FromClient, &mut cx, &mut stanza) {
-            Verdict::Pass => cx.step.features.run_hooks(&mut cx, &Event::Sent(&stanza)),
+        match filter_and_announce(&mut Cx::new(address_kind, self, Some(sid), step), &mut stanza) {
+            Verdict::Pass => {}
             Verdict::Drop => return,
             Verdict::Refuse(error) => return self.bounce(sid, &stanza, error, step),
         }
@@ -106,16 +109,26 @@ impl Session {
         }
     }
 
-    /// Sends a message in the name of the account, for a component that may do so (XEP-0356 §4.2).
-    pub fn send_as_account(&mut self, message: Stanza, step: &mut Step<'_, Self>) {
+    /// Sends a message in the name of the account, for the HTTP API or a privileged component (XEP-0356 §4.2).
+    /// These senders have their own rate limits, so the budget of the account is not charged.
+    ///
+    /// # Errors
+    /// A filter has refused the message, or a journal is full.
+    pub fn send_as_account(
+        &mut self,
+        mut message: Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Result<(), StanzaError> {
+        crate::events::admit_sent(&self.address, &message, step.options)?;
         let (address_kind, destination) =
             (self.address_kind(message.to.as_ref(), step), self.destination(message.to.as_ref(), step));
-        let mut cx = Cx::new(address_kind, self, None, step);
-        cx.step.features.run_hooks(&mut cx, &Event::Sent(&message));
-        match destination {
-            Destination::Own => self.handle_inbound(message, step),
-            Destination::Host(_) | Destination::Other => step.route(message),
+        match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut message) {
+            Verdict::Pass if destination == Destination::Own => self.handle_inbound(message, step),
+            Verdict::Pass => step.route(message),
+            Verdict::Drop => {}
+            Verdict::Refuse(error) => return Err(error),
         }
+        Ok(())
     }
 
     /// Sends a client's presence again because the server has changed it. Does nothing if a newer presence is deferred,
@@ -159,6 +172,15 @@ impl Session {
             (Destination::Own | Destination::Other, _) => AddressKind::Account,
         }
     }
+}
+
+/// Runs the filters for a stanza that the account sends. If the stanza passes, the features learn of it.
+fn filter_and_announce(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    let verdict = cx.step.features.filter(Filter::FromClient, cx, stanza);
+    if verdict == Verdict::Pass {
+        cx.step.features.run_hooks(cx, &Event::Sent(stanza));
+    }
+    verdict
 }
 
 /// Whether the session cannot answer a stanza to a publish-subscribe service. Only the primary site stores the lists of nodes.

@@ -137,6 +137,9 @@ impl Session {
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.
     pub(super) fn handle_inbound(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        if stanza.trace.is_awaited() && self.handle_awaited(&stanza, step) {
+            return;
+        }
         // The step of a replay can also release deferred stanzas of the account's clients.
         let replayed_from =
             stanza.from.as_ref().filter(|from| step.is_replay() && !self.is_own(from)).cloned();
@@ -144,6 +147,10 @@ impl Session {
         match stanza.kind {
             Kind::Message(_) => {
                 self.with_shared_delivery(step, |session, step| session.filter_and_deliver(stanza, step))
+            }
+            // No filter applies, because a user can block the server's address.
+            Kind::Iq(_) if step.options.is_node_request(&stanza) => {
+                self.answer(AddressKind::Account, &stanza, step)
             }
             Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, step),
         }
@@ -156,15 +163,23 @@ impl Session {
         }
     }
 
+    /// Checks that the store and the journals can take a stanza to this account.
+    fn check_queues(&self, stanza: &Stanza, step: &Step<'_, Self>) -> Result<(), StanzaError> {
+        // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
+        if step.queue == QueueState::Overfull && classify(stanza).is_for_offline_store() {
+            return Err(write_queue::refusal());
+        }
+        crate::events::admit_received(&self.address, stanza, step.options)
+    }
+
     fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza, step)
             || self.is_stale_room_presence(&stanza, step);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
-            return;
+            return crate::events::on_stale_presence(&mut Cx::of_account(self, step), &stanza);
         }
-        // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
-        if step.queue == QueueState::Overfull && classify(&stanza).is_for_offline_store() {
-            return self.refuse_message(&stanza, write_queue::refusal(), step);
+        if let Err(error) = self.check_queues(&stanza, step) {
+            return self.refuse_message(&stanza, error, step);
         }
         if stanza.from.as_ref().is_some_and(|from| self.is_isolated_from(from, step)) {
             return step.refuse(&stanza, Condition::ServiceUnavailable);

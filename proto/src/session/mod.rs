@@ -8,7 +8,7 @@ mod client;
 pub(crate) mod daily_quota;
 pub mod delivery;
 mod directed_presence;
-mod guests;
+pub(crate) mod guests;
 mod hidden_presence;
 mod iq;
 mod negotiation;
@@ -22,11 +22,13 @@ mod removal;
 pub mod resources;
 mod resume;
 pub mod roster;
+mod rules;
 mod shared_groups;
 mod site_repair;
 pub mod sleeping;
 pub mod strangers;
 pub mod stream_management;
+pub mod submission;
 mod subscribing;
 pub mod subscription;
 pub mod subscription_repair;
@@ -42,6 +44,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::ARCHIVE;
+use crate::events::journal::{self, JOURNAL_HEADS};
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FEATURES, FeatureChange, States};
 use crate::machine::{ClusterTime, Env, Input, Machine, Order, SocketId, Step, answers};
@@ -170,10 +173,13 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<daily_quota::DailyUsage>(),
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
+        StateKind::of::<rules::SeparatedContacts>(),
         StateKind::of::<strangers::OfflineSenders>(),
+        StateKind::of::<submission::RefusedSubmissions>(),
         StateKind::of::<unreplicated::StalePresence>(),
         StateKind::of::<verifiers::KeptVerifier>(),
         StateKind::of::<Generation>(),
+        StateKind::of::<crate::events::LastEvent>(),
         StateKind::of::<Nodes>(),
         StateKind::of::<crate::pubsub::last::DelayedItems>(),
     ];
@@ -194,6 +200,7 @@ impl Machine for Session {
             Query::Page(OFFLINE.key(address), newest.clone()),
             Query::Page(ARCHIVE.key(address), newest),
             Query::Map(FEATURES.key(address)),
+            Query::Map(JOURNAL_HEADS.key(address)),
         ]
     }
 
@@ -220,7 +227,7 @@ impl Machine for Session {
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
-        let [account, roster, requests, waiting, offline, archive, states] = answers(replies)?;
+        let [account, roster, requests, waiting, offline, archive, states, heads] = answers(replies)?;
         let (owner, credentials) =
             (self.address.as_str(), crate::accounts::stored::account(&self.address, &account));
         let newest_id = |page: Reply| page.into_page().map(|entries| entries.last().map_or(0, |(id, _)| *id));
@@ -230,6 +237,7 @@ impl Machine for Session {
         (self.offline.count, self.offline.id_last) = (waiting.into_count()?, newest_id(offline)?);
         self.last_archive_id = newest_id(archive)?;
         self.features.restore(owner, states.into_map()?)?;
+        journal::restore(&mut self.features, owner, heads)?;
         credentials.iter().filter_map(removal::generation).for_each(|change| self.features.apply(change));
         Ok(())
     }
@@ -292,6 +300,10 @@ impl Machine for Session {
     fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.transient.repeated_writes = writes;
+        if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
+            self.commit(Change::InputRecorded, step);
+            step.persist(heads);
+        }
         match self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
             true => self.await_written(self.offline.last_sent, step),
             false => self.requeue_unconfirmed(step),

@@ -52,6 +52,8 @@ pub struct SleepHooks {
     pub count: fn(&Session) -> usize,
     /// Describes an idle account. `None`: no device sleeps.
     pub summary: fn(&Session) -> Option<Box<dyn Summary>>,
+    /// The address of a device that sleeps in this room.
+    pub device_in: fn(&Session, &BareJid) -> Option<jid::FullJid>,
     /// Handles a [`check_request`].
     pub check: fn(&mut Cx<'_, '_>),
 }

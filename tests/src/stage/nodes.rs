@@ -239,12 +239,23 @@ impl Nodes {
     /// # Panics
     /// No node answers.
     pub fn api(&self, method: &str, path: &str, body: &serde_json::Value) -> (u16, serde_json::Value) {
-        let (number, address) = {
-            let nodes = self.nodes.lock();
-            let running = nodes.iter().enumerate().find_map(|(number, node)| Some((number, node.as_ref()?)));
-            let (number, node) = running.expect("a node runs");
-            (number, node.addresses(Kind::Http)[0])
-        };
+        let number = self.nodes.lock().iter().position(Option::is_some).expect("a node runs");
+        self.api_at(number, &[], method, path, body)
+    }
+
+    /// As [`Nodes::api`], at this node and with further headers.
+    ///
+    /// # Panics
+    /// The node does not answer.
+    pub fn api_at(
+        &self,
+        number: usize,
+        headers: &[(&str, &str)],
+        method: &str,
+        path: &str,
+        body: &serde_json::Value,
+    ) -> (u16, serde_json::Value) {
+        let address = self.addresses(number, Kind::Http)[0];
         let token = std::fs::read_to_string(self.folder.0.join(format!("node-{number}/admin-token")));
         let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
         let request = ureq::http::Request::builder()
@@ -252,6 +263,7 @@ impl Nodes {
             .uri(format!("http://{address}/api/v1/{path}"))
             .header("Authorization", format!("Bearer {}", token.expect("a token").trim()))
             .header("Content-Type", "application/json");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let answer = match body.is_null() {
             true => agent.run(request.body(()).expect("a request")),
             false => agent.run(request.body(body.to_string()).expect("a request")),

@@ -31,7 +31,7 @@ use crate::http::state::Shared;
 const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
 /// The number of token buckets above which those of idle callers are removed.
 const CALLERS_MAX: usize = 10_000;
-/// The number of requests that the administrators of one domain can have in progress.
+/// The number of requests that the administrators and tokens of one domain can have in progress.
 const TENANT_REQUESTS_MAX: usize = 16;
 
 /// The configuration of access.
@@ -72,7 +72,7 @@ struct PathAddress {
     jid: String,
 }
 
-/// Calls a handler if the caller has the permission, and logs all changes.
+/// Calls a handler if the caller has the permission, and logs all changes and all reads of content.
 pub(super) async fn check(
     operation: &'static Operation,
     request: ServiceRequest,
@@ -100,7 +100,7 @@ pub(super) async fn check(
             Err(refused) => Ok(request.into_response(refused.error_response())),
         }
     };
-    if method == Method::GET {
+    if method == Method::GET && scope != Scope::Content {
         return answer.await;
     }
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
@@ -120,8 +120,9 @@ fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit
     };
     shared.access.tenant_requests.try_acquire(format!("{} {tenant}", caller.site.0)).map(Some).ok_or_else(
         || {
-            let why =
-                format!("the administrators of {tenant} have {TENANT_REQUESTS_MAX} requests in progress");
+            let why = format!(
+                "the administrators and tokens of {tenant} have {TENANT_REQUESTS_MAX} requests in progress"
+            );
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
         },
     )
@@ -199,10 +200,15 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
 
 fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiError> {
     if tokens::is_node_token(&shared.token_file, presented) {
-        return Ok(Credential::Token { name: "node token".to_owned(), scopes: Scope::ALL.to_vec() });
+        return Ok(Credential::Token {
+            name: "node token".to_owned(),
+            scopes: Scope::ALL.to_vec(),
+            domain: None,
+        });
     }
     let (status, digest) = (shared.settings.status(), tokens::StoredToken::digest(presented));
     let stored = status.tokens.iter().find(|(_, token)| token.digest == digest);
+    let domain = stored.and_then(|(_, token)| token.domain.clone());
     let stored =
         stored.and_then(|(name, token)| Some((name.clone(), tokens::scopes(&token.scopes.join(",")).ok()?)));
     let found = stored.or_else(|| tokens::find(shared.access.tokens.as_deref()?, presented));
@@ -214,5 +220,5 @@ fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiErr
             "the token is wrong: use one from `muster token`, or that in admin-token in the data directory";
         ApiError::new(StatusCode::UNAUTHORIZED, why)
     })?;
-    Ok(Credential::Token { name: format!("token {name}"), scopes })
+    Ok(Credential::Token { name: format!("token {name}"), scopes, domain })
 }

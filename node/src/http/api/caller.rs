@@ -23,8 +23,8 @@ const SUBJECTS_PER_LINE: usize = 100;
 /// The verified credential of a request.
 #[derive(Clone)]
 pub(super) enum Credential {
-    /// The token of a program or of the node.
-    Token { name: String, scopes: Vec<Scope> },
+    /// The token of a program or of the node, and the domain to which it is limited.
+    Token { name: String, scopes: Vec<Scope>, domain: Option<String> },
     /// A session of the dashboard.
     Session(SessionToken),
 }
@@ -32,9 +32,9 @@ pub(super) enum Credential {
 impl From<KnownCaller> for Credential {
     fn from(caller: KnownCaller) -> Self {
         match caller {
-            KnownCaller::Token(name, names) => {
+            KnownCaller::Token(name, names, domain) => {
                 let is_named = |scope: &Scope| names.iter().any(|name| name == scope.name());
-                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect() }
+                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect(), domain }
             }
             KnownCaller::Account(account) => Self::Session(SessionToken::new(account)),
         }
@@ -90,18 +90,31 @@ impl Caller {
         }
     }
 
+    /// The domain to which the caller's token is limited.
+    pub(super) fn token_domain(&self) -> Option<&str> {
+        match &self.credential {
+            Credential::Token { domain, .. } => domain.as_deref(),
+            Credential::Session(_) => None,
+        }
+    }
+
     /// The caller without its secret, for another site.
     pub(super) fn known(&self) -> KnownCaller {
         match &self.credential {
-            Credential::Token { name, scopes } => {
-                KnownCaller::Token(name.clone(), scopes.iter().map(|scope| scope.name().to_owned()).collect())
-            }
+            Credential::Token { name, scopes, domain } => KnownCaller::Token(
+                name.clone(),
+                scopes.iter().map(|scope| scope.name().to_owned()).collect(),
+                domain.clone(),
+            ),
             Credential::Session(session) => KnownCaller::Account(session.account.clone()),
         }
     }
 
     pub(super) fn principal(&self) -> Principal<'_> {
         match &self.credential {
+            Credential::Token { scopes, domain: Some(domain), .. } => {
+                Principal::DomainToken(scopes, domain, self.site)
+            }
             Credential::Token { scopes, .. } => Principal::Token(scopes, self.site),
             Credential::Session(session) => Principal::Account(&session.account, self.site),
         }
@@ -112,7 +125,11 @@ impl Caller {
         let (options, principal) = (&self.options, self.principal());
         let own = self.session().map(|session| options.administered_by(&session.account)).unwrap_or_default();
         options.role_allows(principal, scope, Target::Cluster)
-            || own.iter().any(|domain| options.role_allows(principal, scope, Target::Domain(&domain.name)))
+            || own
+                .iter()
+                .map(|domain| domain.name.as_str())
+                .chain(self.token_domain())
+                .any(|name| options.role_allows(principal, scope, Target::Domain(name)))
     }
 
     /// Whether the caller may perform the requested operation on a target.
@@ -125,6 +142,7 @@ impl Caller {
         self.session()
             .filter(|_| !self.options.role_allows(self.principal(), self.scope, Target::Cluster))
             .map(|session| session.account.domain().as_str())
+            .or(self.token_domain())
     }
 
     /// Whether a list for the caller may contain this account.
@@ -153,6 +171,9 @@ impl Caller {
             _ if self.may(target) => return Ok(()),
             _ if self.options.role_allows(self.principal(), self.scope, target) => {
                 self.options.site_limit(self.principal(), self.scope, target).unwrap_or_default()
+            }
+            Target::Cluster | Target::Domain(_) if self.token_domain().is_some() => {
+                format!("it is limited to {}", self.token_domain().unwrap_or_default())
             }
             Target::Cluster => "it is for administrators of the cluster ([admin] admins)".to_owned(),
             Target::Domain(name) => format!("it is for administrators of {name}"),
@@ -204,8 +225,8 @@ impl Caller {
         let peer = peer.map(tracing::field::display);
         let change = self.change.take();
         let log = |subject: Option<String>| {
-            let (who, status) = (self.name(), status.as_u16());
-            audit!(self.options, self.from, self.credential_name(), who, %method, path, subject, change, status, peer, "administration");
+            let (who, status, token_domain) = (self.name(), status.as_u16(), self.token_domain());
+            audit!(self.options, self.from, self.credential_name(), who, token_domain, %method, path, subject, change, status, peer, "administration");
         };
         let subjects = self.subjects.take();
         if subjects.is_empty() {

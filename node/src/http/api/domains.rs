@@ -235,7 +235,8 @@ pub(super) async fn add(
     // A token of a removed domain must not reach the next tenant with that name.
     let tokens = shared.settings.status().tokens.clone();
     let stale = tokens.iter().find(|(_, token)| token.domain.as_ref() == Some(&name));
-    if let Some((token, _)) = stale.filter(|_| shared.options().domain(&name).is_none()) {
+    let is_gone = shared.options().domain(&name).is_none_or(|domain| domain.state == DomainState::Removing);
+    if let Some((token, _)) = stale.filter(|_| is_gone) {
         let why = format!("a former domain {name} still has a token: run `muster token remove {token}`");
         return Err(ApiError::new(StatusCode::CONFLICT, why));
     }

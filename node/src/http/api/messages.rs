@@ -6,15 +6,17 @@ use std::future::{Ready, ready};
 use std::time::{Duration, Instant};
 
 use actix_web::dev::Payload;
-use actix_web::web::{Data, Json, ReqData};
+use actix_web::web::{Data, Json, Path, ReqData};
 use actix_web::{FromRequest, HttpRequest};
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_proto::authorization::Target;
 use muster_proto::ns;
 use muster_proto::options::Options;
+use muster_proto::session::submission;
 use muster_proto::site::Location;
-use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::stanza::{Kind, MessageType, Stanza};
+use muster_proto::xml::reader::{Event, Reader};
 use muster_proto::xml::{Build, el};
 use openssl::sha::sha256;
 use parking_lot::Mutex;
@@ -22,35 +24,78 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::path::ParameterIn;
 
-use super::ApiResult;
 use super::accounts::users;
 use super::caller::Caller;
 use super::error::{ApiError, check_stanza};
 use super::openapi::{Argument, Description, text_parameter};
+use super::{ApiResult, Done, rooms, system};
+use crate::admin::users::{UserError, Users};
 use crate::http::state::Shared;
 
-/// The time for which this node keeps an idempotency key. The recipient's owner and its replica keep it equally long.
+/// The time for which this node keeps an idempotency key. The first entity on the way and its replica keep it equally long.
 const KEY_LIFETIME: Duration = Duration::from_secs(600);
 /// The number of remembered keys. Beyond it the oldest are removed.
 const KEYS_MAX: usize = 10_000;
 
 /// A message.
-#[derive(Deserialize, ToSchema)]
+#[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Message {
     /// An account, one of its clients, or a room.
     to: String,
     /// The text.
-    body: String,
+    body: Option<String>,
     /// The subject.
     subject: Option<String>,
-    /// An account of this server; by default the server itself. In a room: a name that no occupant has; by default the
-    /// room itself.
+    /// Further children of the message, as XML.
+    payload: Option<String>,
+    /// `chat`, `groupchat`, `normal` or `headline`. Default: `groupchat` for a room of this server, otherwise `chat`.
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    /// An account of this server. A room also accepts a name that no occupant has. Default: the server or the room.
     from: Option<String>,
+}
+
+impl Message {
+    /// The stanza without addresses. The reader of client streams checks it, and removes internal elements.
+    fn to_stanza(&self, default: MessageType, options: &Options) -> Result<Stanza, ApiError> {
+        let kind = match self.kind.as_deref().map(|name| (name, Kind::parse("message", Some(name)))) {
+            None => Kind::Message(default),
+            Some(("chat" | "groupchat" | "normal" | "headline", Some(kind))) => kind,
+            Some(_) => return Err(ApiError::bad_request("the type is chat, groupchat, normal or headline")),
+        };
+        let mut texts = Stanza::new(kind);
+        for (name, text) in [("subject", &self.subject), ("body", &self.body)] {
+            text.iter().for_each(|text| texts.push(&el(name, ns::CLIENT).text_of(text.as_str())));
+        }
+        let payload = self.payload.as_deref().unwrap_or_default().trim();
+        let xml = format!("<message>{}{payload}</message>", String::from_utf8_lossy(&texts.inner));
+        let mut rest = xml.as_bytes();
+        let problem = match Reader::of_messages(&options.limits.xml()).read(&mut rest) {
+            Ok(Some(Event::Stanza(stanza))) if stanza.children().is_empty() => {
+                "it needs a body, a subject or a payload with an element".to_owned()
+            }
+            Ok(Some(Event::Stanza(mut stanza))) if rest.is_empty() => {
+                stanza.kind = kind;
+                return Ok(stanza);
+            }
+            Ok(Some(Event::Skipped(_, _, error))) | Err(error) => error.to_string(),
+            Ok(_) => "the payload is not a sequence of complete XML elements".to_owned(),
+        };
+        Err(ApiError::bad_request(format!("the message is invalid: {problem}")))
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSubject {
+    /// An empty text removes the subject.
+    subject: String,
 }
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct SendResult {
+    /// The `id` attribute of the message.
     id: String,
     /// This node has sent a message with this key before, and did not send it again.
     repeated: bool,
@@ -73,7 +118,7 @@ impl FromRequest for IdempotencyKey {
 
 impl Argument for IdempotencyKey {
     fn describe(description: &mut Description<'_>) {
-        let text = "A message with the same key and receiver is sent once in ten minutes.";
+        let text = "A message with the same key, sender and receiver is sent once in ten minutes.";
         let header = text_parameter("idempotency-key", ParameterIn::Header);
         description.parameter(header.description(Some(text)).build());
     }
@@ -125,6 +170,21 @@ fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), 
     Err(ApiError::unavailable(format!("{cause}, and {problem}")))
 }
 
+/// Whether `from` has the form of an account of this server. Another text is a name in a room.
+pub(super) fn is_account(options: &Options, from: &str) -> bool {
+    Jid::new(from).is_ok_and(|it| it.node().is_some() && options.domain(it.domain().as_str()).is_some())
+}
+
+/// The account in whose name the caller sends.
+async fn sender(caller: &Caller, users: &Users, from: &str) -> Result<BareJid, ApiError> {
+    caller.authorize(from)?;
+    let account = users.existing(from).await?;
+    if users.host.providers.is_disabled(&account).await? {
+        return Err(UserError::Disabled(account).into());
+    }
+    Ok(account)
+}
+
 pub(super) async fn send(
     IdempotencyKey(key): IdempotencyKey,
     caller: ReqData<Caller>,
@@ -138,45 +198,61 @@ pub(super) async fn send(
     if system.options().host(to.domain().as_str()).is_some() {
         caller.require(Target::Domain(to.domain().as_str()))?;
     }
-    // The key of an administrator must not suppress a message of another domain.
-    let account = caller.session().map(|session| format!("{}\n", session.account)).unwrap_or_default();
-    let key = key.map(|key| format!("{account}{key} {}", message.to));
+    let options = system.options();
+    let is_room = options.conference(to.domain().as_str()).is_some();
+    let account = match message.from.as_deref().filter(|from| !is_room || is_account(options, from)) {
+        Some(from) => Some(sender(&caller, &users, from).await?),
+        None => None,
+    };
+    // The key of a tenant must not suppress a message of another domain.
+    let tenant = caller.session().map(|session| session.account.as_str()).or(caller.token_domain());
+    let key = key.map(|key| serde_json::json!([tenant, key, message.from, message.to]).to_string());
     // A repeated message has the same id, so that clients can recognise it, too.
     let id =
         sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
     let id = HEXLOWER.encode(&id[..12]);
     let queued = !system.options().is_here(&to);
-    if queued && to.node().is_some() {
+    if queued && account.is_none() && to.node().is_some() {
         check_queueing(system.options(), &to.to_bare(), key.is_some())?;
     }
     let answer = |repeated| Json(SendResult { id: id.clone(), repeated, queued });
     if key.is_some() && shared.sent.contains(&id) {
         return Ok(answer(true));
     }
-    let is_room = shared.options().conference(to.domain().as_str()).is_some();
-    let kind = if is_room { MessageType::Groupchat } else { MessageType::Chat };
-    let subject = message.subject.as_deref().map(|subject| el("subject", ns::CLIENT).text_of(subject));
-    let stanza = Stanza::message(kind).with_to(to.clone()).with_id(&id);
-    let stanza = subject
-        .iter()
-        .fold(stanza, Stanza::with)
-        .with(&el("body", ns::CLIENT).text_of(message.body.as_str()));
-    if shared.options().domain(to.domain().as_str()).is_some() {
+    let kind = if is_room && to.is_bare() { MessageType::Groupchat } else { MessageType::Chat };
+    let stanza = message.to_stanza(kind, options)?.with_to(to.clone()).with_id(&id);
+    if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
         users.existing(to.to_bare().as_str()).await?;
     }
-    let from = match message.from.as_ref().filter(|_| !is_room) {
-        Some(from) => {
-            caller.authorize(from)?;
-            users.existing(from).await?
-        }
+    let stanza = match account {
+        Some(account) => submission::envelope(&account, stanza),
         None => {
-            let domain = caller.permitted().next().map(|domain| domain.name.clone()).unwrap_or_default();
-            BareJid::new(&domain).map_err(|error| ApiError::bad_request(error.to_string()))?
+            let nick = message.from.as_deref().map(|name| el("nick", ns::NICK).text_of(name));
+            nick.iter().fold(stanza, Stanza::with).with_from(server_address(&caller, options, &to)?)
         }
     };
-    let nick = message.from.as_deref().filter(|_| is_room).map(|name| el("nick", ns::NICK).text_of(name));
-    let stanza = nick.iter().fold(stanza, Stanza::with).with_from(from);
     system.send(stanza, key.as_deref()).await?.map(check_stanza).transpose()?;
     key.into_iter().for_each(|_| shared.sent.insert(id.clone()));
     Ok(answer(false))
+}
+
+/// The domain of a local receiver, or else the first domain of the caller.
+fn server_address(caller: &Caller, options: &Options, to: &Jid) -> Result<BareJid, ApiError> {
+    let own = options.domains.find(to.domain().as_str()).map(|(domain, _)| domain);
+    let name = own.or_else(|| caller.permitted().next()).map(|domain| domain.name.clone());
+    BareJid::new(&name.unwrap_or_default()).map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+pub(super) async fn set_subject(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+    new: Json<NewSubject>,
+) -> ApiResult {
+    let (system, room) = (system(&shared)?, Jid::from(rooms::room(&shared, &jid)?));
+    let message = Message { subject: Some(new.into_inner().subject), ..Message::default() };
+    let stanza = message.to_stanza(MessageType::Groupchat, system.options())?;
+    let stanza = stanza.with_from(server_address(&caller, system.options(), &room)?).with_to(room);
+    system.send(stanza, None).await?.map(check_stanza).transpose()?;
+    Ok(Json(Done {}))
 }

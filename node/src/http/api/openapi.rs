@@ -5,11 +5,12 @@ use actix_web::{CustomizeResponder, Handler, HttpRequest};
 use serde_json::Value;
 use utoipa::openapi::path::{self, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
+use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::openapi::{Components, Content, Ref, RefOr, Required, ResponseBuilder, SecurityRequirement};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
-use super::error::{ApiError, Refusal};
+use super::error::{ApiError, ERRORS, Refusal};
 use super::{ApiResult, OPERATIONS, Operation, WithStatus, sessions};
 
 const JSON: &str = "application/json";
@@ -90,7 +91,11 @@ impl<T: ToSchema> Argument for Json<T> {
 
 impl Argument for Payload {
     fn describe(description: &mut Description<'_>) {
-        description.request_body("text/plain", Content::new(Some(String::schema())));
+        // The handler accepts any media type. Some generators omit operations with `text/plain`.
+        let bytes = ObjectBuilder::new()
+            .schema_type(Type::String)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Binary)));
+        description.request_body("application/octet-stream", Content::new(Some(bytes)));
     }
 }
 
@@ -132,6 +137,10 @@ impl<T: Response> Response for CustomizeResponder<T> {
 impl<T: Response> Response for Result<T, ApiError> {
     fn describe(description: &mut Description<'_>) {
         T::describe(description);
+        for (status, code, _) in ERRORS {
+            let shared = RefOr::Ref(Ref::from_response_name(code));
+            description.operation.responses.responses.insert(status.to_string(), shared);
+        }
         description.response::<Refusal>("default", "Error");
     }
 }
@@ -151,6 +160,9 @@ fn describe(operation: &Operation, components: &mut Components) -> path::Operati
         [SecurityRequirement::new("token", [scope.name()]), SecurityRequirement::new("cookie", [""; 0])]
     });
     description.operation.security = Some(security.collect());
+    let handler = operation.handler.replace(' ', "");
+    description.operation.tags = handler.split("::").next().map(|module| vec![module.to_owned()]);
+    description.operation.operation_id = Some(handler.replace("::", "_"));
     description.operation.summary = Some(operation.summary.trim().to_owned());
     description.operation
 }
@@ -163,6 +175,12 @@ pub(crate) fn document() -> utoipa::openapi::OpenApi {
     let cookie = "Set by POST /session. Changes also need the header x-csrf-token";
     let cookie = ApiKey::Cookie(ApiKeyValue::with_description(sessions::COOKIE, cookie));
     components.add_security_scheme("cookie", SecurityScheme::ApiKey(cookie));
+    for (_, code, meaning) in ERRORS {
+        let content = Content::new(Some(Ref::from_schema_name(Refusal::name())));
+        let response =
+            ResponseBuilder::new().description(format!("`{code}`: {meaning}")).content(JSON, content);
+        components.responses.insert(code.to_owned(), response.into());
+    }
     for operation in OPERATIONS {
         let described = describe(operation, &mut components);
         let method = serde_json::from_value(operation.method.into()).expect("an HTTP method");

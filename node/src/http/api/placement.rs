@@ -39,8 +39,8 @@ enum Placement {
     Asked,
     /// At the home of the address in this part of the path, member of the body, or parameter of the query.
     Home(&'static str),
-    /// At the home of the receiver of a message. A message that can wait for that home stays at this site.
-    Receiver,
+    /// At the home of the account that sends a message, or else of its receiver. A message that can wait for the latter stays here.
+    Message,
     /// At the site that the member `site` of the body names.
     Chosen,
     /// At the primary site.
@@ -65,7 +65,7 @@ impl Placement {
             | ("post", "/tokens")
             | (_, "/sites/init" | "/sites/tokens" | "/sites/join") => Self::Direct,
             ("post", "/traces") => Self::Home("jid"),
-            ("post", "/messages") => Self::Receiver,
+            ("post", "/messages") => Self::Message,
             ("post", "/invitations") => Self::Home("from"),
             ("get", "/invitations") => Self::Home("owner"),
             ("post", "/accounts" | "/rooms") => Self::Chosen,
@@ -73,6 +73,7 @@ impl Placement {
             ("get", "/accounts" | "/online") => Self::List("accounts"),
             ("get", "/rooms") => Self::List("rooms"),
             (_, "/traces/{id}" | "/invitations/{token}") => Self::Holder,
+            ("put", "/rules") => Self::Primary,
             ("get", _) => Self::Asked,
             (_, path) if path.starts_with("/groups") || path.starts_with("/domains") => Self::Primary,
             _ => Self::Asked,
@@ -115,7 +116,10 @@ fn choose(
         }
         Placement::Primary => Some(SiteId::PRIMARY),
         Placement::Chosen => member("site").map(|name| find_site(options, &name)).transpose()?,
-        Placement::Receiver => match member("to").and_then(|to| Jid::new(&to).ok()) {
+        Placement::Message if member("from").is_some_and(|from| messages::is_account(options, &from)) => {
+            return choose(Placement::Home("from"), options, request, body);
+        }
+        Placement::Message => match member("to").and_then(|to| Jid::new(&to).ok()) {
             Some(to) if !is_forwarded(request) && messages::must_wait(options, &to) => {
                 Some(options.sites.me())
             }

@@ -160,13 +160,13 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult
     Ok(Json(Done {}))
 }
 
-/// Sends a request to a room in the name of the server, and returns the result.
+/// Sends a request to a room or an account in the name of the server, and returns the result.
 pub(super) async fn request(
     shared: &Shared,
     kind: IqType,
-    room: &BareJid,
+    to: &BareJid,
     payload: &minidom::Element,
 ) -> Result<Stanza, ApiError> {
-    let request = Stanza::iq(kind, "", Some(payload)).with_to(room.clone());
+    let request = Stanza::iq(kind, "", Some(payload)).with_to(to.clone());
     check_stanza(system(shared)?.request(request).await?)
 }

@@ -31,8 +31,10 @@ pub(super) struct Undo {
 pub(super) struct NewToken {
     /// Letters, digits, - and _. The audit log shows this name.
     name: String,
-    /// Some of `read`, `accounts`, `rooms`, `messages` and `nodes`, or `all`.
+    /// Some of `read`, `accounts`, `rooms`, `messages`, `content` and `nodes`, or `all`.
     scopes: Vec<String>,
+    /// Limits the token to this domain and its rooms. Default: all domains.
+    domain: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -59,6 +61,8 @@ struct ListedToken {
     name: String,
     /// Its scopes.
     scopes: Vec<String>,
+    /// The domain to which it is limited.
+    domain: Option<String>,
     /// The time of its creation, in milliseconds since 1970.
     created: u64,
     /// The account or token that has created it.
@@ -72,8 +76,14 @@ pub(super) struct NewWebhook {
     name: String,
     /// The HTTPS URL to which events are posted.
     url: String,
-    /// Some of `message`, `room_message`, `connected`, `disconnected`, `available`, `unavailable`, `subscription` and `push_needed`.
+    /// The kinds of events, such as `message` and `room_message`. /manual/events lists all. A journal names none.
+    #[serde(default)]
     events: Vec<String>,
+    /// The number of events in one request, up to 100. Above 1, the body is an array. Default: 1.
+    batch_max: Option<u64>,
+    /// Whether it is a journal, which gets every message and loses none.
+    #[serde(default)]
+    journal: bool,
     /// The accounts, rooms and domains whose events are sent; `*` means all.
     addresses: Vec<String>,
     /// The signing secret: at least 24 bytes in base64. Default: a random one.
@@ -102,6 +112,8 @@ struct ListedWebhook {
     name: String,
     /// Its URL without the path, which can be a secret.
     url: String,
+    /// Whether it is a journal.
+    journal: bool,
     /// The kinds of its events.
     #[schema(value_type = Vec<String>)]
     events: Vec<muster_proto::events::EventKind>,
@@ -169,8 +181,13 @@ pub(super) async fn undo(
 
 pub(super) async fn tokens(shared: Data<Shared>) -> ApiResult<TokenList> {
     system(&shared)?;
-    let listed =
-        |(name, StoredToken { scopes, created, author, .. })| ListedToken { name, scopes, created, author };
+    let listed = |(name, StoredToken { scopes, domain, created, author, .. })| ListedToken {
+        name,
+        scopes,
+        domain,
+        created,
+        author,
+    };
     Ok(Json(TokenList { tokens: shared.settings.status().tokens.clone().into_iter().map(listed).collect() }))
 }
 
@@ -180,14 +197,23 @@ pub(super) async fn create_token(
     new: Json<NewToken>,
 ) -> Created<IssuedToken> {
     require_all_scopes(&caller, &shared)?;
-    let (NewToken { name, scopes }, secret) = (new.into_inner(), random_secret());
+    let (NewToken { name, scopes, domain }, secret) = (new.into_inner(), random_secret());
     let granted = tokens::scopes(&scopes.join(",")).map_err(ApiError::bad_request)?;
+    if let Some(unknown) = domain.as_ref().filter(|name| shared.options().domain(name).is_none()) {
+        return Err(ApiError::bad_request(format!(
+            "there is no domain {unknown:?}: see `muster domain list`"
+        )));
+    }
     // Such a token can fetch the keys of the cluster, which a password alone must not give.
-    if caller.session().is_some() && Scope::ALL.iter().all(|scope| granted.contains(scope)) {
+    if caller.session().is_some()
+        && domain.is_none()
+        && Scope::ALL.iter().all(|scope| granted.contains(scope))
+    {
         return Err(caller.forbidden("a token with all scopes needs the command line, or another such token"));
     }
     let (created, author) = (muster_actors::now().0, caller.name().to_owned());
-    let token = StoredToken { scopes: scopes.clone(), digest: StoredToken::digest(&secret), created, author };
+    let token =
+        StoredToken { scopes: scopes.clone(), domain, digest: StoredToken::digest(&secret), created, author };
     let failed = edit(&caller, &shared, Edit::Create(key(TOKEN, &name)?, json!(token))).await?.0.failed;
     Ok(WithStatus(IssuedToken { name, scopes, secret, failed }))
 }
@@ -205,6 +231,7 @@ pub(super) async fn webhooks(shared: Data<Shared>) -> ApiResult<WebhookList> {
     let webhooks = shared.settings.config().webhooks.clone().into_iter().map(|it| ListedWebhook {
         name: it.name,
         url: without_secrets(&it.url.into(), true).as_str().unwrap_or_default().to_owned(),
+        journal: it.journal,
         events: it.events,
         addresses: it.addresses,
     });
@@ -216,9 +243,15 @@ pub(super) async fn add_webhook(
     shared: Data<Shared>,
     new: Json<NewWebhook>,
 ) -> Created<AddedWebhook> {
-    let NewWebhook { name, url, events, addresses, secret } = new.into_inner();
+    let NewWebhook { name, url, events, batch_max, journal, addresses, secret } = new.into_inner();
     let secret = secret.unwrap_or_else(|| format!("whsec_{}", BASE64.encode(&rand::random::<[u8; 32]>())));
-    let keys = json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
+    let mut keys = json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
+    if let Some(batch_max) = batch_max {
+        keys["batch_max"] = batch_max.into();
+    }
+    if journal {
+        keys["journal"] = true.into();
+    }
     let failed = edit(&caller, &shared, Edit::Create(key("webhook.", &name)?, keys)).await?.0.failed;
     Ok(WithStatus(AddedWebhook { name, secret, failed }))
 }

@@ -7,6 +7,7 @@ fn every_operation_is_described_completely() {
     let document = json!(openapi::document());
     let paths = document["paths"].as_object().unwrap().values();
     assert_eq!(paths.map(|methods| methods.as_object().unwrap().len()).sum::<usize>(), OPERATIONS.len());
+    let mut ids = std::collections::BTreeSet::new();
     for Operation { method, path, permission, .. } in OPERATIONS {
         let operation = &document["paths"][path][method];
         assert!(operation["summary"].as_str().is_some_and(|text| text.ends_with('.')), "{method} {path}");
@@ -14,8 +15,10 @@ fn every_operation_is_described_completely() {
         assert_eq!(operation["security"], security.unwrap_or(json!([])), "{method} {path}");
         let responses = operation["responses"].as_object().unwrap();
         let statuses: Vec<_> = responses.keys().collect();
-        assert!(matches!(statuses[..], [success, error] if success.starts_with("20") && error == "default"));
-        assert!(responses.values().all(|one| one["content"]["application/json"]["schema"].is_object()));
+        assert!(statuses[0].starts_with("20") && statuses.len() == error::ERRORS.len() + 2);
+        assert!(responses[statuses[0]]["content"]["application/json"]["schema"].is_object());
+        let id = operation["operationId"].as_str().unwrap();
+        assert!(ids.insert(id) && id.starts_with(operation["tags"][0].as_str().unwrap()), "{id}");
         let has_body = matches!(*method, "post" | "put" | "patch");
         let is_action =
             ["/drain", "{action}", "/password-link", "/sites/rotation"].iter().any(|end| path.ends_with(end));

@@ -106,8 +106,7 @@ fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     }
     match forwarded(stanza) {
         Some(Ok((from, message))) if from == cx.session.address && cx.session.exists => {
-            cx.session.send_as_account(message, cx.step);
-            Verdict::Drop
+            cx.session.send_as_account(message, cx.step).map_or_else(Verdict::Refuse, |()| Verdict::Drop)
         }
         Some(_) => Verdict::Refuse(Condition::Forbidden.into()),
         None => Verdict::Pass,

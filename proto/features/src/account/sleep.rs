@@ -23,7 +23,8 @@ use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 
 use self::occupancies::{Occupancies, Occupancy, OwnPresence};
-use super::push;
+use super::{inbox, push};
+use crate::room::mentions::is_member_copy;
 
 /// The time for which a device stays in a room after its session: 14 days.
 const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
@@ -127,7 +128,7 @@ impl Feature for Sleep {
         hooks.state::<Occupancies>();
         hooks.state::<Sleepers>();
         hooks.state::<stored::NextWrite>();
-        hooks.sleeping_devices(SleepHooks { count, summary: summary::of, check: on_check });
+        hooks.sleeping_devices(SleepHooks { count, summary: summary::of, device_in, check: on_check });
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, |cx, event| {
             let Event::Sent(stanza) = event else { return };
@@ -243,6 +244,10 @@ pub(super) fn is_of_room(session: &Session, address: &Jid) -> bool {
     sleepers(session).iter().any(|sleeper| sleeper.occupancies.of(address).is_some())
 }
 
+fn device_in(session: &Session, room: &BareJid) -> Option<FullJid> {
+    sleepers(session).iter().rfind(|it| it.occupancies.get(room).is_some()).map(|it| it.jid.clone())
+}
+
 /// The rooms in which devices of the account sleep. A room can occur several times.
 pub(super) fn rooms(session: &Session) -> impl Iterator<Item = &BareJid> {
     sleepers(session).iter().flat_map(|sleeper| sleeper.occupancies.rooms())
@@ -283,7 +288,7 @@ fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: u64) {
     let joined: Vec<_> = clients.filter_map(|client| client.features.get::<Occupancies>()).collect();
     let is_unwanted = |room: &&BareJid| {
         joined.iter().any(|occupancies| occupancies.get(room).is_some())
-            || cx.step.features.hides_presence(session, room)
+            || session.hides_presence(room, cx.step)
     };
     let rooms: Vec<_> = sleeper.occupancies.rooms().filter(is_unwanted).cloned().collect();
     rooms.iter().for_each(|room| leave(cx, sid, room));
@@ -386,9 +391,27 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     }
 }
 
+/// Handles a message of a room before it can cause a notification. Returns whether it is the copy for a member.
+///
+/// That copy notifies the devices that are neither in the room nor asleep there.
+fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
+    inbox::on_room_message(cx, message);
+    let is_copy = message.to.as_ref().is_some_and(Jid::is_bare) && is_member_copy(message);
+    let (session, Some(from), true) = (&*cx.session, &message.from, is_copy) else { return false };
+    let is_inside =
+        |client: &&Resource| client.directed.iter().any(|to| to.as_bare_str() == from.as_bare_str());
+    let clients =
+        session.resources.iter().filter(is_inside).map(|it| push::registration_numbers(session, it.sid));
+    let asleep = sleepers(session).iter().filter(|it| it.occupancies.of(from).is_some());
+    let occupants: Vec<_> = clients.chain(asleep.map(|it| it.registrations(session))).collect();
+    push::notify_member(cx, message, &occupants);
+    true
+}
+
 /// A stanza has arrived for the account.
 fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if occupancies::on_incoming(cx, stanza) {
+    let is_of_room = stanza.kind == Kind::Message(MessageType::Groupchat);
+    if is_of_room && on_room_message(cx, stanza) || occupancies::on_incoming(cx, stanza) {
         return Verdict::Drop;
     }
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return Verdict::Pass };

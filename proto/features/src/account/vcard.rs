@@ -132,8 +132,13 @@ pub(super) fn search_entry_write(
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     // Other users get the same error for a missing vCard, a hidden vCard and a missing account (§3.3).
-    let none = if is_own(cx, iq) { Condition::ItemNotFound } else { Condition::ServiceUnavailable };
-    let reader = Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?);
+    let is_of_node = cx.step.options.is_node_request(iq);
+    let none =
+        if is_of_node || is_own(cx, iq) { Condition::ItemNotFound } else { Condition::ServiceUnavailable };
+    let reader = match is_of_node {
+        true => Reader::Address(cx.session.address.clone().into()),
+        false => Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?),
+    };
     let picture_for = Some(reader.clone()).filter(|_| !user_search::is_search_request(iq));
     let select = move |cx: &Cx<'_, '_>| {
         let picture = picture_for.as_ref().and_then(|reader| avatars::item_for(cx, reader));

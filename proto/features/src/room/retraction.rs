@@ -1,9 +1,10 @@
 //! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
 //! archives and in the history of rooms a tombstone replaces the retracted message. The offline store does not deliver it.
 
+mod by_administrator;
 pub(crate) mod in_accounts;
 pub(super) mod in_rooms;
-pub(super) mod versions;
+pub(crate) mod versions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,6 +55,7 @@ impl Feature for Retraction {
         hooks.on(HookPoint::Sent, on_sent);
         hooks.state::<in_accounts::RetractedIds>();
         hooks.withhold(|session, stanza, _| in_accounts::is_withheld(session, stanza));
+        hooks.iq_set(AddressKind::Account, ns::INSPECTION, "remove", by_administrator::remove);
         in_rooms::register(hooks);
     }
 }
@@ -64,7 +66,7 @@ pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
 }
 
 /// The id that a message retracts, in this version of the specification or the one before. Other messages are rarely parsed.
-fn retracted_id(message: &Stanza) -> Option<String> {
+pub(crate) fn retracted_id(message: &Stanza) -> Option<String> {
     if !message.facts.intersects(Facts::RETRACT | Facts::AMENDMENT)
         || message.tags("retract").next().is_none()
     {
@@ -228,6 +230,9 @@ impl Search {
         }
         if !tombstones.is_empty() {
             in_accounts::remember(cx, &self.retraction, names.iter().map(String::as_str));
+            if cx.step.options.is_held(&cx.session.address) {
+                return;
+            }
             cx.step.persist(
                 tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect(),
             );

@@ -543,3 +543,16 @@ fn an_account_does_its_own_check_after_a_lost_room_so_that_the_next_loss_wakes_t
     scene.check();
     assert!(!needs_account(&scene));
 }
+
+#[test]
+fn the_api_writes_under_the_nickname_of_a_sleeping_device() {
+    let mut scene = Scene::asleep(PRIVATE);
+    let message = Stanza::message(MessageType::Groupchat).with_to(Jid::new(HALL).unwrap());
+    let message = message.with(&muster_proto::xml::el("body", ns::CLIENT).text_of("Anon"));
+    let mut envelope = session::submission::envelope(&BareJid::new(JULIET).unwrap(), message);
+    envelope.trace = muster_proto::stanza::Trace::awaited(1);
+    scene.world.session_input(JULIET, Input::Stanza(envelope));
+    let heard = scene.world.hears_xml(scene.romeo).concat();
+    assert!(heard.contains("/Jul'") && heard.contains("Anon"), "{heard}");
+    assert_eq!(scene.pushes(), [""; 0]);
+}

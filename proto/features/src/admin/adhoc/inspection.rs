@@ -48,6 +48,7 @@ fn client(resource: &Resource) -> Value {
         "software": caps.and_then(|caps| caps.attr("node").map(ToOwned::to_owned)),
         "available": resource.is_available(),
         "show": presence.and_then(|presence| presence.child_text("show")),
+        "status": presence.and_then(|presence| presence.child_text("status")),
         "priority": resource.priority,
         "unacknowledged": managed.map_or(0, |managed| managed.queue.len()),
         "resumable_until": managed.and_then(|managed| managed.detached).map(|detached| detached.until.0 / 1_000),

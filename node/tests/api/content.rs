@@ -1,0 +1,222 @@
+//! Messages in the name of a user, history, profiles, exports, and tokens of one domain.
+
+use super::*;
+
+const JULIET: &str = "juliet@capulet.lit";
+const NURSE: &str = "nurse@capulet.lit";
+const ROMEO: &str = "romeo@montague.lit";
+const HALL: &str = "hall@conference.capulet.lit";
+
+/// Romeo is under a legal hold.
+fn start() -> Api {
+    let api = Api::with(&format!(
+        "[[listener]]\nkind = 'client'\naddress = '{}'\ntls = 'none'\n[auth]\niterations = 4096\n\
+         [archive]\ninbox = true\nlegal_hold = ['{ROMEO}']\n\
+         [[domain]]\nname = 'montague.lit'\n[[domain]]\nname = 'capulet.lit'\n",
+        free_address()
+    ));
+    [JULIET, NURSE, ROMEO].iter().for_each(|jid| api.add(jid));
+    api
+}
+
+fn call(api: &Api, request: &str) -> Answer {
+    api.send(&vec![("authorization", api.token.clone())], request)
+}
+
+fn post(api: &Api, message: Value) -> Answer {
+    call(api, &format!("POST /messages {message}"))
+}
+
+fn write(api: &Api, from: &str, to: &str, body: &str) {
+    let Answer(status, answer, _) = post(api, json!({ "from": from, "to": to, "body": body }));
+    assert_eq!(status, 200, "{answer}");
+}
+
+/// Reads a route below an account or the room.
+fn read(api: &Api, jid: &str, path: &str) -> Value {
+    let kind = if jid == HALL { "rooms" } else { "accounts" };
+    let route = format!("/{kind}/{{jid}}/{}", path.split('?').next().unwrap());
+    api.does("GET", &route, &format!("/{kind}/{jid}/{path}"), Value::Null)
+}
+
+fn bodies(page: &Value) -> Value {
+    page["messages"].as_array().unwrap().iter().map(|message| message["body"].clone()).collect()
+}
+
+fn block(client: &mut Client, verb: &str, jid: &str) {
+    client.request("", &format!("<{verb} xmlns='urn:xmpp:blocking'><item jid='{jid}'/></{verb}>"));
+}
+
+#[test]
+fn a_payload_reaches_both_archives_and_the_devices_of_the_sender() {
+    let api = start();
+    let mut juliet = api.bind(JULIET, "balcony");
+    juliet.request("", "<enable xmlns='urn:xmpp:carbons:2'/>");
+    let payload = "<order xmlns='urn:shop' n='7'/><submit xmlns='urn:muster:inspection:0' to='a@b'/>";
+    assert_eq!(post(&api, json!({ "from": JULIET, "to": ROMEO, "body": "<3", "payload": payload })).0, 200);
+    assert!(juliet.until("</sent>").contains("urn:shop"));
+    for jid in [JULIET, ROMEO] {
+        let page = read(&api, jid, "archive");
+        assert_eq!(bodies(&page), json!(["<3"]));
+        assert!(page["messages"][0]["from"] == JULIET && page.to_string().contains("urn:shop"), "{page}");
+    }
+    for payload in ["", "text", "<a>", "<a/></message><message>", "<!-- a -->", "<a>&b;</a>"] {
+        assert_eq!(
+            post(&api, json!({ "from": JULIET, "to": ROMEO, "payload": payload })).0,
+            400,
+            "{payload}"
+        );
+    }
+    assert_eq!(post(&api, json!({ "to": ROMEO, "body": "a", "type": "error" })).0, 400);
+    write(&api, NURSE, NURSE, "A note");
+    assert_eq!(bodies(&read(&api, NURSE, "archive")), json!(["A note"]));
+    call(&api, &format!(r#"PATCH /accounts/{NURSE} {{"enabled":false}}"#));
+    assert_eq!(post(&api, json!({ "from": NURSE, "to": ROMEO, "body": "a" })).1["code"], "conflict");
+}
+
+#[test]
+fn a_refusal_at_either_end_is_reported_and_does_not_use_up_the_key() {
+    let api = start();
+    let headers = vec![("authorization", api.token.clone()), ("idempotency-key", "1".to_owned())];
+    let send = |to: &str| {
+        api.send(
+            &headers,
+            &format!("POST /messages {}", json!({ "from": JULIET, "to": to, "body": "Hist!" })),
+        )
+    };
+    for (user, other, condition) in
+        [(JULIET, NURSE, "not-acceptable"), (NURSE, JULIET, "service-unavailable")]
+    {
+        assert_eq!(bodies(&read(&api, JULIET, "archive")), json!([]));
+        let mut client = api.bind(user, "desk");
+        block(&mut client, "block", other);
+        (0..3).for_each(|_| assert_eq!(send(NURSE).1["condition"], condition));
+        block(&mut client, "unblock", other);
+    }
+    assert_eq!([NURSE; 2].map(|to| send(to).0), [200; 2]);
+    assert_eq!(bodies(&read(&api, NURSE, "archive")), json!(["Hist!"]));
+    assert_eq!(["friar@mantua.lit"; 3].map(|to| send(to).0), [400; 3]);
+}
+
+#[test]
+fn history_is_paged_searched_and_exported_although_the_user_blocks_the_server() {
+    let api = start();
+    write(&api, ROMEO, JULIET, "It is the east");
+    (0..101).for_each(|number| write(&api, JULIET, NURSE, &number.to_string()));
+    block(&mut api.bind(JULIET, "balcony"), "block", "montague.lit");
+    for filter in ["search=EAST", "with=romeo@montague.lit"] {
+        let page = read(&api, JULIET, &format!("archive?{filter}"));
+        assert_eq!((bodies(&page), &page["next"]), (json!(["It is the east"]), &Value::Null));
+    }
+    let following = |path: &str| {
+        let first = read(&api, JULIET, path);
+        (read(&api, JULIET, &format!("{path}&after={}", first["next"].as_str().unwrap())), first)
+    };
+    assert_eq!(bodies(&following("archive?limit=2").0), json!(["1", "2"]));
+    assert_eq!(bodies(&following("archive?limit=2&newest_first=true").0), json!(["98", "97"]));
+    assert_eq!(bodies(&read(&api, JULIET, "archive?end=2020-01-01T00:00:00Z")), json!([]));
+    let (last, first) = following("export?");
+    let count = |page: &Value| {
+        page["records"].as_array().unwrap().iter().filter(|it| it["kind"] == "archive").count()
+    };
+    assert_eq!((count(&first), count(&last), &last["next"]), (100, 2, &Value::Null));
+    for path in ["export?after=accounts.0", "archive?start=soon"] {
+        assert_eq!(call(&api, &format!("GET /accounts/{JULIET}/{path}")).0, 400);
+    }
+}
+
+#[test]
+fn a_removed_message_leaves_the_archive_the_preview_and_the_offline_delivery() {
+    let api = start();
+    ["Good night", "A secret"].iter().for_each(|body| write(&api, ROMEO, JULIET, body));
+    assert!(read(&api, JULIET, "conversations").to_string().contains("A secret"));
+    let remove = |jid: &str| {
+        let page = read(&api, jid, "archive");
+        call(&api, &format!("DELETE /accounts/{jid}/archive/{}", page["messages"][1]["id"].as_str().unwrap()))
+            .0
+    };
+    assert_eq!([JULIET, JULIET, ROMEO].map(remove), [200, 200, 409]);
+    assert_eq!(call(&api, &format!("DELETE /accounts/{JULIET}/archive/1")).0, 404);
+    assert_eq!(bodies(&read(&api, JULIET, "archive")), json!(["Good night", null]));
+    assert_eq!(bodies(&read(&api, ROMEO, "archive")), json!(["Good night", "A secret"]));
+    let list = read(&api, JULIET, "conversations");
+    assert!(list["unread_messages"] == 1 && !list.to_string().contains("A secret"), "{list}");
+    write(&api, ROMEO, JULIET, "Farewell");
+    assert!(!api.bind(JULIET, "balcony").ask("<presence/>", &["Farewell"]).contains("A secret"));
+}
+
+#[test]
+fn an_occupant_writes_to_a_room_and_the_api_moderates_it() {
+    let api = start();
+    api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL, "owner": JULIET, "members_only": true }));
+    assert_eq!(
+        post(&api, json!({ "from": JULIET, "to": HALL, "body": "a" })).1["condition"],
+        "not-acceptable"
+    );
+    // The requests of the API come from the first domain, which is not that of the room.
+    let rule = json!({ "name": "apart", "from": ["any:hosted"], "to": ["any:hosted"], "same_domain": false, "action": "refuse" });
+    api.does("PUT", "/rules", "/rules", json!({ "rules": [rule] }));
+    assert_eq!(
+        post(&api, json!({ "from": JULIET, "to": ROMEO, "body": "a" })).1["condition"],
+        "policy-violation"
+    );
+    let mut juliet = api.bind(JULIET, "balcony");
+    juliet.join(HALL, "Jule");
+    juliet.until("<subject");
+    write(&api, JULIET, HALL, "Ay me");
+    assert!(juliet.until("Ay me").contains("/Jule'"));
+    write(&api, "Herald", HALL, "A feast");
+    let found = &read(&api, HALL, "archive?search=ay")["messages"][0];
+    assert_eq!(found["sender"], JULIET);
+    assert_eq!(call(&api, &format!("DELETE /rooms/{HALL}/archive/{}", found["id"].as_str().unwrap())).0, 200);
+    juliet.until("<moderated");
+    let page = read(&api, HALL, "archive");
+    assert!(page["messages"][0]["removed"] == true && page["messages"][1]["body"] == "A feast", "{page}");
+    assert_eq!(call(&api, &format!(r#"PUT /rooms/{HALL}/subject {{"subject":"Masks"}}"#)).0, 200);
+    juliet.until("<subject>Masks");
+}
+
+#[test]
+fn a_profile_is_set_and_presence_is_read() {
+    let api = start();
+    assert_eq!(read(&api, JULIET, "profile")["name"], Value::Null);
+    let profile = json!({ "name": "Jule", "given_name": "Juliet", "family_name": null, "mail": "j@a.lit", "avatar": "R0lGODlh" });
+    assert_eq!(call(&api, &format!("PUT /accounts/{JULIET}/profile {profile}")).0, 200);
+    assert_eq!(call(&api, &format!(r#"PUT /accounts/{JULIET}/profile {{"avatar":"AAAA"}}"#)).0, 400);
+    assert_eq!(read(&api, JULIET, "profile"), profile);
+    assert_eq!(read(&api, JULIET, "presence")["available"], false);
+    let mut juliet = api.bind(JULIET, "balcony");
+    juliet.ask("<iq type='get' id='v'><vCard xmlns='vcard-temp'/></iq>", &["<FN>Jule"]);
+    juliet.ask("<presence><show>away</show><status>Asleep</status></presence>", &["Asleep"]);
+    let presence = read(&api, JULIET, "presence");
+    assert!(presence["available"] == true && presence["clients"][0]["status"] == "Asleep", "{presence}");
+}
+
+/// The routes come from the OpenAPI document, so this test also covers new ones.
+#[test]
+fn a_token_of_one_domain_reaches_nothing_else() {
+    let api = start();
+    api.does("POST", "/domains", "/domains", json!({ "name": "a.test" }));
+    api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
+    api.add("user@a.test");
+    let token =
+        api.does("POST", "/tokens", "/tokens", json!({ "name": "a", "scopes": ["all"], "domain": "a.test" }));
+    let headers = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
+    for (request, roles) in roles::table(&api) {
+        let Answer(status, answer, _) = api.send(&headers, &request);
+        let is_for_each_domain = roles.contains("capulet") && roles.contains("montague");
+        let is_harmless = is_for_each_domain && !answer.to_string().contains(".lit");
+        assert!(
+            status == 403 || is_harmless || request.ends_with(" {}") && status == 400,
+            "{request}: {status} {answer}"
+        );
+    }
+    let own = r#"POST /messages {"from":"user@a.test","to":"user@a.test","body":"a"}"#;
+    assert_eq!(api.send(&headers, own).0, 200);
+    assert_eq!(bodies(&api.send(&headers, "GET /accounts/user@a.test/archive").1), json!(["a"]));
+    call(&api, "POST /domains/a.test/suspend");
+    assert_eq!(api.send(&headers, "GET /accounts/user@a.test").0, 403);
+    call(&api, "DELETE /domains/a.test?confirm=a.test");
+    let answer = call(&api, r#"POST /domains {"name":"a.test"}"#).1;
+    assert!(answer.to_string().contains("muster token remove a"), "{answer}");
+}
