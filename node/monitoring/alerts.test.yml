@@ -474,6 +474,15 @@ tests:
       - { eval_time: 27m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsRefused", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterJournalBacklog
+    interval: 1m
+    input_series:
+      - { series: 'muster_journal_queue_ratio{job="muster", instance="a"}', values: 0x9 0.2x60 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterJournalBacklog", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterJournalBacklog", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
   - name: MusterEventsDropped
     interval: 1m
     input_series:

@@ -374,7 +374,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The receiver {{ $labels.receiver }} does not accept events.
-          description: Repair the webhook or the Redis stream; the log has its error. Events wait for one day, and are then dropped.
+          description: Repair the webhook or the Redis stream; the log has its error. Events wait for one day, and are then dropped, except in a journal.
+
+      - alert: MusterJournalBacklog
+        expr: muster_journal_queue_ratio > 0.1
+        labels: { severity: critical }
+        annotations:
+          summary: The queue of a journal is {{ $value | humanizePercentage }} full.
+          description: Repair the webhook, or raise its batch_max or queue_max. A full queue refuses messages.
 
       - alert: MusterEventsDropped
         expr: increase(muster_events_dropped_total[15m]) > 0

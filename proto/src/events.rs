@@ -2,22 +2,37 @@
 //! there.
 //!
 //! The owner of the account or room writes an event in the step that causes it, so the event survives the death of the
-//! node.
+//! node. A [`journal`] is a receiver that loses no event.
 
+mod accounts;
+pub mod journal;
+pub(crate) mod rooms;
+pub mod verify;
+
+use std::collections::BTreeMap;
+
+use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::hooks::{Cx, Event, Feature, HookPoint, Hooks, RoomFilter, Spec, Verdict};
+use crate::accounts::AccountEnvironment;
+use crate::archive;
+use crate::classify::{Content, classify};
+use crate::hooks::{FeatureChange, State, States};
 use crate::machine::{Machine, Step, Timestamp};
-use crate::options::is_at_or_below;
-use crate::stanza::{Facts, Kind, MessageType, Stanza};
-use crate::store::{Codec, table};
+use crate::options::{Options, is_at_or_below};
+use crate::sasl::Hash;
+use crate::stanza::{Facts, Kind, Stanza};
+use crate::store::{Codec, Write, table};
+pub use accounts::{Events, account_change, admit_sent, emit, is_wanted};
+pub(crate) use accounts::{admit_received, on_stale_presence};
+use journal::Head;
 
 table! {
     /// The events in a [`queue`], as JSON. Each field names the domain, the address and the time.
     pub EVENTS: Map<str, Vec<u8>> = "events", Codec::BYTES,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Paged];
 }
 
 /// The number of queues for one receiver. The events of an address always go to the same queue, in order.
@@ -27,10 +42,24 @@ pub const QUEUES: u8 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
-    /// A message with a body has arrived at an account.
+    /// A message has arrived at an account.
     Message,
+    /// An account has sent a message.
+    MessageSent,
     /// A message was sent to a room.
     RoomMessage,
+    /// An occupant has sent a private message through a room.
+    RoomPrivateMessage,
+    /// A client has entered a room.
+    Joined,
+    /// A client has left a room.
+    Left,
+    /// The affiliation of a user with a room has changed.
+    Affiliation,
+    /// An account was created, removed, disabled or enabled, or has a new password.
+    Account,
+    /// An account was added to a shared group, or removed from it.
+    GroupMember,
     /// A client has logged in.
     Connected,
     /// The session of a client has ended.
@@ -46,7 +75,7 @@ pub enum EventKind {
 }
 
 /// The events that one receiver gets.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receiver {
     /// The name of the receiver in the queues.
     pub name: String,
@@ -54,10 +83,39 @@ pub struct Receiver {
     pub kinds: Vec<EventKind>,
     /// The accounts, rooms and domains whose events it gets; `*` means all.
     pub addresses: Vec<String>,
+    /// For a journal, the number of waiting records at which messages are refused. `None`: the receiver is no journal.
+    pub journal_max: Option<u64>,
 }
 
-/// The feature that writes the events for [`crate::options::Options::receivers`].
-pub struct Events;
+/// The members of an event's JSON object, sorted by name.
+type Members = BTreeMap<String, Value>;
+
+/// The last event of an address. Each event changes this state, so its step is replicated and a new owner does not repeat it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastEvent {
+    /// Its position in the queues, in microseconds since 1970.
+    id: u64,
+    /// The last record in each journal.
+    heads: BTreeMap<String, Head>,
+}
+
+impl State for LastEvent {
+    type Change = Self;
+    const NAME: &'static str = "last-event";
+    // The heads have their own table, which outlives the account or the room.
+    const IS_TRANSIENT: bool = true;
+
+    fn apply(&mut self, new: Self) {
+        *self = new;
+    }
+}
+
+/// The states that remain after the removal of an account or a room.
+pub(crate) fn surviving(states: &States) -> States {
+    let mut kept = States::default();
+    states.get().into_iter().for_each(|last| kept.apply(FeatureChange::new::<LastEvent>(last)));
+    kept
+}
 
 /// The owner of one queue of a receiver in [`EVENTS`].
 pub fn queue(receiver: &str, number: u8) -> String {
@@ -69,170 +127,149 @@ fn queue_of(address: &BareJid) -> u8 {
     (address.as_str().bytes().fold(7, hash) % u32::from(QUEUES)) as u8
 }
 
+/// The id of the event in this field of a receiver's queue: 32 hexadecimal digits.
+pub fn event_id(receiver: &str, field: &str) -> String {
+    HEXLOWER.encode(&Hash::Sha256.digest(format!("{receiver}-{field}").as_bytes())[..16])
+}
+
 impl Receiver {
-    fn wants(&self, kind: EventKind, address: &BareJid) -> bool {
-        let matches = |name: &String| {
-            name == "*" || name == address.as_str() || is_at_or_below(address.domain().as_str(), name)
-        };
-        self.kinds.contains(&kind) && self.addresses.iter().any(matches)
+    /// Whether it gets the events of this address. A domain includes its subdomains and its rooms.
+    fn covers(&self, address: &BareJid, options: &Options) -> bool {
+        let host = address.domain().as_str();
+        let matches = |name: &String| name == "*" || name == address.as_str() || is_at_or_below(host, name);
+        self.addresses.iter().any(matches)
+            || options.conference(host).is_some_and(|domain| self.addresses.contains(&domain.name))
+    }
+
+    fn wants(&self, kind: EventKind, address: &BareJid, options: &Options) -> bool {
+        self.kinds.contains(&kind) && self.covers(address, options)
+    }
+
+    /// Whether this message causes an event. A sender chooses the class of a message, so a journal does not rely on it.
+    fn takes(&self, message: &Stanza) -> bool {
+        use Content::{Amendment, Call, CallUpdate, Error, Invitation, Other, Subject, Text};
+        if !matches!(message.kind, Kind::Message(_)) || message.facts.only_chat_state() {
+            return false;
+        }
+        self.journal_max.is_some()
+            || match classify(message).content {
+                Text | Amendment | Subject | Invitation | Call | CallUpdate | Other => true,
+                Error => false,
+                _ => message.child_text("body").is_some_and(|body| !body.is_empty()),
+            }
+    }
+
+    /// The write of an event. `complete` can add members.
+    fn enqueue(
+        &self,
+        address: &BareJid,
+        id: &str,
+        mut event: Members,
+        complete: impl FnOnce(&mut Members),
+    ) -> Write {
+        // The names of fields sort the events by domain, address and time.
+        let field = format!("{} {address} {id}", address.domain());
+        event.insert("event_id".into(), event_id(&self.name, &field).into());
+        complete(&mut event);
+        EVENTS.with(Codec::JSON).set(queue(&self.name, queue_of(address)), &field, &event)
     }
 }
 
-/// Writes an event for all receivers that want it. `id` increases for each address.
+fn members(object: Value) -> Members {
+    if let Value::Object(members) = object { members.into_iter().collect() } else { Members::new() }
+}
+
+fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> Members {
+    let mut event = members(json!({ "event": kind, "address": address.as_str(), "at": at.0 }));
+    event.extend(members(details));
+    event
+}
+
+/// Writes an event for the receivers that want it and pass `filter`. The caller must commit the returned change.
 fn write<M: Machine>(
     kind: EventKind,
-    (address, id): (&BareJid, u64),
+    (address, states): (&BareJid, &States),
+    filter: impl Fn(&Receiver) -> bool,
     details: impl FnOnce() -> Value,
     step: &mut Step<'_, M>,
-) {
-    let wanting: Vec<_> =
-        step.options.receivers.iter().filter(|receiver| receiver.wants(kind, address)).collect();
-    if wanting.is_empty() {
-        return;
+) -> Option<FeatureChange> {
+    let options = step.env.options;
+    let mut receivers =
+        options.receivers.iter().filter(|it| it.wants(kind, address, options) && filter(it)).peekable();
+    receivers.peek()?;
+    let (event, mut writes) = (event(kind, address, step.date, details()), vec![]);
+    let mut last = states.get::<LastEvent>().cloned().unwrap_or_default();
+    last.id = archive::next_id(last.id, step.date);
+    for receiver in receivers {
+        let write = receiver.enqueue(address, &format!("{:016}", last.id), event.clone(), |record| {
+            if receiver.journal_max.is_some() {
+                let head = last.heads.entry(receiver.name.clone()).or_default();
+                head.append(&receiver.name, last.id, record);
+                writes.push(journal::JOURNAL_HEADS.set(address, &receiver.name, head));
+            }
+        });
+        writes.push(write);
     }
-    let mut event = json!({ "event": kind, "address": address.as_str(), "at": step.date.0 });
-    if let (Value::Object(event), Value::Object(details)) = (&mut event, details()) {
-        event.extend(details);
-    }
-    // The names of fields sort the events by domain, address and time.
-    let field = format!("{} {address} {id:016}", address.domain());
-    let put = |receiver: &&Receiver| {
-        EVENTS.with(Codec::JSON).set(queue(&receiver.name, queue_of(address)), &field, &event)
+    step.persist(writes);
+    Some(FeatureChange::new::<LastEvent>(&last))
+}
+
+/// The writes of an event of an operation, which runs outside the account's entity. No journal has these kinds.
+pub(crate) fn of_operation(
+    host: &impl AccountEnvironment,
+    kind: EventKind,
+    account: &BareJid,
+    details: impl Fn() -> Value,
+) -> Vec<Write> {
+    let options = host.options();
+    let write = |receiver: &Receiver| {
+        // The entity can use the same time, so the id has a random end.
+        let id = format!("{:016}-{:x}", archive::next_id(0, host.now()), host.random());
+        receiver.enqueue(account, &id, event(kind, account, host.now(), details()), |_| ())
     };
-    step.persist(wanting.iter().map(put).collect());
+    options.receivers.iter().filter(|it| it.wants(kind, account, options)).map(write).collect()
 }
 
-/// Whether a program gets this kind of event of the account.
-pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
-    cx.step.options.receivers.iter().any(|receiver| receiver.wants(kind, &cx.session.address))
-}
-
-/// Writes an event of the account for all receivers that want it.
-pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Value) {
-    let id = cx.session.next_event(cx.step.date);
-    write(kind, (&cx.session.address, id), details, cx.step);
-}
-
-fn message(stanza: &Stanza) -> Value {
+/// The members that all events of messages have.
+fn message(stanza: &Stanza, archive_id: Option<u64>) -> Value {
+    let element = stanza.to_element();
+    let content = match classify(stanza).content {
+        Content::Error => "error",
+        _ if stanza.facts.contains(Facts::RETRACT) => "retraction",
+        _ if element.has_child("replace", "urn:xmpp:message-correct:0") => "correction",
+        _ if element.has_child("reactions", "urn:xmpp:reactions:0") => "reaction",
+        Content::Text => "text",
+        Content::Subject => "subject",
+        Content::Invitation => "invitation",
+        Content::Call | Content::CallUpdate => "call",
+        Content::Receipt => "receipt",
+        _ => "other",
+    };
     json!({
         "from": stanza.from.as_ref().map(Jid::as_str),
         "to": stanza.to.as_ref().map(Jid::as_str),
         "id": stanza.id,
+        "type": element.attr("type").unwrap_or("normal"),
+        "content": content,
+        "archive_id": archive_id.map(|id| id.to_string()),
         "body": stanza.child_text("body"),
         "xml": String::from_utf8_lossy(&stanza.without_internal().to_xml()),
     })
 }
 
-fn is_direct_message_with_body(stanza: &Stanza) -> bool {
-    let is_error = matches!(stanza.kind, Kind::Message(MessageType::Error | MessageType::Groupchat));
-    matches!(stanza.kind, Kind::Message(_)) && !is_error && stanza.facts.contains(Facts::BODY)
-}
-
-/// Converts an event of an account to the event for external programs.
-fn external_event(cx: &Cx<'_, '_>, event: &Event<'_>) -> Option<(EventKind, Value)> {
-    let client = || {
-        let client = cx.sid.and_then(|sid| cx.session.resource(sid));
-        json!({ "client": client.map(|client| client.jid.resource().as_str()) })
-    };
-    Some(match event {
-        Event::Delivered(stanza, clients) if !clients.is_empty() && is_direct_message_with_body(stanza) => {
-            (EventKind::Message, message(stanza))
-        }
-        Event::StoredOffline(stanza, _) if is_direct_message_with_body(stanza) => {
-            (EventKind::Message, message(stanza))
-        }
-        Event::Bound => (EventKind::Connected, client()),
-        Event::Closed => (EventKind::Disconnected, client()),
-        Event::Available(_) => (EventKind::Available, client()),
-        Event::Unavailable(_) => (EventKind::Unavailable, client()),
-        Event::Subscription(contact, _) => {
-            let item = cx.session.roster.item(contact).unwrap_or_default();
-            (
-                EventKind::Subscription,
-                json!({ "contact": contact.as_str(), "to": item.to, "from": item.from }),
-            )
-        }
-        _ => return None,
+/// The members of [`EventKind::Joined`] and [`EventKind::Left`].
+fn occupancy(occupant: &Jid, client: &Jid) -> Value {
+    json!({
+        "room": occupant.as_bare_str(),
+        "nick": occupant.resource().map(|it| it.as_str()),
+        "user": client.as_bare_str(),
+        "client": client.resource().map(|it| it.as_str()),
     })
-}
-
-impl Feature for Events {
-    fn spec(&self) -> Spec {
-        Spec { name: "Muster events", version: "1", title: "Events for programs" }
-    }
-
-    fn register(&self, hooks: &mut Hooks) {
-        let points = [
-            HookPoint::Delivered,
-            HookPoint::StoredOffline,
-            HookPoint::Bound,
-            HookPoint::Closed,
-            HookPoint::Available,
-            HookPoint::Unavailable,
-            HookPoint::Subscription,
-        ];
-        for point in points {
-            hooks.on(point, |cx, event| {
-                if cx.step.options.receivers.is_empty() {
-                    return;
-                }
-                let Some((kind, details)) = external_event(cx, event) else { return };
-                emit(cx, kind, || details);
-            });
-        }
-        hooks.room_filter(RoomFilter::Outgoing, |cx, stanza| {
-            if !cx.step.options.receivers.is_empty() && stanza.facts.contains(Facts::BODY) {
-                let id = cx.room.next_message_id(cx.step.date);
-                write(EventKind::RoomMessage, (&cx.room.address, id), || message(stanza), cx.step);
-            }
-            Verdict::Pass
-        });
-    }
 }
 
 /// The address and the time of an event, from the name of its field.
 pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
     let mut words = field.rsplit(' ');
-    let (id, address) = (words.next()?, words.next()?);
+    let (id, address) = (words.next()?.split('-').next()?, words.next()?);
     Some((address, Timestamp(id.parse::<u64>().ok()? / 1_000)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::hooks::Features;
-    use crate::testing::World;
-
-    fn queued(world: &World, receiver: &str) -> Vec<Value> {
-        let read = |number| world.store.select(EVENTS.with(Codec::JSON).all(queue(receiver, number)));
-        (0..QUEUES).flat_map(read).map(|(_, event)| event).collect()
-    }
-
-    #[test]
-    fn a_receiver_gets_what_it_wants_and_nothing_else() {
-        let receiver = |name: &str, kinds: &[EventKind], address: &str| Receiver {
-            name: name.to_owned(),
-            kinds: kinds.to_vec(),
-            addresses: vec![address.to_owned()],
-        };
-        let mut world = World::default();
-        world.options.receivers = vec![
-            receiver("bot", &[EventKind::Message], "juliet@capulet.lit"),
-            receiver("log", &[EventKind::Connected], "montague.lit"),
-        ];
-        world.features = Features::new(vec![Box::new(Events)]);
-        let juliet = world.enter("juliet@capulet.lit/balcony");
-        let romeo = world.enter("romeo@montague.lit/orchard");
-        for text in ["one", "two"] {
-            world.says(
-                romeo,
-                &format!("<message to='juliet@capulet.lit' type='chat'><body>{text}</body></message>"),
-            );
-        }
-        world.says(juliet, "<message to='romeo@montague.lit' type='chat'><body>three</body></message>");
-        let bodies: Vec<_> = queued(&world, "bot").into_iter().map(|event| event["body"].clone()).collect();
-        assert_eq!(bodies, ["one", "two"]);
-        let [log] = &queued(&world, "log")[..] else { panic!("one event") };
-        assert_eq!((&log["event"], &log["client"]), (&json!("connected"), &json!("orchard")));
-    }
 }

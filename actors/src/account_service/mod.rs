@@ -139,11 +139,15 @@ impl AccountEnvironment for AccountService {
         self.providers.exists(address).await
     }
 
-    async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+    async fn change(&self, address: &BareJid, change: Change<'_>, mut related: Vec<Write>) -> Outcome {
         if self.options().is_moving(address) {
             return Err(AccountError::moving());
         }
         let is_removal = matches!(change, Change::Remove);
+        // A removal repeats its change, and adds the event only to the first.
+        if !is_removal {
+            related.extend(muster_proto::events::account_change(self, address, change));
+        }
         let changed = self.providers.change(address, change, related);
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();

@@ -60,6 +60,9 @@ pub enum UserError {
     /// The source of the account does not answer.
     #[error("{0}")]
     SourceUnavailable(String),
+    /// The account is under a legal hold.
+    #[error("{0} is under a legal hold (archive.legal_hold), so it cannot be removed")]
+    Held(BareJid),
     /// The domain cannot have another account.
     #[error("{0} cannot be created: {1}")]
     Quota(BareJid, String),
@@ -270,6 +273,7 @@ impl Users {
                 jid,
                 "the user is disabled or removed in the system that manages the account; enable the user there",
             )),
+            Err(AccountError::Held) => Err(UserError::Held(jid)),
             Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
             Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),
             Err(AccountError::Store(error)) => Err(error.into()),

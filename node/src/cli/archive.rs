@@ -77,7 +77,13 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                     let kind = if is_room { "rooms" } else { "accounts" };
                     node.delete(&format!("/{kind}/{}/archive", uri::encode(&address)))?.into_result()?;
                 }
-                None => with_archives(&file, async |archives| archives.erase(&address).await)?,
+                None => with_archives(&file, async |archives| {
+                    let config = super::settings::combined(&config, &*archives.storage).await;
+                    let registries = muster_proto::registries::Registries::new(archives.domains.clone());
+                    archives
+                        .erase(&address, &muster_proto::options::Options { registries, ..config.options })
+                        .await
+                })?,
             }
             output::done(&format!("{address}: the archive is empty"));
         }

@@ -25,12 +25,14 @@ mod group;
 mod import;
 mod init;
 mod join;
+mod journal;
 mod link;
 mod output;
 mod owner;
 mod password;
 mod remote;
 mod room;
+mod rules;
 pub(crate) mod serve;
 mod settings;
 mod site;
@@ -105,6 +107,8 @@ enum Command {
     Trace(diagnostics::TraceCommand),
     #[command(subcommand)]
     Archive(archive::Command),
+    #[command(subcommand)]
+    Journal(journal::Command),
     /// Write all data, the secret and the uploaded files to one file; the nodes may be running
     Backup(backup::Backup),
     /// Fill an empty store of any kind from a backup, or verify a backup
@@ -188,6 +192,7 @@ fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
         Command::Group(command) => group::run(command),
         Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),
+        Command::Journal(command) => journal::run(command),
         Command::Backup(options) => backup::backup(&options),
         Command::Restore(options) => backup::restore(&options),
         Command::Import(options) => import::run(&options),

@@ -217,12 +217,7 @@ impl Config {
                 archive_messages_max: sections.archive.messages_max,
                 archive_bytes_max: sections.archive.bytes_max,
                 inbox: sections.archive.inbox,
-                legal_hold: sections
-                    .archive
-                    .legal_hold
-                    .iter()
-                    .map(|it| receivers::normalised(it.as_str()))
-                    .collect(),
+                legal_hold: sections.archive.legal_hold.iter().map(receivers::normalised).collect(),
                 archive_search: sections.archive.search,
                 rooms: sections.rooms,
                 block_lists: sections.block_list,

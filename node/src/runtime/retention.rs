@@ -19,8 +19,13 @@ const TASK: Singleton =
 /// Runs the passes as long as the node runs.
 pub(crate) fn start(system: System) {
     let domains = |system: &System| {
-        let is_needed = sweep::is_needed(system.options());
-        system.options().domains.iter().filter(|_| is_needed).map(|domain| domain.name.clone()).collect()
+        system
+            .options()
+            .domains
+            .iter()
+            .filter(|it| sweep::is_needed(system.options(), &it.name))
+            .map(|domain| domain.name.clone())
+            .collect()
     };
     system.tasks().clone().serve(TASK.name, async move || {
         tokio::time::sleep(FIRST_PAUSE).await;

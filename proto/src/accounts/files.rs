@@ -48,6 +48,9 @@ pub(crate) async fn forget_expired(
     account: &BareJid,
 ) -> Result<(), StoreError> {
     let Some(upload) = &host.options().upload else { return Ok(()) };
+    if host.options().holds_files() {
+        return Ok(());
+    }
     let first_day = (host.now().0 / (MICROSECONDS_PER_DAY / 1_000)).saturating_sub(upload.days_max);
     let expired =
         Page { before: Some(first_day * MICROSECONDS_PER_DAY), limit: 1, newest: true, after: None };

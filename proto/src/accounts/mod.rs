@@ -198,6 +198,9 @@ pub enum AccountError {
     /// The domain cannot have another account. The text says why.
     #[error("{0}")]
     Domain(String),
+    /// The account is under a legal hold.
+    #[error("{}", crate::archive::HELD)]
+    Held,
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -228,7 +231,7 @@ impl From<AccountError> for StanzaError {
         let condition = match &error {
             AccountError::Store(error) => return store_error(error),
             AccountError::NoInvitation => return registration::no_invitation(),
-            AccountError::Domain(_) => Condition::NotAllowed,
+            AccountError::Domain(_) | AccountError::Held => Condition::NotAllowed,
             AccountError::Exists | AccountError::Elsewhere(_) => Condition::Conflict,
             AccountError::Spelling(_) => Condition::NotAcceptable,
             AccountError::Unknown => Condition::RegistrationRequired,

@@ -84,10 +84,14 @@ pub(super) async fn record_and_close(
     if host.options().is_moving(address) {
         return Err(AccountError::moving());
     }
+    if host.options().is_held(address) {
+        return Err(AccountError::Held);
+    }
     // The record comes first, because a batch is atomic only within one slot.
     host.write(vec![record_write(address)]).await?;
     let mut writes = records::closing_writes(address);
     writes.extend(mirror::change_notice(address, found.external.as_ref()));
+    writes.extend(crate::events::account_change(host, address, Change::Remove));
     host.change(address, Change::Remove, writes).await
 }
 

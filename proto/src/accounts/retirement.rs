@@ -38,6 +38,9 @@ pub(super) async fn retire(host: &impl AccountEnvironment, address: &BareJid, id
         if *known != removed {
             mirror::update(host, address, &old, &removed).await?;
         }
+        if host.options().is_held(address) {
+            return Err(AccountError::Held);
+        }
         let target = retired_address(address, &old).ok_or(AccountError::Unknown)?;
         match mirror::read(host, &target).await? {
             None => {

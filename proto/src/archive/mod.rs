@@ -7,6 +7,7 @@
 
 mod clock;
 mod full_text;
+mod hold;
 pub mod imported;
 mod metadata;
 mod owners;
@@ -29,12 +30,12 @@ use crate::store::{Log, Select, StoreError};
 
 pub use clock::RetentionClock;
 pub use full_text::search_words;
+pub use hold::HELD;
 pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
 pub use retention::{ARCHIVE_SIZE, CHECKED_EVERY, StoredSize, enforce_limits};
 pub(crate) use retention::{Limits, check_limits};
-pub(crate) use search::result;
-pub use search::{ArchiveQuery, LongSearch, form};
+pub use search::{ArchiveQuery, LongSearch, form, result};
 
 crate::store::table! {
     /// The messages of an account.
@@ -151,8 +152,8 @@ pub(crate) fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
 }
 
 /// The lowest id that the limit for the age of entries leaves in an archive during the next hour.
-pub(crate) fn oldest_retained(env: &Env<'_>) -> u64 {
-    Limits::of(env.options).oldest(next_id(0, env.date) + DAY / 24)
+pub(crate) fn oldest_retained(owner: &BareJid, env: &Env<'_>) -> u64 {
+    Limits::of(env.options, owner).oldest(next_id(0, env.date) + DAY / 24)
 }
 
 /// Removes the ids that a message claims to have in this archive.

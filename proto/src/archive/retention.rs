@@ -3,6 +3,7 @@
 //! The store keeps the size of each archive in a document. A check counts only the entries that are newer than the document, so each
 //! entry is counted once. About one of 64 messages causes a check, and the first one of a day. [`super::sweep`] reaches the other archives.
 
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::{Archiving, DAY, next_id};
@@ -34,11 +35,20 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// The configured limits.
-    pub(crate) fn of(options: &Options) -> Self {
+    /// The limits of one archive. An archive under a legal hold has none.
+    pub(crate) fn of(options: &Options, owner: &BareJid) -> Self {
+        match options.is_held(owner) {
+            true => Self { days_max: u64::MAX, entries_max: u64::MAX, bytes_max: u64::MAX },
+            false => Self::of_host(options, owner.domain().as_str()),
+        }
+    }
+
+    /// The configured limits of a domain or its conference service.
+    pub(super) fn of_host(options: &Options, host: &str) -> Self {
+        let own_days = options.domains.find(host).and_then(|(domain, _)| domain.archive_days_max);
         let limit = |max: u64| if max == 0 { u64::MAX } else { max };
         Self {
-            days_max: limit(options.archive_days_max),
+            days_max: limit(own_days.unwrap_or(options.archive_days_max)),
             entries_max: limit(options.archive_messages_max),
             bytes_max: limit(options.archive_bytes_max),
         }
@@ -147,7 +157,7 @@ pub fn enforce_limits<M: Archiving>(machine: &mut M, last: u64, id: u64, step: &
 
 /// Begins a check of the archive, unless one is in progress.
 pub(crate) fn check_limits<M: Archiving>(machine: &mut M, step: &mut Step<'_, M>) {
-    let limits = Limits::of(step.options);
+    let limits = Limits::of(step.options, machine.archive_owner());
     if !limits.is_any() || std::mem::replace(machine.retention_check_running(), true) {
         return;
     }
@@ -230,6 +240,9 @@ impl Check {
         let next = Page { after: Some(oldest.last), limit: 1, ..Page::default() };
         step.query(M::log().size(&self.archive.owner, next), move |machine, reply, step| {
             let Ok(next) = reply else { return *machine.retention_check_running() = false };
+            if step.options.is_held(machine.archive_owner()) {
+                return self.end(machine, step);
+            }
             let is_first_time = self.size.removed == 0;
             self.size.remove(oldest, next.first);
             let writes = vec![

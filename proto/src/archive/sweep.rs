@@ -45,9 +45,9 @@ pub struct Progress {
     after: Option<String>,
 }
 
-/// Whether anything expires with these settings.
-pub fn is_needed(options: &Options) -> bool {
-    Limits::of(options).is_any() || options.upload.is_some()
+/// Whether anything of this domain expires.
+pub fn is_needed(options: &Options, domain: &str) -> bool {
+    Limits::of_host(options, domain).is_any() || options.upload.is_some()
 }
 
 /// Examines the next addresses of a host, if a pass is in progress or due. Returns whether more addresses follow.
@@ -61,7 +61,7 @@ pub async fn step(
     (name, kind): (&str, HostKind),
     visit_after: impl AsyncFnOnce(String) -> Result<Option<String>, StoreError>,
 ) -> Result<bool, StoreError> {
-    let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
+    let (limits, now) = (Limits::of_host(host.options(), name), next_id(0, host.now()));
     if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
         return Ok(false);
     }
@@ -152,7 +152,7 @@ async fn state_if_due(
     owner: &BareJid,
 ) -> Result<Option<(u64, StoredSize)>, StoreError> {
     let date = host.options().retention_clock.date(host.clocks());
-    let (limits, now) = (Limits::of(host.options()), next_id(0, date));
+    let (limits, now) = (Limits::of(host.options(), owner), next_id(0, date));
     let end = async |newest| {
         let size = log.size(owner, Page { limit: 1, newest, ..Page::default() }).read(host).await?;
         Ok::<_, StoreError>((size.entries > 0).then_some(size.first))

@@ -13,6 +13,7 @@ use super::stored::{
 use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited, quota};
 use crate::accounts::stored::ACCOUNTS;
 use crate::accounts::{AccountEnvironment, Lock, Message};
+use crate::events::{self, EventKind};
 use crate::profile::USER_SEARCH;
 use crate::store::{FieldRange, StoreError, Write};
 
@@ -99,6 +100,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         // The index comes first, so the removal of an account finds every membership.
         let index = |address: &&BareJid| ACCOUNT_GROUPS.set(address, &self.id.id, &());
         self.record(new.iter().map(index).collect()).await?;
+        writes.extend(new.iter().flat_map(|address| member_event(host, self.id, address, true)));
         host.write(writes).await?;
         // An account that was removed meanwhile may have left its groups already.
         let gone = missing_accounts(host, &self.id.domain, &new).await?;
@@ -115,14 +117,24 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         self.bytes.0 +=
             known.iter().map(|(address, name)| quota::member_bytes(address.as_str(), name)).sum::<usize>();
         self.record(vec![]).await?;
-        self.host
-            .write(known.iter().map(|(address, _)| GROUP_MEMBERS.remove(&owner, address)).collect())
-            .await?;
+        let removals = known.iter().map(|(address, _)| GROUP_MEMBERS.remove(&owner, address));
+        let events = known.iter().flat_map(|(address, _)| member_event(self.host, self.id, address, false));
+        self.host.write(removals.chain(events).collect()).await?;
         self.host
             .write(known.iter().map(|(address, _)| ACCOUNT_GROUPS.remove(address, &self.id.id)).collect())
             .await?;
         Ok(known.len())
     }
+}
+
+fn member_event(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    account: &BareJid,
+    is_member: bool,
+) -> Vec<Write> {
+    let details = || serde_json::json!({ "group": id.id, "is_member": is_member });
+    events::of_operation(host, EventKind::GroupMember, account, details)
 }
 
 /// Gives the group and its domain new revisions, and waits until the nodes have read the group. A node that misses the message
@@ -196,7 +208,11 @@ fn lock_name(id: &GroupId) -> String {
 async fn purge(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
     let members = GROUP_MEMBERS.all_names(id.to_string()).read(host).await?;
     for batch in members.chunks(BATCH_SIZE) {
-        host.write(batch.iter().map(|address| ACCOUNT_GROUPS.remove(address, &id.id)).collect()).await?;
+        let events = batch.iter().flat_map(|address| member_event(host, id, address, false));
+        host.write(
+            batch.iter().map(|address| ACCOUNT_GROUPS.remove(address, &id.id)).chain(events).collect(),
+        )
+        .await?;
     }
     if members.is_empty() { Ok(()) } else { host.write(vec![GROUP_MEMBERS.clear(id.to_string())]).await }
 }

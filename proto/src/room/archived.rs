@@ -12,6 +12,7 @@ use super::history::HistoryEntry;
 use super::{Change, Room, Subject};
 use crate::archive::HISTORY;
 use crate::authorization::Requester;
+use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Step, store_error};
 use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
@@ -78,6 +79,14 @@ impl Room {
     /// Removes the real author from an archived message unless the sender of `iq` may see it. Moderators always may. Other users
     /// may if the room was not anonymous when the message was written, and is not anonymous now.
     pub(crate) fn hide_author(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
+        let author = || message.get_child("x", ns::MUC_USER).cloned();
+        if iq.from.as_ref().is_some_and(|reader| self.hides_message(author, reader, env)) {
+            // An empty message keeps the place of the hidden one, so that paging works (XEP-0313 §3.2).
+            *message = Stanza::message(crate::stanza::MessageType::Groupchat)
+                .with_from(self.address.clone())
+                .to_element();
+            return;
+        }
         let mark =
             message.get_child_mut("x", ns::MUC_USER).and_then(|x| x.remove_child("status", ns::MUC_USER));
         let is_moderator =
@@ -123,8 +132,10 @@ impl Room {
     }
 
     /// Replaces messages in the history and in the archive. If one of them has set the subject, the room has no subject afterwards.
+    /// A legal hold keeps the messages.
     pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, step: &mut Step<'_, Self>) {
-        if self.config.persistent && !messages.is_empty() {
+        let is_held = step.options.is_held(&self.address);
+        if self.config.persistent && !messages.is_empty() && !is_held {
             let write = |(id, new): &(u64, Stanza)| HISTORY.append(&self.address, *id, new);
             step.persist(messages.iter().map(write).collect());
         }
@@ -132,15 +143,16 @@ impl Room {
             self.subject.message.iter().flat_map(Stanza::children).filter(|it| it.is("stanza-id", ns::SID));
         let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
         for (id, stanza) in messages {
-            if let Some(at) = self.history.get(id).map(|entry| entry.at) {
+            if let Some(at) = self.history.get(id).filter(|_| !is_held).map(|entry| entry.at) {
                 self.commit(Change::Replaced(HistoryEntry { id, at, stanza }), step);
             }
             if subject_id == Some(id) {
                 self.commit(Change::Subject(Subject::default()), step);
                 self.persist_subject(step);
-                deliver(self.subject_message(), self.occupants.receivers(), step);
+                deliver(self.subject_message(false), self.occupants.receivers(), step);
             }
         }
+        self.notify_features(&RoomEvent::Replaced, step);
     }
 
     /// Removes the messages that were archived while the store removed the archive. A later room must not inherit them.

@@ -228,7 +228,10 @@ impl Room {
             return;
         }
         // The archive keeps messages that new occupants no longer get.
-        if self.config.persistent && step.options.archive == Preference::Never {
+        if self.config.persistent
+            && step.options.archive == Preference::Never
+            && !step.options.is_held(&self.address)
+        {
             let kept = self.history.messages.front().map_or(self.history.last_id + 1, |entry| entry.id);
             step.persist(vec![HISTORY.trim(&self.address, kept.saturating_sub(1))]);
         }
@@ -242,11 +245,13 @@ impl Room {
         mut wanted: HistoryRequest,
         step: &mut Step<'_, Self>,
     ) {
-        let oldest = archive::Limits::of(step.options).oldest(archive::next_id(0, step.date));
+        let oldest = archive::Limits::of(step.options, &self.address).oldest(archive::next_id(0, step.date));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
         let is_anonymous = !self.sees_jids(Role::None);
         for entry in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
-            step.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));
+            if !self.hides_message(|| entry.stanza.child("x", ns::MUC_USER), session, step) {
+                step.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));
+            }
         }
     }
 }

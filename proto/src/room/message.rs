@@ -15,7 +15,7 @@ use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
 use crate::xml::el;
-use crate::{archive, author};
+use crate::{archive, author, events};
 
 /// Only a message without a body changes the subject (§8.1).
 pub(super) fn changes_subject(message: &Stanza) -> bool {
@@ -123,6 +123,9 @@ impl Room {
             self.mark(&mut said, author, is_kept.then_some(id), step);
             deliver(said.clone(), self.occupants.receivers(), step);
             self.add_to_history(&said, id, step);
+            events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
+            // The delivery rules can hide the subject from later occupants.
+            self.sender(&original).into_iter().for_each(|it| author::add(&mut said, &it.user));
             self.commit(Change::Subject(Subject { message: Some(said), at: Some(step.date) }), step);
             self.persist_subject(step);
         } else {
@@ -148,6 +151,7 @@ impl Room {
         self.mark(&mut said, author, is_kept.then_some(id), step);
         deliver(said.clone(), self.occupants.receivers(), step);
         self.add_to_history(&said, id, step);
+        events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
         self.notify_features(&RoomEvent::MessageSent { message: &said, is_kept }, step);
     }
 
@@ -210,7 +214,9 @@ impl Room {
         }
         self.mark(&mut private, self.author(&sender.user, step), None, step);
         let user = target.user.clone();
-        deliver(private, target.receivers().collect(), step);
+        let receivers = target.receivers().collect();
+        events::rooms::on_message(self, &private, None, Some(&user), step);
+        deliver(private, receivers, step);
         self.note_private(&user, &stanza, step);
     }
 }

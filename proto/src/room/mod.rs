@@ -36,6 +36,7 @@ pub(crate) mod quota;
 mod register;
 mod relay;
 mod removal;
+mod rules;
 mod settings;
 mod shared_groups;
 mod site_repair;
@@ -57,6 +58,7 @@ pub use persist::{AFFILIATIONS, Listing, MEMBERSHIPS, MOVED_ROOM, ROOM, ROOM_OCC
 pub use quota::PERSISTENT_ROOMS;
 
 use crate::authorization::Requester;
+use crate::events::{self, journal};
 use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
@@ -237,7 +239,11 @@ impl Machine for Room {
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
-        self.read_stored(replies).inspect_err(|_| self.close_damaged())
+        let mut replies = replies.into_iter();
+        let (heads, stored) = (replies.next(), self.read_stored(replies.collect()));
+        let heads =
+            heads.map_or(Ok(()), |it| journal::restore(&mut self.features, self.address.as_str(), it));
+        stored.and(heads).inspect_err(|_| self.close_damaged())
     }
 
     fn is_removal(&self, input: &Input, env: &Env<'_>) -> bool {
@@ -267,6 +273,14 @@ impl Machine for Room {
 
     fn commit(&mut self, change: Change, step: &mut Step<'_, Self>) {
         self.index_references(&change, step);
+        if let Change::Entered(occupant) = &change {
+            self.granted.users.add(&occupant.user);
+        }
+        if !step.options.receivers.is_empty() {
+            for (kind, details) in events::rooms::of_change(&change, &self.occupants) {
+                events::rooms::emit(self, kind, |_| true, |_| details, step);
+            }
+        }
         step.record(&change);
         if step.options.sites.is_enabled() { self.apply_at_site(change, step) } else { self.apply(change) }
     }
@@ -308,8 +322,12 @@ impl Machine for Room {
         }
     }
 
-    fn on_takeover(&mut self, _: usize, step: &mut Step<'_, Self>) {
+    fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
         self.note_takeover(step);
+        if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
+            self.commit(Change::InputRecorded, step);
+            step.persist(heads);
+        }
         self.notice_groups(step);
     }
 
@@ -351,6 +369,10 @@ impl Room {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, write_queue::refusal());
         }
+        if write_queue::refuses(journal::queue_state(&self.address, step.options, |_| true), &stanza) {
+            self.commit(Change::InputRecorded, step);
+            return step.refuse(&stanza, journal::refusal());
+        }
         self.unlist_lost_room(step);
         if !self.exists && self.has_domain_quota(step) {
             // An earlier stanza waits for the quota, and may create the room.
@@ -369,6 +391,7 @@ impl Room {
             self.create_key(step);
             self.restore_kept_sessions(step);
         }
+        self.follow_rules(step);
         let verdict =
             step.features.room_filter(RoomFilter::Incoming, &mut RoomCx { room: self, step }, &mut stanza);
         match verdict {
@@ -512,7 +535,7 @@ impl Room {
         self.reserved = NickIndex::default();
         self.occupants = Occupants::default();
         self.history = History::default();
-        self.features = States::default();
+        self.features = events::surviving(&self.features);
         self.transient = Transient::default();
         self.opens_at = None;
         self.invitations = Invitations::default();

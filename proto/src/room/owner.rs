@@ -15,12 +15,13 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::persist::Listing;
 use super::settings::Settings;
 use super::{Change, Room};
+use crate::archive::HELD;
 use crate::authorization::Requester;
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{FeatureChange, RoomEvent, State};
 use crate::machine::{Env, Machine, Step};
 use crate::ns;
-use crate::stanza::{Stanza, StanzaError};
+use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
 use crate::xml::{Build, el};
 
@@ -97,6 +98,9 @@ impl Room {
             Ok(requested) => requested,
             Err(error) => return step.refuse(&iq, error),
         };
+        if self.config.persistent && !config.persistent && step.options.is_held(&self.address) {
+            return step.refuse(&iq, Condition::Conflict.text(HELD));
+        }
         let becomes_persistent = config.persistent && !self.config.persistent;
         let change = move |room: &mut Self, iq: Stanza, step: &mut Step<'_, Self>| {
             room.change_config(iq, config, settings, items, step);
@@ -228,6 +232,9 @@ impl Room {
     }
 
     fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
+        if !self.locked && step.options.is_held(&self.address) {
+            return step.refuse(&iq, Condition::Conflict.text(HELD));
+        }
         let writes = if self.config.persistent { self.remove_all_writes(step) } else { vec![] };
         self.store_then(writes, iq, step, move |room, iq, step| {
             let notice = Notice { destroy: Some(destroy_element), ..Notice::default() };

@@ -17,6 +17,7 @@ use super::{Room, Subject};
 use crate::archive::HISTORY;
 use crate::authorization::Requester;
 use crate::codecs;
+use crate::events::journal::JOURNAL_HEADS;
 use crate::hooks::{FEATURES, State};
 use crate::imported::IMPORTED;
 use crate::machine::{Env, Step, Timestamp, answers};
@@ -145,6 +146,7 @@ impl PendingStoreRequests {
 pub(super) fn queries(address: &BareJid) -> Vec<Query> {
     let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
     vec![
+        Query::Map(JOURNAL_HEADS.key(address)),
         Query::Document(ROOM.key(address)),
         Query::Map(AFFILIATIONS.key(address)),
         Query::Page(HISTORY.key(address), page),

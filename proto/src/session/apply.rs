@@ -1,7 +1,6 @@
 //! Applies changes to a session. No other code modifies replicated state.
 
 use super::{Change, Offline, Resource, Roster, Session};
-use crate::hooks::States;
 use crate::sm_queue::{AckResult, SmQueue};
 
 /// The number of expired sessions that are remembered for one account.
@@ -147,7 +146,7 @@ impl Session {
         self.expired.clear();
         self.roster = Roster::default();
         self.requests.clear();
-        self.features = States::default();
+        self.features = crate::events::surviving(&self.features);
         self.offline = Offline { count: 0, ..self.offline.clone() };
     }
 }

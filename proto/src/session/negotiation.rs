@@ -63,7 +63,7 @@ impl Session {
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
         if let Some((first, last)) = ends {
-            let part = ReadsArchive(first.max(archive::oldest_retained(step)), last);
+            let part = ReadsArchive(first.max(archive::oldest_retained(&self.address, step)), last);
             self.commit(super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)), step);
         }
         let mut text = Vec::new();

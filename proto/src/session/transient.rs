@@ -40,15 +40,15 @@ pub(crate) struct TransientState {
     features: Transient,
     /// Unanswered requests of the server.
     pub(super) requests: Requests<Session>,
-    /// The last number of an event for programs, in microseconds since 1970.
-    event_last: u64,
+    /// The last number of an upload, in microseconds since 1970.
+    upload_last: u64,
 }
 
 impl Session {
-    /// A number for an event or an upload that is higher than those before.
-    pub fn next_event(&mut self, now: Timestamp) -> u64 {
-        self.transient.event_last = archive::next_id(self.transient.event_last, now);
-        self.transient.event_last
+    /// A number for an upload that is higher than those before.
+    pub fn next_upload(&mut self, now: Timestamp) -> u64 {
+        self.transient.upload_last = archive::next_id(self.transient.upload_last, now);
+        self.transient.upload_last
     }
 }
 

@@ -16,10 +16,12 @@ use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation, REMOVALS};
 use muster_proto::audit;
 use muster_proto::domains::DomainState;
+use muster_proto::events::journal::JOURNAL_HEADS;
 use muster_proto::groups::GROUP_DOMAINS;
 use muster_proto::options::Domain;
 use muster_proto::pubsub::PUBSUB_NODES;
 use muster_proto::room::ROOMS;
+use muster_proto::rules::{self, RuleList};
 use muster_proto::site::copy;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::catalogue::{self, Table};
@@ -87,14 +89,20 @@ fn unfinished(why: impl ToString) -> DomainError {
     DomainError::Unavailable(why.to_string())
 }
 
-/// The writes that remove everything that is stored under a name.
+/// The writes that remove everything that is stored under a name, except the heads of journals.
 fn removals(owner: &str) -> Vec<Write> {
-    catalogue::all().map(|table| Write::Remove(table.key(owner))).collect()
+    catalogue::all()
+        .filter(|table| table.name != JOURNAL_HEADS.name)
+        .map(|table| Write::Remove(table.key(owner)))
+        .collect()
 }
 
 impl Erasure<'_> {
-    /// Fails if another node has the task, or has finished it. The name can belong to a new domain by then.
+    /// Fails during a legal hold, and if another node has the task or has finished it. The name can belong to a new domain by then.
     fn check(&self) -> Result<(), DomainError> {
+        if self.admin.system.options().holds_part_of(self.domain) {
+            return Err(unfinished(muster_proto::archive::HELD));
+        }
         let record = self.admin.stored.record(&self.domain.name);
         let is_removing =
             record.is_some_and(|it| it.state == DomainState::Removing && it.created == self.created);
@@ -119,6 +127,7 @@ impl Erasure<'_> {
         self.check()?;
         if is_primary {
             groups::remove_all(&host, name).await.map_err(unfinished)?;
+            rules::store(&host, &RuleList::new(name, vec![]).map_err(unfinished)?).await?;
             self.revoke_rooms().await?;
         }
         self.drain(ROOMS.table, conference, async |room, _| self.destroy_room(room).await).await?;

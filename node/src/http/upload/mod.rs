@@ -4,11 +4,10 @@ pub(super) mod requests;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::{HttpResponse, guard, web};
-use muster_actors::tasks::{Next, Tasks};
+use muster_actors::tasks::Tasks;
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
@@ -23,8 +22,6 @@ use crate::runtime::{setup, tls};
 
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: u32 = 1024;
-/// How often expired files are removed.
-const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
 
 /// The listeners, bound and not yet answering.
 pub(crate) struct BoundListeners(Vec<(TcpListener, Listener)>);
@@ -94,7 +91,7 @@ impl BoundListeners {
         self.0.iter().filter_map(|(socket, _)| Some((Kind::Upload, socket.local_addr().ok()?)))
     }
 
-    /// Starts the servers, and the removal of expired files.
+    /// Starts the servers.
     ///
     /// # Errors
     /// The certificate, the directory or a thread cannot be used.
@@ -106,9 +103,6 @@ impl BoundListeners {
     ) -> Result<RunningListeners, StartError> {
         let mut serving = RunningListeners { servers: Vec::new() };
         let Some(files) = Files::open(config)? else { return Ok(serving) };
-        if let Some(directory) = files.directory.clone() {
-            sweep(tasks, directory);
-        }
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
             let context = is_encrypted.then(|| tls::http_context(&config.tls, certificates).map(Arc::new));
@@ -129,15 +123,4 @@ impl RunningListeners {
             server.stop(false).await;
         }
     }
-}
-
-fn sweep(tasks: &Tasks, directory: FileDirectory) {
-    let clock = muster_proto::archive::RetentionClock::default();
-    tasks.every("upload-expiry", SWEEP_EVERY, async move || {
-        let clocks = muster_actors::local_clocks();
-        clock.observe(clocks);
-        let (directory, date) = (directory.clone(), clock.date(clocks));
-        actix_rt::task::spawn_blocking(move || directory.sweep(date)).await?;
-        Ok(Next::Interval)
-    });
 }

@@ -3,7 +3,9 @@
 //! Each queue has one sender in the cluster: the owner of the queue's name on the ring. After its death the next owner
 //! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
 //! The domains in a queue take turns, and the events of a suspended domain wait.
+//! The records of a journal neither wait for that nor expire.
 
+mod backlog;
 mod redis_stream;
 mod webhook;
 
@@ -12,7 +14,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use data_encoding::HEXLOWER;
 use futures_util::future::join_all;
 use muster_actors::System;
 use muster_actors::storage::Batch;
@@ -22,7 +23,6 @@ use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
 use muster_proto::store::{FieldRange, StoreError};
-use openssl::sha::sha256;
 use tokio::sync::SemaphorePermit;
 
 use super::settings::StoredSettings;
@@ -41,6 +41,8 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
 const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The number of events in one read.
 const PAGE: usize = 100;
+/// The size of a batch with several events, in bytes. Many HTTP servers refuse more than 1 MiB.
+const BATCH_BYTES_MAX: usize = 1_000_000;
 
 muster_metrics::declare! {
     Counter muster_events_sent_total(receiver): "Events that programs have accepted, by receiver.";
@@ -66,14 +68,6 @@ struct Event {
     json: Vec<u8>,
 }
 
-impl Event {
-    /// The id of the event for this receiver: 32 hexadecimal digits. It is the same in each attempt.
-    fn id(&self, receiver: &str) -> String {
-        let hash = sha256(format!("{receiver}-{}", self.field).as_bytes());
-        HEXLOWER.encode(&hash[..16])
-    }
-}
-
 impl Receiver {
     fn name(&self) -> &str {
         match self {
@@ -82,18 +76,21 @@ impl Receiver {
         }
     }
 
+    fn is_journal(&self) -> bool {
+        matches!(self, Self::Webhook(webhook) if webhook.settings.journal)
+    }
+
     /// The number of events in one batch. The receiver accepts all of them or none.
     fn batch_size(&self) -> usize {
         match self {
-            Self::Webhook(_) => 1,
+            Self::Webhook(webhook) => webhook.settings.batch_max,
             Self::RedisStream(_) => PAGE,
         }
     }
 
-    /// Whether the events of two adjacent fields must be sent in order. A stream takes a whole page in one batch.
+    /// Whether the events of two adjacent fields must be sent in order. A batch can have several addresses.
     fn is_ordered(&self, one: &str, next: &str) -> bool {
-        matches!(self, Self::RedisStream(_))
-            || parse_field(one).map(|it| it.0) == parse_field(next).map(|it| it.0)
+        self.batch_size() > 1 || is_same_address(one, next)
     }
 
     /// Waits until the receiver can take a further request of this node.
@@ -108,14 +105,13 @@ impl Receiver {
     async fn send(&self, events: &[Event]) -> Result<(), String> {
         match self {
             Self::RedisStream(stream) => stream.send(events).await,
-            Self::Webhook(webhook) => {
-                for event in events {
-                    webhook.send(event).await?;
-                }
-                Ok(())
-            }
+            Self::Webhook(webhook) => webhook.send(events).await,
         }
     }
+}
+
+fn is_same_address(one: &str, other: &str) -> bool {
+    parse_field(one).map(|it| it.0) == parse_field(other).map(|it| it.0)
 }
 
 /// One queue of a receiver. A receiver with new settings gets new senders.
@@ -158,6 +154,7 @@ fn queues(config: &Config) -> Vec<Queue> {
 
 /// Sends events as long as the node runs.
 pub(crate) fn start(system: System, settings: Arc<StoredSettings>) {
+    backlog::start(&system);
     let mut known = settings.config();
     let mut all = queues(&known);
     let list = move || {
@@ -196,6 +193,11 @@ impl RetrySchedule {
         parse_field(field).is_some_and(|(address, _)| self.0.borrow().contains_key(address))
     }
 
+    /// Whether the event in the field `later` must wait for the one in `earlier`.
+    fn blocks(&self, earlier: &str, later: &str) -> bool {
+        self.has_refused(earlier) && is_same_address(earlier, later)
+    }
+
     fn is_in_backoff(&self, address: &str, now: Instant) -> bool {
         self.0.borrow().get(address).is_some_and(|(_, until)| *until > now)
     }
@@ -220,7 +222,9 @@ async fn send_round(
         let domain = first.split(' ').next().unwrap_or_default();
         // A space ends the name of the domain, and this character follows the space.
         following.after = format!("{domain}!");
-        if system.options().domains.find(domain).is_none_or(|(it, _)| it.state != DomainState::Suspended) {
+        if receiver.is_journal()
+            || system.options().domains.find(domain).is_none_or(|(it, _)| it.state != DomainState::Suspended)
+        {
             let after = previous.remove(domain).unwrap_or_default();
             let range = FieldRange { prefix: format!("{domain} "), after, limit: PAGE };
             let position = send_turn(system, receiver, queue, range, retries).await?;
@@ -263,15 +267,23 @@ async fn send_in_order(
     retries: &RetrySchedule,
 ) -> Result<bool, StoreError> {
     let (_permit, mut has_sent) = (receiver.permit().await, false);
-    for fields in fields.chunks(receiver.batch_size()) {
-        let events = read(system, queue, fields, retries).await?;
-        if !events.is_empty() {
-            send(system, receiver, queue, events, retries).await?;
+    let mut rest = fields;
+    while !rest.is_empty() {
+        let (chunk, later) = rest.split_at(receiver.batch_size().min(rest.len()));
+        let mut events = read(system, queue, chunk, retries).await?;
+        while !events.is_empty() {
+            let mut bytes = 0;
+            let fitting = events.iter().take_while(|event| {
+                bytes += event.json.len();
+                bytes <= BATCH_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            let last = events[count - 1].field.clone();
+            send(system, receiver, queue, events.drain(..count).collect(), retries).await?;
+            events.retain(|event| !retries.blocks(&last, &event.field));
             has_sent = true;
         }
-        if fields.iter().any(|field| retries.has_refused(field)) {
-            break;
-        }
+        rest = &later[later.partition_point(|field| retries.blocks(&chunk[chunk.len() - 1], field))..];
     }
     Ok(has_sent)
 }
@@ -284,19 +296,22 @@ async fn read(
     retries: &RetrySchedule,
 ) -> Result<Vec<Event>, StoreError> {
     let date = system.options().retention_clock.date(system.accounts().clocks());
-    let (mut events, now) = (vec![], Instant::now());
-    for field in fields {
-        let Some((address, at)) =
-            parse_field(field).filter(|(address, _)| !retries.is_in_backoff(address, now))
-        else {
-            continue;
-        };
-        if let Some(json) = EVENTS.get(queue, field).read(&*system.storage()).await? {
-            let is_expired = date.0.saturating_sub(at.0) > AGE_MAX;
-            events.push(Event { field: field.clone(), address: address.to_owned(), is_expired, json });
-        }
+    let now = Instant::now();
+    let is_due = |field: &&String| parse_field(field).is_some_and(|it| !retries.is_in_backoff(it.0, now));
+    let due = Vec::from_iter(fields.iter().filter(is_due));
+    if due.is_empty() {
+        return Ok(vec![]);
     }
-    Ok(events)
+    let event = |(field, json): (String, Vec<u8>)| {
+        let (address, at) = parse_field(&field)?;
+        Some(Event {
+            address: address.to_owned(),
+            is_expired: date.0.saturating_sub(at.0) > AGE_MAX,
+            field,
+            json,
+        })
+    };
+    Ok(EVENTS.get_many(queue, due).read(&*system.storage()).await?.into_iter().filter_map(event).collect())
 }
 
 /// Sends events, and removes them from the queue when they are accepted or too old.
@@ -330,8 +345,11 @@ async fn send(
                 tracing::warn!(
                     receiver = name,
                     error,
-                    "a receiver does not accept events; they wait for up to a day"
+                    "a receiver does not accept events; they wait in the store"
                 );
+            }
+            if receiver.is_journal() {
+                return Ok(());
             }
             let dropped = events.iter().filter(|event| event.is_expired).count();
             if dropped > 0 {

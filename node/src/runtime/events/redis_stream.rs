@@ -27,7 +27,8 @@ impl RedisStream {
 
     /// Adds all events or none.
     pub(super) async fn send(&self, events: &[Event]) -> Result<(), String> {
-        let ids: Vec<_> = events.iter().map(|event| event.id(&self.name)).collect();
+        let ids: Vec<_> =
+            events.iter().map(|event| muster_proto::events::event_id(&self.name, &event.field)).collect();
         let entries = events.iter().zip(&ids).map(|(event, id)| {
             vec![("id", id.as_bytes()), ("address", event.address.as_bytes()), ("event", &event.json[..])]
         });

@@ -12,7 +12,7 @@ const LIMITS: Limits = Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, 
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
-    settings: config::Webhook,
+    pub(super) settings: config::Webhook,
     client: HttpClient,
     /// Senders wait here for a thread, because a wait in the client counts against the time limit.
     pub(super) permits: Semaphore,
@@ -35,11 +35,15 @@ impl Webhook {
         })
     }
 
-    /// Sends one event and waits until it is accepted.
-    pub(super) async fn send(&self, event: &Event) -> Result<(), String> {
-        let id = event.id(&self.name);
-        let request = signed_post(&self.url, &self.settings.key()?, &id, &event.json);
-        let json = event.json.clone();
+    /// Sends events in one request, and waits until they are accepted. The same events always have the same id.
+    pub(super) async fn send(&self, events: &[Event]) -> Result<(), String> {
+        let fields = Vec::from_iter(events.iter().map(|event| &*event.field)).join("\n");
+        let id = muster_proto::events::event_id(&self.name, &fields);
+        let mut json = Vec::from_iter(events.iter().map(|event| &event.json[..])).join(&b',');
+        if self.settings.batch_max > 1 {
+            json = [&b"["[..], &json, b"]"].concat();
+        }
+        let request = signed_post(&self.url, &self.settings.key()?, &id, &json);
         let status = self.client.spawn(move |client| Ok(client.open(request, &json)?.status())).await;
         let status = status.map_err(|error| error.to_string())?;
         if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
@@ -68,7 +72,8 @@ mod tests {
         secret.write_all(&[b'A'; 32]).unwrap();
         let config = config::Webhook { url, secret_file: Some(secret.path().into()), ..Default::default() };
         let webhook = Webhook::new(&config).unwrap();
-        let event = Event { field: "1".into(), address: "a".into(), is_expired: false, json: b"{}\n".into() };
+        let event =
+            [Event { field: "1".into(), address: "a".into(), is_expired: false, json: b"{}\n".into() }];
         assert_eq!(
             [webhook.send(&event).await, webhook.send(&event).await],
             [Ok(()), Err("http status: 301".into())]

@@ -6,7 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_actors::{FileDeleter, now};
+use muster_actors::tasks::Next;
+use muster_actors::{FileDeleter, System, now};
 use muster_proto::upload::{Bucket, Upload};
 
 use crate::config::Config;
@@ -17,6 +18,25 @@ pub(crate) use directory::FileDirectory;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of open deletions. Further ones fail, and are repeated later.
 const REQUESTS_MAX: usize = 64;
+/// How often expired files are removed.
+const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
+
+/// Removes expired files from the directory as long as the node runs, except during a legal hold. A bucket has its own rule.
+pub(crate) fn expire(system: System, config: &Config, upload: &Upload) {
+    if upload.bucket.is_some() {
+        return;
+    }
+    let directory = FileDirectory::at(&config.upload.directory, upload.days_max);
+    let clock = muster_proto::archive::RetentionClock::default();
+    system.tasks().clone().every("upload-expiry", SWEEP_EVERY, async move || {
+        let (clocks, directory) = (muster_actors::local_clocks(), directory.clone());
+        clock.observe(clocks);
+        // No file has expired at the date 0.
+        let date = if system.options().holds_files() { Default::default() } else { clock.date(clocks) };
+        actix_rt::task::spawn_blocking(move || directory.sweep(date)).await?;
+        Ok(Next::Interval)
+    });
+}
 
 /// The function that deletes a file from the configured file store.
 pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {

@@ -128,8 +128,9 @@ fn grant_to_account(
 /// Counts a slot for the account, and then answers with it.
 fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: UploadSlot, granted: UploadSlotGranted) {
     let iq = iq.clone();
-    let id = cx.session.next_event(cx.step.date);
-    let writes = files::record(&cx.session.address, id, &slot.location, granted.since);
+    let id = cx.session.next_upload(cx.step.date);
+    let first_day = if cx.step.options.holds_files() { 0 } else { granted.since };
+    let writes = files::record(&cx.session.address, id, &slot.location, first_day);
     cx.save_with::<UploadUsage>(&granted, writes, move |_, saved, step| match saved {
         Ok(()) => step.route(iq.result(Some(&element(&slot)))),
         Err(error) => step.refuse(&iq, error),

@@ -7,6 +7,7 @@ mod golden;
 mod groups;
 mod growth;
 mod host;
+mod journal;
 mod list;
 mod retention;
 mod room;

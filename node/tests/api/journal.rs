@@ -1,0 +1,156 @@
+//! Batches of events, a journal with its commands, and legal holds, on a running node.
+
+use muster_actors::storage::Batch;
+use muster_kit::poll_until;
+use muster_proto::events::{EVENTS, queue};
+
+use super::tenants::next_event;
+use super::*;
+
+const JULIET: &str = "juliet@capulet.lit";
+
+fn status(api: &Api, method: &str, path: &str, body: Value) -> u16 {
+    api.call(method, path, &[("authorization", &api.token)], &body).0
+}
+
+fn post(api: &Api, path: &str, body: Value) {
+    assert!(status(api, "POST", path, body) < 300, "{path}");
+}
+
+/// Adds the webhook `vault` with these further members.
+fn webhook(api: &Api, mut new: Value) -> TcpListener {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    new["url"] = format!("http://{}", listener.local_addr().unwrap()).into();
+    (new["name"], new["batch_max"], new["addresses"]) = (json!("vault"), json!(3), json!(["Capulet.lit"]));
+    post(api, "/webhooks", new);
+    listener
+}
+
+fn receive(listener: &TcpListener, count: usize) -> Vec<Value> {
+    let mut events = vec![];
+    while events.len() < count {
+        let batch: Vec<Value> = serde_json::from_str(&next_event(listener)).unwrap();
+        assert!(batch.len() <= 3);
+        events.extend(batch);
+    }
+    events
+}
+
+/// Runs `muster journal` in the folder of the node. Returns its success and its output.
+fn command(api: &Api, arguments: &str) -> (bool, String) {
+    let config = "[node]\ndata = 'data'\n[storage]\npath = 'db'\n[[domain]]\nname = 'capulet.lit'\n\
+                  [[listener]]\nkind = 'http'\naddress = '127.0.0.1:5280'";
+    std::fs::write(api.folder.path().join("cli.toml"), config).unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_muster"));
+    command.current_dir(api.folder.path()).args(format!("journal {arguments} --config cli.toml").split(' '));
+    let output = command.output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified() {
+    let mut api = Api::new();
+    let listener = webhook(&api, json!({ "journal": true }));
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    api.configure(json!({ "webhook.vault.url": "http://127.0.0.1:1" }));
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    let send = |api: &Api| status(api, "POST", "/messages", json!({ "to": JULIET, "body": "Hist!" })) < 300;
+    assert!((0..4).all(|_| send(&api)));
+    api.restart();
+    assert!((0..3).all(|_| send(&api)));
+    api.configure(json!({ "webhook.vault.queue_max": 7 }));
+    let waiting = || api.config.options.journal_backlogs.read().get("vault").copied();
+    poll_until("the queue is full", waiting, |count| *count == Some(7));
+    assert!(!send(&api));
+    let (_, heads) = command(&api, "heads vault");
+    assert!(heads.contains(r#""number":0"#), "waiting records are not required: {heads}");
+
+    api.configure(json!({ "webhook.vault.url": url }));
+    drop(eventually(|| listener.accept().map_err(|error| error.to_string())));
+    let records = receive(&listener, 7);
+    assert_eq!(Vec::from_iter(records.iter().map(|it| it["number"].clone())), [1, 2, 3, 4, 5, 6, 7]);
+    poll_until("the queue is empty", waiting, |count| *count == Some(0));
+    let verify = |records: &[Value], options: &str| {
+        std::fs::write(api.folder.path().join("records"), format!("{:#}", json!(records))).unwrap();
+        command(&api, &format!("verify vault records{options}"))
+    };
+    assert!(verify(&records, "").0);
+    std::fs::write(api.folder.path().join("heads"), command(&api, "heads vault").1).unwrap();
+    for options in ["", " --heads heads"] {
+        let (is_intact, text) = verify(&records[..6], options);
+        assert!(!is_intact && text.contains("record 7 is missing"), "{text}");
+    }
+    assert!(send(&api));
+    let later = receive(&listener, 1);
+    assert!(verify(&later, " --since heads").0 && !verify(&later, "").0);
+}
+
+#[test]
+fn old_and_large_records_of_a_suspended_domain_arrive_after_a_refusal() {
+    let api = Api::new();
+    post(&api, "/domains", json!({ "name": "a.test" }));
+    post(&api, "/domains/a.test/suspend", Value::Null);
+    let listener = webhook(&api, json!({ "journal": true }));
+    let record = |id| {
+        let json = json!([id, "x".repeat(600_000)]).to_string();
+        EVENTS.set(queue("vault", 0), &format!("a.test u@a.test {id:016}"), &json.into())
+    };
+    let store = api.running.as_ref().unwrap().system().unwrap().storage();
+    let write = async { store.write(Batch::unfenced([1, 2].map(record).into())).await };
+    actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
+    drop(eventually(|| listener.accept().map_err(|error| error.to_string())));
+    for id in [1, 2] {
+        assert_eq!(Vec::from_iter(receive(&listener, 1).iter().map(|it| it[0].clone())), [id]);
+    }
+}
+
+#[test]
+fn changes_of_accounts_and_groups_have_events() {
+    let (api, account) = (Api::new(), format!("/accounts/{JULIET}"));
+    let listener = webhook(&api, json!({ "events": ["account", "group_member"] }));
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    assert_eq!(status(&api, "POST", "/accounts", json!({ "jid": JULIET, "password": "secret" })), 409);
+    post(&api, "/groups/capulet.lit", json!({ "id": "house" }));
+    post(&api, "/groups/capulet.lit/house/members", json!({ "add": [{ "jid": JULIET }] }));
+    assert_eq!(status(&api, "PATCH", &account, json!({ "enabled": false })), 200);
+    assert_eq!(status(&api, "DELETE", &account, Value::Null), 200);
+    let change = |event: &Value| event.get("change").unwrap_or(&event["is_member"]).to_string();
+    let mut changes = Vec::from_iter(receive(&listener, 5).iter().map(change));
+    changes.sort();
+    assert_eq!(changes.join(" "), r#""created" "disabled" "removed" false true"#);
+}
+
+#[test]
+fn a_legal_hold_refuses_each_removal_and_keeps_expired_files_until_it_ends() {
+    let mut api = Api::with(&format!(
+        "[[domain]]\nname = 'capulet.lit'\n[upload]\nstore = 'directory'\ndirectory = 'files'\nurl = 'http://{0}'\n\
+         [[listener]]\nkind = 'upload'\naddress = '{0}'\ntls = 'none'",
+        free_address()
+    ));
+    post(&api, "/domains", json!({ "name": "a.test", "archive_days_max": 30 }));
+    post(&api, "/accounts", json!({ "jid": "u@a.test", "password": "secret" }));
+    post(&api, "/rooms", json!({ "jid": "r@conference.a.test", "owner": "u@a.test" }));
+    let expired = api.folder.path().join("files/1");
+    for hold in [json!(["U@a.test", "r@conference.a.test"]), json!([])] {
+        let is_held = hold != json!([]);
+        api.configure(json!({ "archive.legal_hold": hold }));
+        // A sweep removes this abandoned upload last.
+        let abandoned = api.folder.path().join("files/incoming/1");
+        std::fs::create_dir_all(&expired).unwrap();
+        std::fs::File::create(&abandoned).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        api.restart();
+        poll_until("the sweep ends", || abandoned.exists(), |exists| !exists);
+        assert_eq!(expired.exists(), is_held);
+        for path in [
+            "/accounts/u@a.test/archive",
+            "/rooms/r@conference.a.test/archive",
+            "/rooms/r@conference.a.test",
+            "/accounts/u@a.test",
+            "/domains/a.test?confirm=a.test",
+        ] {
+            let status = status(&api, "DELETE", path, Value::Null);
+            assert!(if is_held { status == 409 } else { status < 300 }, "{path}: {status}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Events, journals and legal holds.
+
+use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
+use muster_proto::events::journal::{JOURNAL_HEADS, QUEUE_MAX};
+use muster_proto::events::verify::Verifier;
+use muster_proto::events::{self, EVENTS, EventKind, Events, QUEUES, Receiver};
+use muster_proto::machine::{Effect, Env, Input, Machine, Order, Step};
+use muster_proto::ns;
+use muster_proto::options::{Domain, Options};
+use muster_proto::store::{Codec, Log, Page};
+use serde_json::{Value, json};
+
+use crate::testing::{Client, World, options};
+
+const JULIET: &str = "juliet@capulet.lit";
+const ROMEO: &str = "romeo@montague.lit";
+const HALL: &str = "hall@conference.capulet.lit";
+
+/// Juliet and Romeo, with one receiver.
+fn stage(receiver: Receiver) -> (World, Client, Client) {
+    let mut features = crate::all();
+    features.push(Box::new(Events));
+    let mut world = World::with_features(Options { receivers: vec![receiver], ..options() }, features);
+    let (juliet, romeo) = (world.enter("juliet@capulet.lit/a"), world.enter("romeo@montague.lit/b"));
+    (world, juliet, romeo)
+}
+
+fn queued(world: &World, address: &str) -> Vec<Value> {
+    let read = |number| world.store.select(EVENTS.with(Codec::<Value>::JSON).all(events::queue("j", number)));
+    (0..QUEUES).flat_map(read).map(|(_, event)| event).filter(|event| event["address"] == address).collect()
+}
+
+/// One member of all events of an address that have it.
+fn column(world: &World, address: &str, name: &str) -> String {
+    Vec::from_iter(queued(world, address).iter().filter_map(|event| event[name].as_str())).join(" ")
+}
+
+fn problems(world: &World, address: &str, records: Vec<Value>) -> String {
+    let mut verifier = Verifier::default();
+    verifier.expect(address, &world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap());
+    records.into_iter().for_each(|record| verifier.add(record));
+    let report = verifier.finish();
+    assert_eq!((report.chains, report.uncovered), (1, 0));
+    report.problems.join("; ").replace(&format!("{address}: "), "")
+}
+
+/// Sends a message, and returns what its sender gets.
+fn say(world: &mut World, client: Client, to: &str, children: &str) -> String {
+    let kind = if to == HALL { "groupchat" } else { "chat" };
+    let id = if children.starts_with("<body") { "m" } else { "other" };
+    world.says(client, &format!("<message to='{to}' type='{kind}' id='{id}'>{children}</message>"));
+    world.hears_xml(client).concat()
+}
+
+fn join(world: &mut World, client: Client, nick: &str) {
+    world.says(client, &format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+}
+
+fn as_owner(world: &mut World, client: Client, child: &str) -> String {
+    world.says(
+        client,
+        &format!("<iq to='{HALL}' type='set' id='o'><query xmlns='{}'>{child}</query></iq>", ns::MUC_OWNER),
+    );
+    world.hears_xml(client).concat()
+}
+
+fn set_persistent(world: &mut World, client: Client, value: bool) -> String {
+    let field = format!("<field var='muc#roomconfig_persistentroom'><value>{value}</value></field>");
+    as_owner(world, client, &format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>"))
+}
+
+fn retraction(id: &str) -> String {
+    format!("<retract xmlns='{}' id='{id}'/>", ns::RETRACT)
+}
+
+fn has_secret(world: &World, log: Log<muster_proto::Stanza>, owner: &str) -> bool {
+    let entries = world.store.select(log.page(owner, Page { limit: 100, ..Page::default() }));
+    entries.iter().any(|(_, message)| message.child_text("body").is_some_and(|body| body == "secret"))
+}
+
+#[test]
+fn a_receiver_gets_the_chosen_events_for_every_payload() {
+    let kinds = vec![EventKind::Message, EventKind::MessageSent, EventKind::RoomMessage];
+    let (mut world, juliet, romeo) =
+        stage(Receiver { name: "j".into(), kinds, addresses: vec!["capulet.lit".into()], journal_max: None });
+    join(&mut world, juliet, "J");
+    set_persistent(&mut world, juliet, true);
+    for children in [
+        "<body>a</body>",
+        "<replace xmlns='urn:xmpp:message-correct:0' id='m'/><body>b</body>",
+        "<reactions xmlns='urn:xmpp:reactions:0' id='m'/>",
+        "<composing xmlns='http://jabber.org/protocol/chatstates'/>",
+        "<received xmlns='urn:xmpp:receipts' id='m'/>",
+        "<order xmlns='urn:shop'/>",
+        &retraction("m"),
+    ] {
+        say(&mut world, romeo, JULIET, children);
+        say(&mut world, juliet, HALL, children);
+    }
+    for address in [JULIET, HALL] {
+        assert_eq!(column(&world, address, "content"), "text correction reaction other retraction");
+    }
+    say(&mut world, juliet, "paris@example.org", "<body>c</body>");
+    let sent = queued(&world, JULIET).pop().unwrap();
+    let id = world.session(JULIET).unwrap().last_archive_id.to_string();
+    assert_eq!(json!([sent["event"], sent["archive_id"]]), json!(["message_sent", id]));
+    let said = queued(&world, HALL).pop().unwrap();
+    let id = world.room(HALL).unwrap().newest_message_id().to_string();
+    assert_eq!(json!([said["sender"], said["archive_id"]]), json!([JULIET, id]));
+    assert!(queued(&world, ROMEO).is_empty());
+}
+
+#[test]
+fn a_user_cannot_avoid_the_journal() {
+    let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
+    world.says(juliet, &format!("<iq type='set' id='p'><prefs xmlns='{}' default='never'/></iq>", ns::MAM));
+    say(&mut world, juliet, ROMEO, "<body>hint</body><no-store xmlns='urn:xmpp:hints'/>");
+    for kind in ["headline", "error"] {
+        world.says(juliet, &format!("<message to='{ROMEO}/b' type='{kind}'><body>{kind}</body></message>"));
+    }
+    join(&mut world, romeo, "R");
+    set_persistent(&mut world, romeo, false);
+    join(&mut world, juliet, "J");
+    say(&mut world, romeo, HALL, "<body>room</body>");
+    world.closes(juliet);
+    say(&mut world, romeo, JULIET, "<body>offline</body>");
+    world.enter("juliet@capulet.lit/a");
+    assert_eq!(column(&world, JULIET, "body"), "hint headline error room offline");
+    assert!(column(&world, JULIET, "event").ends_with("joined message message left message"));
+}
+
+#[test]
+fn the_chain_of_an_account_continues_after_unloading_and_removal() {
+    let (mut world, _, romeo) = stage(Receiver::journal("j", &[JULIET]));
+    for (removes, unloads) in [(false, true), (true, false), (true, true), (false, false)] {
+        world.account(JULIET);
+        say(&mut world, romeo, JULIET, "<body>a</body>");
+        if removes {
+            world.operate(&JULIET.parse().unwrap(), Operation::Remove).unwrap();
+        }
+        world.lose_silently(&|address| unloads && address.as_str() == JULIET);
+        world.step_clock(-1);
+    }
+    let records = queued(&world, JULIET);
+    assert_eq!(Vec::from_iter(records.iter().map(|it| it["number"].clone())), [1, 2, 3, 4]);
+    assert_eq!(problems(&world, JULIET, records), "");
+}
+
+#[test]
+fn a_room_records_its_occupants_and_its_chain_outlives_it() {
+    let (mut world, juliet, romeo) = stage(Receiver::journal("j", &["*"]));
+    for round in 0..3 {
+        join(&mut world, juliet, "J");
+        set_persistent(&mut world, juliet, true);
+        join(&mut world, romeo, "R");
+        say(&mut world, juliet, HALL, "<subject>a</subject>");
+        say(&mut world, juliet, &format!("{HALL}/R"), "<body>private</body>");
+        as_owner(&mut world, juliet, "<destroy/>");
+        world.lose_silently(&|address| round == 1 && address.as_str() == HALL);
+    }
+    let round = "affiliation joined joined room_message room_private_message left left";
+    assert_eq!(column(&world, HALL, "event"), [round; 3].join(" "));
+    assert_eq!(problems(&world, HALL, queued(&world, HALL)), "");
+    assert_eq!(queued(&world, ROMEO).len(), 3, "an occupant has only the private messages");
+}
+
+fn take_over(mut machine: impl Machine, world: &mut World) {
+    let (clocks, options, features) = (world.clocks(), &world.options, &world.features);
+    let (now, date, queue) = (clocks.now, clocks.date, Default::default());
+    let mut step = Step::new(Env { now, date, random: 0, options, features, queue, arrival: None });
+    machine.on_takeover(1, &mut step);
+    for effect in step.out.effects {
+        if let Effect::Persist(writes, _) = effect {
+            world.store.persist(&writes);
+        }
+    }
+}
+
+#[test]
+fn a_repeated_write_of_a_dead_owner_leaves_no_old_head() {
+    let (mut world, juliet, _) = stage(Receiver::journal("j", &["*"]));
+    join(&mut world, juliet, "J");
+    say(&mut world, juliet, HALL, "<body>unfinished</body>");
+    let head = |address| world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap();
+    let repeated = [JULIET, HALL].map(|address| JOURNAL_HEADS.set(address, "j", &head(address)));
+    say(&mut world, juliet, HALL, "<body>finished</body>");
+    world.store.persist(&repeated);
+    take_over(world.session(JULIET).unwrap().clone(), &mut world);
+    take_over(world.room(HALL).unwrap().clone(), &mut world);
+    for address in [JULIET, HALL] {
+        assert_eq!(problems(&world, address, queued(&world, address)), "");
+    }
+}
+
+#[test]
+fn the_verifier_finds_each_missing_and_changed_record() {
+    let [(_, forged), (world, real)] = ["forged", "real"].map(|body| {
+        let (mut world, _, romeo) = stage(Receiver::journal("j", &[JULIET]));
+        for body in ["first", body, "last"] {
+            say(&mut world, romeo, JULIET, &format!("<body>{body}</body>"));
+        }
+        let records = queued(&world, JULIET);
+        (world, records)
+    });
+    let mut edited = real[1].clone();
+    edited["body"] = "edited".into();
+    for (records, expected) in [
+        (vec![&real[2], &real[0], &real[1], &real[0]], ""),
+        (vec![&real[1], &real[2]], "record 1 is missing"),
+        (vec![&real[0], &real[2]], "record 2 is missing"),
+        (vec![&real[0], &real[1]], "record 3 is missing"),
+        (vec![], "records 1 to 3 are missing"),
+        (vec![&real[0], &edited, &real[2]], "record 2 was changed"),
+        (vec![&real[0], &forged[1], &real[2]], "record 3 does not follow record 2"),
+        (vec![&real[0], &forged[1], &forged[2]], "record 3 or an earlier one was changed"),
+        (vec![&real[0], &real[1], &forged[1], &real[2]], "record 2 exists in two versions"),
+    ] {
+        assert_eq!(problems(&world, JULIET, records.into_iter().cloned().collect()), expected);
+    }
+}
+
+#[test]
+fn a_full_journal_refuses_the_messages_of_its_addresses() {
+    let (mut world, juliet, romeo) = stage(Receiver::journal("j", &["capulet.lit"]));
+    join(&mut world, romeo, "R");
+    set_persistent(&mut world, romeo, true);
+    for is_full in [true, false] {
+        world.options.journal_backlogs.write().insert("j".into(), QUEUE_MAX - u64::from(!is_full));
+        for (client, to, log) in [(juliet, ROMEO, ARCHIVE), (romeo, JULIET, ARCHIVE), (romeo, HALL, HISTORY)]
+        {
+            let heard = say(&mut world, client, to, "<body>secret</body>");
+            assert_eq!(
+                (heard.contains("resource-constraint"), has_secret(&world, log, to)),
+                (is_full, !is_full)
+            );
+        }
+        assert!(!say(&mut world, romeo, ROMEO, "<body>note</body>").contains("resource-constraint"));
+    }
+}
+
+#[test]
+fn a_legal_hold_stops_retraction_moderation_and_removal() {
+    for hold in [&["capulet.lit"][..], &[JULIET, HALL], &[ROMEO]] {
+        let (mut world, juliet, _) = stage(Receiver::default());
+        world.options.legal_hold = hold.iter().map(ToString::to_string).collect();
+        let is_held = hold != [ROMEO];
+        join(&mut world, juliet, "J");
+        set_persistent(&mut world, juliet, true);
+        for to in [ROMEO, HALL] {
+            say(&mut world, juliet, to, "<body>secret</body>");
+        }
+        let id = world.room(HALL).unwrap().newest_message_id().to_string();
+        say(&mut world, juliet, ROMEO, &retraction("m"));
+        let moderate = format!("<moderate xmlns='{}' id='{id}'>{}</moderate>", ns::MODERATE, retraction(&id));
+        world.says(juliet, &format!("<iq to='{HALL}' type='set' id='r'>{moderate}</iq>"));
+        assert!(say(&mut world, juliet, HALL, &retraction(&id)).contains("<moderated"));
+        assert_eq!([has_secret(&world, ARCHIVE, JULIET), has_secret(&world, HISTORY, HALL)], [is_held; 2]);
+        assert_eq!(set_persistent(&mut world, juliet, false).contains("legal hold"), is_held);
+        assert_eq!(as_owner(&mut world, juliet, "<destroy/>").contains("legal hold"), is_held);
+        let removed = world.operate(&JULIET.parse().unwrap(), Operation::Remove);
+        assert_eq!(removed.err(), is_held.then_some(AccountError::Held));
+    }
+}
+
+#[test]
+fn retention_follows_the_domain_and_stops_for_a_hold() {
+    for (cluster, own, hold, kept) in
+        [(0, Some(1), "", [false, true]), (1, Some(0), "", [true, false]), (1, None, JULIET, [true, false])]
+    {
+        let (mut world, juliet, _) = stage(Receiver::default());
+        let domain =
+            Domain { archive_days_max: own, ..Domain::clone(&world.options.domain("capulet.lit").unwrap()) };
+        world.options.domains.apply([(domain.name.clone(), Some(domain))]);
+        (world.options.archive_days_max, world.options.legal_hold) = (cluster, [hold.to_owned()].into());
+        say(&mut world, juliet, ROMEO, "<body>secret</body>");
+        world.now.0 += 2 * DAY / 1_000;
+        let found = [JULIET, ROMEO].map(|account| {
+            world.session_input(account, Input::Order(Order::CheckArchive));
+            has_secret(&world, ARCHIVE, account)
+        });
+        assert_eq!(found, kept);
+    }
+}

@@ -1,0 +1,69 @@
+//! The events of rooms.
+
+use jid::BareJid;
+use serde_json::{Value, json};
+
+use super::{EventKind, Receiver, message, occupancy, write};
+use crate::machine::{Machine, Step};
+use crate::room::affiliations::Affiliation;
+use crate::room::occupants::{Occupant, Occupants};
+use crate::room::{Change, Room};
+use crate::stanza::Stanza;
+
+/// Writes an event of a room for the receivers that want it and pass `filter`.
+pub(crate) fn emit(
+    room: &mut Room,
+    kind: EventKind,
+    filter: impl Fn(&Receiver) -> bool,
+    details: impl FnOnce(&Room) -> Value,
+    step: &mut Step<'_, Room>,
+) {
+    if let Some(change) = write(kind, (&room.address, &room.features), filter, || details(room), step) {
+        room.commit(Change::Feature(change), step);
+    }
+}
+
+/// Writes the event of a message as occupants get it. Only a private message has a `recipient`.
+pub(crate) fn on_message(
+    room: &mut Room,
+    said: &Stanza,
+    archive_id: Option<u64>,
+    recipient: Option<&BareJid>,
+    step: &mut Step<'_, Room>,
+) {
+    let kind = if recipient.is_some() { EventKind::RoomPrivateMessage } else { EventKind::RoomMessage };
+    let details = |room: &Room| {
+        let mut details = message(said, archive_id);
+        details["sender"] = json!(room.author_of(said).map(|author| author.user.as_str()));
+        details["to"] = json!(recipient.map(|user| user.as_str()));
+        details
+    };
+    emit(room, kind, |it| it.takes(said), details, step);
+}
+
+/// The events of a change that is not applied yet.
+pub(crate) fn of_change(change: &Change, occupants: &Occupants) -> Vec<(EventKind, Value)> {
+    let left = |occupant: &Occupant| {
+        Vec::from_iter(
+            occupant.sessions.iter().map(|it| (EventKind::Left, occupancy(&occupant.jid, &it.jid))),
+        )
+    };
+    match change {
+        Change::Entered(occupant) => {
+            let new = occupant.sessions.iter().filter(|it| occupants.by_session(&it.jid).is_none());
+            new.map(|it| (EventKind::Joined, occupancy(&occupant.jid, &it.jid))).collect()
+        }
+        Change::Left(client) => Vec::from_iter(
+            occupants.by_session(client).map(|it| (EventKind::Left, occupancy(&it.jid, client))),
+        ),
+        Change::Destroyed => occupants.iter().flat_map(left).collect(),
+        Change::Affiliation(user, entry) => {
+            let affiliation = entry.as_ref().map_or(Affiliation::None, |entry| entry.affiliation);
+            vec![(
+                EventKind::Affiliation,
+                json!({ "user": user.as_str(), "affiliation": affiliation.name() }),
+            )]
+        }
+        _ => vec![],
+    }
+}
