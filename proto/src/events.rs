@@ -19,13 +19,13 @@ use serde_json::{Value, json};
 use crate::accounts::AccountEnvironment;
 use crate::archive;
 use crate::classify::{Content, classify};
-use crate::hooks::{FeatureChange, State, States};
+use crate::hooks::{Feature, FeatureChange, HookPoint, Hooks, Spec, State, States};
 use crate::machine::{Machine, Step, Timestamp};
 use crate::options::{Options, is_at_or_below};
 use crate::sasl::Hash;
-use crate::stanza::{Facts, Kind, Stanza};
+use crate::stanza::{Kind, Stanza};
 use crate::store::{Codec, Write, table};
-pub use accounts::{Events, account_change, admit_sent, emit, is_wanted};
+pub use accounts::{account_change, admit_sent, emit, is_wanted};
 pub(crate) use accounts::{admit_received, on_stale_presence};
 use journal::Head;
 
@@ -85,6 +85,26 @@ pub struct Receiver {
     pub addresses: Vec<String>,
     /// For a journal, the number of waiting records at which messages are refused. `None`: the receiver is no journal.
     pub journal_max: Option<u64>,
+}
+
+/// The feature that writes the events of accounts for [`Options::receivers`].
+pub struct Events;
+
+impl Feature for Events {
+    fn spec(&self) -> Spec {
+        Spec { name: "Muster events", version: "1", title: "Events for programs" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        use HookPoint::{Available, Bound, Closed, Delivered, Sent, Subscription, Unavailable};
+        for point in [Sent, Delivered, Bound, Closed, Available, Unavailable, Subscription] {
+            hooks.on(point, |cx, event| {
+                if !cx.step.options.receivers.is_empty() {
+                    accounts::on_event(cx, event);
+                }
+            });
+        }
+    }
 }
 
 /// The members of an event's JSON object, sorted by name.
@@ -232,25 +252,12 @@ pub(crate) fn of_operation(
 
 /// The members that all events of messages have.
 fn message(stanza: &Stanza, archive_id: Option<u64>) -> Value {
-    let element = stanza.to_element();
-    let content = match classify(stanza).content {
-        Content::Error => "error",
-        _ if stanza.facts.contains(Facts::RETRACT) => "retraction",
-        _ if element.has_child("replace", "urn:xmpp:message-correct:0") => "correction",
-        _ if element.has_child("reactions", "urn:xmpp:reactions:0") => "reaction",
-        Content::Text => "text",
-        Content::Subject => "subject",
-        Content::Invitation => "invitation",
-        Content::Call | Content::CallUpdate => "call",
-        Content::Receipt => "receipt",
-        _ => "other",
-    };
     json!({
         "from": stanza.from.as_ref().map(Jid::as_str),
         "to": stanza.to.as_ref().map(Jid::as_str),
         "id": stanza.id,
-        "type": element.attr("type").unwrap_or("normal"),
-        "content": content,
+        "type": stanza.kind.type_name().unwrap_or("normal"),
+        "content": classify(stanza).name(),
         "archive_id": archive_id.map(|id| id.to_string()),
         "body": stanza.child_text("body"),
         "xml": String::from_utf8_lossy(&stanza.without_internal().to_xml()),

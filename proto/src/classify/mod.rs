@@ -193,6 +193,24 @@ fn jingle_content(iq: &Stanza) -> Content {
 }
 
 impl Class<'_> {
+    /// The name of a message's content in events.
+    pub(crate) fn name(self) -> &'static str {
+        let has =
+            |name, ns| self.stanza.facts.contains(Facts::AMENDMENT) && self.stanza.child(name, ns).is_some();
+        match self.content {
+            Content::Error => "error",
+            _ if self.stanza.facts.contains(Facts::RETRACT) => "retraction",
+            _ if has("replace", "urn:xmpp:message-correct:0") => "correction",
+            _ if has("reactions", "urn:xmpp:reactions:0") => "reaction",
+            Content::Text => "text",
+            Content::Subject => "subject",
+            Content::Invitation => "invitation",
+            Content::Call | Content::CallUpdate => "call",
+            Content::Receipt => "receipt",
+            _ => "other",
+        }
+    }
+
     /// The push notification that the stanza needs at this account. A carbon copy counts as its original.
     /// The user's own messages, headlines and the history of a room need none.
     pub fn wake(self, account: &Session) -> Wake {

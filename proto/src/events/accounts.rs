@@ -6,31 +6,11 @@ use serde_json::{Value, json};
 use super::{EventKind, Receiver, journal, message, occupancy, of_operation, write};
 use crate::accounts::{self, AccountEnvironment};
 use crate::classify::{Content, classify};
-use crate::hooks::{Cx, Event, Feature, HookPoint, Hooks, Spec};
+use crate::hooks::{Cx, Event};
 use crate::options::Options;
 use crate::session::Change;
 use crate::stanza::{Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::store::{QueueState, Write};
-
-/// The feature that writes the events of accounts for [`Options::receivers`].
-pub struct Events;
-
-impl Feature for Events {
-    fn spec(&self) -> Spec {
-        Spec { name: "Muster events", version: "1", title: "Events for programs" }
-    }
-
-    fn register(&self, hooks: &mut Hooks) {
-        use HookPoint::{Available, Bound, Closed, Delivered, Sent, Subscription, Unavailable};
-        for point in [Sent, Delivered, Bound, Closed, Available, Unavailable, Subscription] {
-            hooks.on(point, |cx, event| {
-                if !cx.step.options.receivers.is_empty() {
-                    on_event(cx, event);
-                }
-            });
-        }
-    }
-}
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
@@ -53,7 +33,7 @@ fn emit_for(
     }
 }
 
-fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let kind = match *event {
         Event::Sent(stanza) => {
             let id = cx.delivery.archive_id;
