@@ -63,6 +63,15 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
     }
 }
 
+/// As [`stanza`], for a change.
+pub(crate) fn stanza_mut(input: &mut Input) -> Option<&mut Stanza> {
+    match input {
+        Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
+        Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        _ => None,
+    }
+}
+
 /// Whether the input ends the streams of an account that moves to another site.
 pub(crate) fn is_relocation(input: &Input) -> bool {
     matches!(input, Input::Order(Order::Relocate))

@@ -3,6 +3,7 @@
 mod account_service;
 mod accounts;
 mod assembly;
+mod block_lists;
 mod call;
 mod clock;
 mod completion;

@@ -259,6 +259,7 @@ impl System {
         follow_settings(&self.context);
         self.report_fitness();
         reload::start(&self.context);
+        crate::block_lists::start(&self.context, self.on_owner());
         self
     }
 

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::hooks::{
     self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Transient, Verdict,
 };
-use crate::machine::{ClusterTime, Machine, Step};
+use crate::machine::{Ask, ClusterTime, Machine, Step};
 use crate::pubsub;
+use crate::rules::block_lists::ListEvent;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 
 /// How often the removal of a remote account repeats its query while the store is unavailable.
@@ -50,6 +51,9 @@ impl Machine for Host {
         let Some(address_kind) = step.options.host(self.address.as_str()).map(AddressKind::from) else {
             return step.refuse(&stanza, step.options.refusal(self.address.as_str()));
         };
+        if let Some(event) = ListEvent::of(&stanza, step.options) {
+            return step.ask(|to| Ask::ChangeList(event, to), |_, (), _| {});
+        }
         let mut cx = Cx::new(address_kind, self, None, step);
         match stanza.kind {
             Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, step),

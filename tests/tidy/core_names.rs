@@ -8,7 +8,7 @@ use super::{assert_none, root, sources};
 /// - HTTP uses the signed upload URLs.
 /// - The configuration uses the STUN and TURN settings.
 /// - The creation of an account sets the mark that `notices` reads.
-const COMMON_WORDS: &str = "archive blocking caps client_state delay disco interests notices ping private pubsub push register reports sleep time upload version";
+const COMMON_WORDS: &str = "archive blocking caps client_state delay disco inbox interests notices ping private pubsub push register reports sleep time upload version";
 
 /// The beginning of a path, what its files may name, and the reason. An empty path stands for the whole core.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
@@ -40,6 +40,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("proto/src/stream/transitions.rs", "CSI", "its elements are no stanzas, so the stream reads them"),
     ("proto/src/session/", "CARBONS carbons", "an unacknowledged copy is delivered again as its original"),
     ("proto/src/sm_queue.rs", "carbons", "so the queue must keep such a copy through a failover"),
+    ("proto/src/rules/ask.rs", "carbons", "a filter must not forge such a copy"),
     ("proto/src/session/guests.rs", "PUSH", "guests must not reach other servers through an app server"),
     (
         "proto/src/pubsub/private.rs",

@@ -45,6 +45,7 @@ const ACTORS_LAYERS: &[&str] = &[
     "context",
     "router",
     "nodes",
+    "block_lists",
     "account_service",
     "groups",
     "registration",

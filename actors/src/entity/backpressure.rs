@@ -108,7 +108,7 @@ impl NodeContext {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, or postpones it.
-    pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+    pub(super) fn dispatch_or_postpone(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         if M::FANS_OUT
             && let Call::Input(input, delivery) = &envelope.body
             && self.must_wait(ctx)
@@ -178,9 +178,10 @@ impl<M: EntityKind> EntityActor<M> {
         self.postponed.as_ref().is_some_and(|it| it.links.is_congested(context, backup, reserved))
     }
 
-    /// Whether inputs wait for the pacer or for a link.
+    /// Whether inputs wait for a filter, for the pacer or for a link.
     pub(super) fn has_postponed(&self) -> bool {
-        self.postponed.as_ref().is_some_and(|postponed| !postponed.calls.is_empty())
+        self.questions.is_some()
+            || self.postponed.as_ref().is_some_and(|postponed| !postponed.calls.is_empty())
     }
 
     fn postponed(&mut self) -> &mut PostponedInputs {

@@ -54,6 +54,7 @@ impl<M: EntityKind> EntityActor<M> {
         for (input, delivery) in std::mem::take(&mut self.resuming) {
             self.context.call(M::ID, &self.address, Call::Input(input, delivery));
         }
+        self.forward_held(ctx);
         self.report_left();
     }
 

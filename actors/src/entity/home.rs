@@ -128,6 +128,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.detach_writes();
             self.retire(ctx);
             self.take_postponed(ctx);
+            self.forward_held(ctx);
             self.leaving.take().into_iter().for_each(|_| self.report_left());
         }
     }

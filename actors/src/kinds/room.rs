@@ -7,6 +7,7 @@ use muster_cluster::Role;
 use muster_proto::machine::{ClusterTime, Env, Input, Order};
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
+use muster_proto::rules::ask::Question;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityInput, EntityKind, KindId, RestoreTransient};
@@ -29,6 +30,10 @@ impl EntityKind for Room {
 
     fn has_state_to_move(&self) -> bool {
         self.occupant_count() > 0
+    }
+
+    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
+        Question::at_room(self, input, asked, env)
     }
 
     fn records(&self) -> usize {

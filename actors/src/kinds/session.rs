@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput};
+use muster_proto::machine::{
+    ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
+};
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
 use muster_proto::session::unreplicated::Client;

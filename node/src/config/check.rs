@@ -275,6 +275,7 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
     }
     sections.admin.check(errors);
     receivers::check(&sections.webhook, &sections.redis_stream, errors);
+    super::rules::check(sections, errors);
     secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
 }
 

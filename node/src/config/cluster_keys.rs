@@ -17,13 +17,16 @@ use super::{Component, DomainSettings, FILE_SUFFIX, Peer, RedisStream, Webhook, 
 pub(crate) type Values = BTreeMap<String, Value>;
 
 /// The sections that have named entries.
-pub(super) const LISTS: [&str; 7] = ["domain", "component", "peer", "webhook", "redis_stream", "filter", "block_list"];
+pub(super) const LISTS: [&str; 7] =
+    ["domain", "component", "peer", "webhook", "redis_stream", "filter", "block_list"];
 
 /// Whether a key directly below a section belongs to the cluster.
 pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
     let is = |keys: &[&str]| keys.contains(&key);
     match section {
-        "block_list" | "filter" | "calls" | "component" | "peer" | "redis_stream" | "rooms" | "webhook" => true,
+        "block_list" | "filter" | "calls" | "component" | "peer" | "redis_stream" | "rooms" | "webhook" => {
+            true
+        }
         "admin" => is(&["admins", "viewers", "totp_required"]),
         "auth" => is(&["iterations", "token_days_max"]),
         "upload" => is(&["file_bytes_max", "account_bytes_max", "component_bytes_max"]),

@@ -101,6 +101,7 @@ impl Config {
             calls: new.calls,
             webhooks: new.webhooks,
             redis_streams: new.redis_streams,
+            filters: new.filters,
             secret_files: files,
             ..old
         };

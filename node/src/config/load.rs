@@ -58,6 +58,8 @@ pub(super) fn from_table(mut table: Table, faults: &mut ConfigErrors) -> Section
         admin: section(&mut table, "admin", faults),
         webhook: list(&mut table, "webhook", faults),
         redis_stream: list(&mut table, "redis_stream", faults),
+        filter: list(&mut table, "filter", faults),
+        block_list: list(&mut table, "block_list", faults),
     };
     for unknown in table.keys() {
         faults.at(unknown, "no such section", format!("use one of: {}", keys_of::<Sections>().join(", ")));

@@ -131,7 +131,7 @@ impl Room {
     }
 
     /// The affiliation of an account without its administrative roles.
-    pub(super) fn own_affiliation(&self, user: &BareJid) -> Affiliation {
+    pub(crate) fn own_affiliation(&self, user: &BareJid) -> Affiliation {
         let own = self.affiliations.get(user);
         if let Some(entry) = own.filter(|entry| !entry.self_registered) {
             return entry.affiliation;

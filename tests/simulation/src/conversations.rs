@@ -2,6 +2,7 @@
 
 mod added_kind;
 mod crowds;
+mod filters;
 mod groups;
 mod guests;
 mod handovers;

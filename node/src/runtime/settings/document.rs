@@ -82,7 +82,9 @@ impl Stored {
     pub(super) fn new(sealing: &SealingKey, key: &str, value: &Value) -> Result<Self, StoreError> {
         let shown = match cluster_keys::find(key) {
             Some((it, _)) if it.is_secret => HIDDEN.into(),
-            Some((it, _)) if it.field.ends_with("url") => without_secrets(value, it.section == "webhook"),
+            Some((it, _)) if it.field.ends_with("url") => {
+                without_secrets(value, ["webhook", "filter"].contains(&&*it.section))
+            }
             Some(_) => value.clone(),
             None => value["scopes"].clone(),
         };

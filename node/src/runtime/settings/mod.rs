@@ -221,7 +221,7 @@ impl StoredSettings {
         // The path of a secret changes when the operator's file no longer has the cluster's value.
         let has_same_files = (&new.account_sources, &new.webhooks, &new.redis_streams, &new.calls)
             == (&old.account_sources, &old.webhooks, &old.redis_streams, &old.calls);
-        if has_same_files && status.used.as_ref() == Some(&usable.values) {
+        if has_same_files && new.filters == old.filters && status.used.as_ref() == Some(&usable.values) {
             return Ok(());
         }
         self.federation(new).map_err(|error| error.to_string())?;

@@ -11,7 +11,12 @@ async fn request_session(client: &mut Connection, resource: &str) {
     client.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await.unwrap();
 }
 
-async fn log_in(scene: &FaultTargets, place: HostId, resource: &str, is_managed: bool) -> Connection {
+pub(super) async fn log_in(
+    scene: &FaultTargets,
+    place: HostId,
+    resource: &str,
+    is_managed: bool,
+) -> Connection {
     let mut client = Connection::open(&scene.network, place, "u1").await.unwrap();
     request_session(&mut client, resource).await;
     wait_for(&mut client, "<jid>").await;

@@ -239,3 +239,34 @@ fn the_primary_site_learns_of_files_that_a_moved_account_has_left() {
         assert_eq!(days().await, 8);
     });
 }
+
+#[test]
+fn the_notifications_of_a_block_list_reach_all_sites() {
+    use muster_proto::options::Options;
+    use muster_proto::rules::block_lists::BlockList;
+
+    simulate(Layout::default(), async |world| {
+        let juliet = world.user(VERONA, "juliet").await;
+        juliet.ask("set", SERVICE, &format!("{PUBSUB}<create node='bans'/></pubsub>")).await;
+        let list = BlockList { name: "a".into(), service: SERVICE.into(), node: "bans".into() };
+        for site in SITES {
+            for place in 0..world.site(site).nodes.count() {
+                let block_lists = vec![list.clone()];
+                world
+                    .site(site)
+                    .nodes
+                    .ask(place, |it| it.replace_options(Options { block_lists, ..it.options().clone() }));
+            }
+        }
+        sleep(seconds(60)).await;
+        let publish = "<publish node='bans'><item id='spam.lit'><a xmlns='b'/></item></publish>";
+        juliet.ask("set", SERVICE, &format!("{PUBSUB}{publish}</pubsub>")).await;
+        sleep(seconds(5)).await;
+        let (names, sender) = ([list.name], "tybalt@spam.lit".parse().unwrap());
+        for site in SITES {
+            let is_listed =
+                world.site(site).nodes.ask(0, |it| it.options().listed_senders.contains(&names, &sender));
+            assert_eq!(is_listed, Some(true));
+        }
+    });
+}

@@ -1,0 +1,174 @@
+//! Holds an input while a [filter](muster_proto::rules::ask) decides on its message. Later inputs of the same sender wait behind it.
+//!
+//! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So its sender repeats it after
+//! a failover, and the next owner asks again with the same id.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use muster_cluster::{hash64, simulation};
+use muster_proto::machine::{Env, Input, Order};
+use muster_proto::rules::ask::{FilterAnswer, Question};
+use muster_proto::session::SmEvent;
+
+use super::{Call, EntityActor, EntityKind, State, input};
+use crate::completion::DeliveryContext;
+use crate::mailbox::Envelope;
+
+/// The number of open questions of one entity. Further messages that need an answer are refused.
+const OPEN_MAX: usize = 1_024;
+/// The time for which a question waits until a starting node has its client for filters.
+const START_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The queue of all connections of an account. A resumption must follow the stanzas of the former connection.
+const CONNECTIONS: u64 = 0;
+
+/// The held inputs of an entity. The limit of its mailbox includes them.
+#[derive(Default)]
+pub(super) struct HeldInputs {
+    /// The inputs of each sender, oldest first. No queue is empty.
+    queues: BTreeMap<u64, VecDeque<HeldInput>>,
+    last_number: u64,
+    open: usize,
+}
+
+struct HeldInput {
+    number: u64,
+    /// The call as it has arrived.
+    envelope: Envelope<Call>,
+    /// Its input with the answers so far.
+    answered: Input,
+    /// See [`identity`].
+    identity: u64,
+    /// The names of the asked filters.
+    asked: Vec<String>,
+    is_open: bool,
+}
+
+/// The queue whose order an input must keep. `None`: the input never waits.
+fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
+    match input {
+        // An entity stores only the id of the last entry from each partition of another site.
+        _ if delivery.arrival.is_some() => delivery.arrival.as_ref().map(|it| it.cursor.producer),
+        Input::Stanza(stanza) => Some(hash64(stanza.from.as_ref()?.as_bare_str().as_bytes())),
+        Input::Login { .. }
+        | Input::Client { .. }
+        | Input::SmEvent { .. }
+        | Input::Reattach { .. }
+        | Input::Closed { .. }
+        | Input::NodeLost(_)
+        | Input::Order(Order::Relocate) => Some(CONNECTIONS),
+        _ => None,
+    }
+}
+
+/// A number that is equal for all repetitions of an input.
+fn identity(input: &Input, delivery: &DeliveryContext) -> u64 {
+    let parts = match (input, delivery.origin, delivery.key) {
+        (Input::SmEvent { sid, event: SmEvent::Stanza(number, _), .. }, ..) => [0, *sid, u64::from(*number)],
+        (_, Some((socket, number)), _) => [socket.node, socket.number, number],
+        (_, _, Some(key)) => [1, key.source, u64::from(key.number)],
+        _ => return simulation::random(),
+    };
+    hash64(parts.map(u64::to_be_bytes).as_flattened())
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Handles a call, unless it needs an answer or must follow a held one.
+    pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+        if (self.questions.is_some() || self.context.options.rules.asks())
+            && let Call::Input(input, delivery) = &envelope.body
+            && let Some(sender) = queue_of(input, delivery)
+            && (self.questions.as_ref().is_some_and(|it| it.queues.contains_key(&sender))
+                || self.question(input, delivery, &[]).is_some())
+        {
+            let (answered, identity) = (input.clone(), identity(input, delivery));
+            let mut all = self.questions.take().unwrap_or_default();
+            all.last_number += 1;
+            let mut held = HeldInput {
+                number: all.last_number,
+                envelope,
+                answered,
+                identity,
+                asked: vec![],
+                is_open: false,
+            };
+            self.ask(sender, &mut held, &mut all.open, ctx);
+            all.queues.entry(sender).or_default().push_back(held);
+            return self.release_answered(all, sender, ctx);
+        }
+        self.dispatch_or_postpone(envelope, ctx);
+    }
+
+    fn question(&self, input: &Input, delivery: &DeliveryContext, asked: &[String]) -> Option<Question> {
+        let State::Ready(machine) = &self.state else { return None };
+        machine.question(input, asked, &Env { arrival: delivery.arrival.as_deref(), ..self.context.env() })
+    }
+
+    /// Sends the next question about an input, if the rules have one.
+    fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut usize, ctx: &mut Context<Self>) {
+        let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else { return };
+        let Some(question) = self.question(&held.answered, delivery, &held.asked) else { return };
+        held.asked.push(question.filter.clone());
+        if *open >= OPEN_MAX {
+            return self.apply_answer(held, &FilterAnswer::Unavailable);
+        }
+        (held.is_open, *open) = (true, *open + 1);
+        let (context, number, identity) = (self.context.clone(), held.number, held.identity);
+        let answer = async move {
+            let client = tokio::time::timeout(START_WAIT_MAX, context.clients.filters.wait()).await;
+            let Ok(client) = client else { return FilterAnswer::Unavailable };
+            client(identity, question).await
+        };
+        ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
+            let Some(mut all) = owner.questions.take() else { return };
+            if let Some(held) =
+                all.queues.get_mut(&sender).into_iter().flatten().find(|it| it.number == number)
+            {
+                (held.is_open, all.open) = (false, all.open - 1);
+                owner.apply_answer(held, &answer);
+                owner.ask(sender, held, &mut all.open, ctx);
+            }
+            owner.release_answered(all, sender, ctx);
+            owner.after_step(ctx);
+        }));
+    }
+
+    fn apply_answer(&self, held: &mut HeldInput, answer: &FilterAnswer) {
+        if let Some(message) = input::stanza_mut(&mut held.answered) {
+            answer.apply(message, &self.context.options.limits.xml());
+        }
+    }
+
+    /// Handles the inputs of a sender up to the first one with an open question, and keeps the others.
+    fn release_answered(&mut self, mut all: Box<HeldInputs>, sender: u64, ctx: &mut Context<Self>) {
+        let mut queue = all.queues.remove(&sender).unwrap_or_default();
+        while let Some(mut held) = queue.pop_front() {
+            // An earlier input can have changed which rules match.
+            self.ask(sender, &mut held, &mut all.open, ctx);
+            if held.is_open {
+                queue.push_front(held);
+                all.queues.insert(sender, queue);
+                break;
+            }
+            if let Call::Input(input, _) = &mut held.envelope.body {
+                *input = held.answered;
+            }
+            self.dispatch_or_postpone(held.envelope, ctx);
+        }
+        self.questions = Some(all).filter(|all| !all.queues.is_empty());
+    }
+
+    /// Whether a held input cannot be forwarded to another node.
+    pub(super) fn holds_local_input(&self) -> bool {
+        let queue = self.questions.as_ref().and_then(|all| all.queues.get(&CONNECTIONS));
+        queue.into_iter().flatten().any(|it| matches!(it.answered, Input::NodeLost(_)))
+    }
+
+    /// Routes the held inputs of an entity that has ended.
+    pub(super) fn forward_held(&mut self, ctx: &mut Context<Self>) {
+        for held in self.questions.take().into_iter().flat_map(|all| all.queues.into_values().flatten()) {
+            self.dispatch(held.envelope.body, ctx);
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The decisions on stanzas at accounts, rooms and external domains. Only [`Decision::enforce`] counts or changes anything.
+
+use jid::Jid;
+
+use super::{Action, Decision, Rule, Traffic, TrafficKind};
+use crate::classify::{Content, classify};
+use crate::hooks::Verdict;
+use crate::machine::Env;
+use crate::options::{HostKind, Options};
+use crate::room::Room;
+use crate::room::affiliations::Affiliation;
+use crate::session::Session;
+use crate::session::guests::indirect_receivers;
+use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
+use crate::{author, ns};
+
+impl<'a> Traffic<'a> {
+    /// The traffic of a stanza. `None`: the stanza lacks an address, or no rule exists.
+    pub fn of(stanza: &'a Stanza, options: &Options) -> Option<Self> {
+        use TrafficKind::{Call, Groupchat, Invitation, Message, Presence, Request, Room, Subscription};
+        if options.rules.is_empty() {
+            return None;
+        }
+        let (from, to) = (stanza.from.as_ref()?, stanza.to.as_ref()?);
+        let has = |facts| stanza.facts.intersects(facts);
+        let also = |kind: TrafficKind, is_so: bool| kind.bit() * u8::from(is_so);
+        let kinds = match stanza.kind {
+            Kind::Message(_)
+                if has(Facts::PUBSUB_EVENT)
+                    && from.is_bare()
+                    && classify(stanza).content == Content::Event =>
+            {
+                Presence.bit()
+            }
+            Kind::Message(kind) => {
+                Message.bit()
+                    | also(Groupchat, kind == MessageType::Groupchat)
+                    | also(Call, has(Facts::CALL))
+                    | also(Invitation, has(Facts::INVITE))
+            }
+            Kind::Iq(_) => {
+                Request.bit() | also(Call, stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::JINGLE))
+            }
+            Kind::Presence(_) if host_of(to, options) == Some(HostKind::Rooms) => Room.bit(),
+            Kind::Presence(
+                PresenceType::Available
+                | PresenceType::Unavailable
+                | PresenceType::Probe
+                | PresenceType::Error,
+            ) => Presence.bit() | also(Room, has(Facts::MUC | Facts::MUC_USER)),
+            Kind::Presence(_) => Subscription.bit(),
+        };
+        Some(Self { from, to, kinds, stanza: Some(stanza), is_contact: None, is_member: false, room: None })
+    }
+}
+
+fn host_of(address: &Jid, options: &Options) -> Option<HostKind> {
+    options.host(address.domain().as_str())
+}
+
+/// Decides on a stanza that an account sends. An invitation through a room must also be permitted to each invited user.
+pub fn of_outgoing(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decision {
+    let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
+    let invited = if stanza.facts.contains(Facts::INVITE) { indirect_receivers(stanza) } else { vec![] };
+    let decide = |to| session.decide(Traffic { to, ..traffic }, env);
+    decide(traffic.to).and(invited.iter().map(decide))
+}
+
+/// Decides on a stanza to an account, unless its sender has done so. The [authors](author) count as senders, too.
+pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decision {
+    let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
+    let host = host_of(traffic.from, env.options);
+    let is_exempt = match (host, stanza.kind) {
+        // No client gets the answers to the requests of the account itself.
+        (None, kind) => matches!(kind, Kind::Iq(_)) && stanza.is_answer() && traffic.to.is_bare(),
+        (Some(HostKind::Rooms), Kind::Presence(_) | Kind::Message(MessageType::Groupchat)) => true,
+        (Some(_), _) => is_decided(stanza, traffic.from, host, env),
+    };
+    if is_exempt {
+        return Decision::default();
+    }
+    let authors = author::all(stanza, env.options);
+    let of_author = |from| match stanza.facts.contains(Facts::INVITE) {
+        true => session.decide(Traffic { from, ..traffic }, env),
+        false => Traffic { from, ..traffic }.decide(env.options),
+    };
+    first_or_stopping(session.decide(traffic, env), traffic.from, host).and(authors.iter().map(of_author))
+}
+
+/// Decides on a stanza to a room, unless its sender has done so. A private stanza must also be permitted to the occupant.
+pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
+    let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
+    let host = host_of(traffic.from, env.options);
+    let to_room = match host.is_some() && is_decided(stanza, traffic.from, host, env) {
+        true => Decision::default(),
+        false => {
+            let is_member = !env.options.block_lists.is_empty()
+                && room.own_affiliation(&traffic.from.to_bare()) >= Affiliation::Member;
+            first_or_stopping(Traffic { is_member, ..traffic }.decide(env.options), traffic.from, host)
+        }
+    };
+    // A room needs the errors of its occupants, and a refusal must not reveal an occupant to an outsider.
+    let is_private = !matches!(stanza.kind, Kind::Presence(_) | Kind::Message(MessageType::Error));
+    let nick = traffic.to.resource().filter(|_| is_private && room.has_client(traffic.from));
+    let target = nick.and_then(|nick| room.occupant(nick.as_str()));
+    to_room.and(
+        target.map(|it| Traffic { to: &it.user, room: Some(&room.address), ..traffic }.decide(env.options)),
+    )
+}
+
+/// Decides on a stanza of another server or a component that no account or room will receive.
+pub(crate) fn of_external(stanza: &Stanza, env: &Env<'_>) -> Decision {
+    let is_undecided = |it: &Traffic<'_>| match host_of(it.to, env.options) {
+        Some(HostKind::Users | HostKind::Rooms) if it.to.node().is_some() => false,
+        host => host.is_none() || !stanza.is_answer(),
+    };
+    Traffic::of(stanza, env.options).filter(is_undecided).map(|it| it.decide(env.options)).unwrap_or_default()
+}
+
+/// Decides on a message that a host or a room itself sends to another server or a component, such as an event or an invitation.
+pub(crate) fn of_service(stanza: &Stanza, env: &Env<'_>) -> Decision {
+    let is_undecided = |it: &Traffic<'_>| {
+        let is_of_service = env.options.is_host_address(it.from)
+            || it.from.is_bare() && host_of(it.from, env.options) == Some(HostKind::Rooms);
+        is_of_service && matches!(stanza.kind, Kind::Message(_)) && !stanza.is_answer()
+    };
+    let Some(traffic) = Traffic::of(stanza, env.options).filter(is_undecided) else {
+        return Decision::default();
+    };
+    let authors = author::all(stanza, env.options);
+    let decide = |from| Traffic { from, ..traffic }.decide(env.options);
+    decide(traffic.from).and(authors.iter().map(decide))
+}
+
+/// Whether the stanza of a hosted address needs no decision at its receiver. Another site can have had older rules.
+fn is_decided(stanza: &Stanza, from: &Jid, host: Option<HostKind>, env: &Env<'_>) -> bool {
+    match stanza.kind {
+        _ if stanza.is_answer() => true,
+        Kind::Presence(PresenceType::Unavailable) if stanza.inner.is_empty() => true,
+        Kind::Presence(PresenceType::Unsubscribe | PresenceType::Unsubscribed) => true,
+        // The server itself sends the requests of hosts.
+        Kind::Iq(_) => from.node().is_none(),
+        Kind::Presence(_) => false,
+        Kind::Message(_) => {
+            host == Some(HostKind::Users) && from.node().is_some() && from.is_full() && env.arrival.is_none()
+        }
+    }
+}
+
+/// Omits the matches of a stanza that passes, if an account or a room has sent it. So each stanza counts once.
+fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> Decision {
+    if host.is_none() || from.node().is_none() || decision.stops() { decision } else { Decision::default() }
+}
+
+impl Decision {
+    /// Counts the matches, and gives the verdict for the stanza.
+    ///
+    /// The end of a subscription and the leave from a room always pass, so that both sides agree. A rule removes their content.
+    pub fn enforce(self, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
+        use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
+        self.count();
+        let of_rule = |rule: &Rule| {
+            if rule.action == Action::Refuse { Verdict::Refuse(self.error()) } else { Verdict::Drop }
+        };
+        let Some(verdict) = self.filter_verdict(stanza).or_else(|| self.stopped_by().map(of_rule)) else {
+            return Verdict::Pass;
+        };
+        let [from, to] = [&stanza.from, &stanza.to].map(|it| host_of(it.as_ref()?, env.options));
+        let gets_error = match (stanza.kind, to) {
+            (Kind::Presence(Unsubscribe | Unsubscribed), _)
+            | (Kind::Presence(Unavailable), Some(HostKind::Rooms)) => {
+                if !stanza.inner.is_empty() || to != Some(HostKind::Rooms) {
+                    stanza.set_children([]);
+                    stanza.id = None;
+                }
+                return Verdict::Pass;
+            }
+            (Kind::Presence(kind), _) => {
+                kind == Subscribe || kind == Available && stanza.facts.contains(Facts::MUC)
+            }
+            // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
+            (Kind::Message(kind), Some(HostKind::Users))
+                if from != to
+                    && (kind == MessageType::Groupchat
+                        || stanza.facts.intersects(Facts::MUC_USER | Facts::AUTHOR)) =>
+            {
+                false
+            }
+            _ => !matches!(classify(stanza).content, Content::Typing | Content::Event),
+        };
+        match verdict {
+            // Each request needs an answer (RFC 6120 §8.2.3).
+            Verdict::Drop if stanza.is_request() => Verdict::Refuse(crate::hooks::UNANSWERED.into()),
+            Verdict::Refuse(error) if gets_error => Verdict::Refuse(error),
+            _ => Verdict::Drop,
+        }
+    }
+}
