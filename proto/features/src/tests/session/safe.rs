@@ -84,6 +84,23 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
 }
 
 #[test]
+fn a_repeated_resumption_does_not_number_stanzas_again() {
+    let mut session = juliet();
+    let (sid, old) = (session.resources[0].sid, session.resources[0].socket);
+    let (socket, event) = (SocketId { node: 2, number: 7 }, SmEvent::Enable { resume: true, max: None });
+    step(&mut session, Input::SmEvent { sid, socket: old, event });
+    let nonce = session.resources[0].managed.as_ref().unwrap().nonce;
+    let id = muster_proto::session::stream_management::resumption_id(sid, nonce);
+    let resume = Input::Login { socket, request: SessionRequest::Resume { id, h: 0 }, instead_of: Some(old) };
+    step(&mut session, resume.clone());
+    let xml = "<message type='chat' from='nurse@capulet.lit/a' to='juliet@capulet.lit/balcony'/>";
+    step(&mut session, Input::Stanza(crate::testing::stanza(xml)));
+    step(&mut session, Input::SmEvent { sid, socket, event: SmEvent::Acked(1) });
+    assert!(step(&mut session, resume).changes.is_empty());
+    assert_eq!(session.resources[0].managed.as_ref().unwrap().sent, 1);
+}
+
+#[test]
 fn delayed_requests_do_not_affect_newer_sessions() {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
     let (late, socket) = (SocketId { node: 1, number: 1 }, SocketId { node: 2, number: 7 });
