@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use muster_actors::{ClientListener, KindSpec, ListenerTls, Status, System, storage};
 use muster_cluster::{Config, Limits, Roles, simulation};
+use muster_proto::events::Events;
+use muster_proto::hooks::Feature;
 use muster_proto::options::Options;
 use muster_proto::registries::Registries;
 use muster_proto::stream::Profile;
@@ -185,13 +187,9 @@ impl Nodes {
             registries: Registries::new(all.setting.options.domains.clone()),
             ..all.setting.options.clone()
         };
-        let mut features = muster_features::all();
-        if !options.receivers.is_empty() {
-            features.push(Box::new(muster_proto::events::Events));
-        }
         let system = System::simulate(
             options,
-            features,
+            features(&all.setting.options),
             all.setting.more_kinds.clone(),
             SITES,
             config,
@@ -347,6 +345,15 @@ impl Node {
     fn new(roles: Roles, since: Instant, ahead: Duration, rng: &mut Rng) -> Self {
         Self { roles, clock: clock(since, ahead, rng), version: VERSION, run: None, paused: false }
     }
+}
+
+/// All features, and the events if they have a receiver.
+fn features(options: &Options) -> Vec<Box<dyn Feature>> {
+    let mut features = muster_features::all();
+    if !options.receivers.is_empty() {
+        features.push(Box::new(Events));
+    }
+    features
 }
 
 fn clock(since: Instant, ahead: Duration, rng: &mut Rng) -> Clock {

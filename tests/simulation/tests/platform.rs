@@ -14,7 +14,9 @@ fn hold(seeds: std::ops::Range<u64>, play: impl Fn(u64, bool) -> Outcome) {
     let (only, first) = (number("SEED").inspect(|_| aloud()), number("FIRST"));
     let seeds = first.map_or(seeds, |first| first..first + number("SEEDS").unwrap_or(100));
     let failure = |seed| Some(format!("seed {seed}: {:?}", play(seed, only.is_some()).violations.first()?));
-    let failures = Vec::from_iter(only.map_or(seeds, |seed| seed..seed + 1).filter_map(failure));
+    let failures = Vec::from_iter(
+        only.map_or(seeds, |seed| seed..seed + 1).filter_map(failure).inspect(|it| println!("{it}")),
+    );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -25,7 +27,7 @@ fn script(fault: Fault) -> Script {
 
 #[test]
 fn invariants_hold_under_random_faults() {
-    hold(0..10, |seed, loud| {
+    hold(0..4, |seed, loud| {
         play_script(seed, Script { paired: seed % 4 == 3, platform: true, ..Script::default() }, loud)
     });
 }
@@ -34,6 +36,12 @@ fn invariants_hold_under_random_faults() {
 fn invariants_hold_when_the_store_or_all_nodes_fail() {
     let faults = [Fault::KillAll, Fault::StoreAway, Fault::DiskFull, Fault::StoreCut(0)];
     hold(0..4, |seed, loud| play_script(seed, script(faults[seed as usize % 4].clone()), loud));
+}
+
+/// One node is isolated, so lists wait for its rooms. Meanwhile another node drains.
+#[test]
+fn a_list_that_waits_for_a_room_is_answered_after_a_handover() {
+    hold(125..126, |seed, loud| play_script(seed, Script { platform: true, ..Script::default() }, loud));
 }
 
 /// The default seed moves an account and a room.

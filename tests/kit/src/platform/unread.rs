@@ -168,7 +168,9 @@ impl UnreadProbe {
 
     pub fn receive(&mut self, xml: &str) {
         let (id, is_error) = (attribute(xml, "id"), attribute(xml, "type") == "error");
-        let ends_list = id == format!("list-{}", self.lists.len());
+        // A new session can get the result of an older session's request, without the entries.
+        let is_current = self.lists.last().is_some_and(|list| list.session == self.session);
+        let ends_list = is_current && id == format!("list-{}", self.lists.len());
         self.is_waiting &= !ends_list && id != "page";
         if is_error {
             self.refused.insert(id.to_owned());
