@@ -72,8 +72,10 @@ impl Question {
 
     /// The next question for an input of a room.
     pub fn at_room(room: &Room, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Self> {
+        // Only the room knows the receiver of a private message.
+        let is_private = |it: &Stanza| it.to.as_ref().is_some_and(|to| to.is_full()) && needs_answer(it);
         match input {
-            Input::Stanza(stanza) if arrives_unasked(stanza, env) => {
+            Input::Stanza(stanza) if arrives_unasked(stanza, env) || is_private(stanza) => {
                 Self::first(&of_room(room, stanza, env), stanza, asked)
             }
             _ => None,

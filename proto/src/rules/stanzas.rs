@@ -63,7 +63,7 @@ pub fn of_outgoing(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
     let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
     let invited = if stanza.facts.contains(Facts::INVITE) { indirect_receivers(stanza) } else { vec![] };
     let decide = |to| session.decide(Traffic { to, ..traffic }, env);
-    decide(traffic.to).and(invited.iter().map(decide))
+    invited.iter().map(decide).fold(decide(traffic.to), Decision::and_indirect)
 }
 
 /// Decides on a stanza to an account, unless its sender has done so. The [authors](author) count as senders, too.
@@ -103,9 +103,18 @@ pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
     let is_private = !matches!(stanza.kind, Kind::Presence(_) | Kind::Message(MessageType::Error));
     let nick = traffic.to.resource().filter(|_| is_private && room.has_client(traffic.from));
     let target = nick.and_then(|nick| room.occupant(nick.as_str()));
-    to_room.and(
-        target.map(|it| Traffic { to: &it.user, room: Some(&room.address), ..traffic }.decide(env.options)),
-    )
+    let Some(target) = target else {
+        // An administrator can act from outside, and the occupants read the reason.
+        let has_reason = stanza.is_request() && stanza.tags("reason").any(|rest| !rest.starts_with(b"/"));
+        return to_room.and(has_reason.then(|| room.decide_admission(&traffic.from.to_bare(), env)));
+    };
+    let mut to_user = Traffic { to: &target.user, room: Some(&room.address), ..traffic }.decide(env.options);
+    if env.options.rules.asks() {
+        // The filters for the address of the room get the message anyway.
+        let direct = traffic.decide(env.options);
+        to_user.matches.retain(|it| !it.rule().asks().is_some_and(|filter| direct.asks(filter)));
+    }
+    to_room.and_indirect(to_user)
 }
 
 /// Decides on a stanza of another server or a component that no account or room will receive.
@@ -153,6 +162,20 @@ fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> 
 }
 
 impl Decision {
+    fn asks(&self, filter: &String) -> bool {
+        self.matches.iter().any(|it| it.rule().asks() == Some(filter))
+    }
+
+    /// Adds the decision for a user who gets the stanza through a room. It can stop the stanza, or ask further filters.
+    fn and_indirect(mut self, mut other: Self) -> Self {
+        if self.stops() || other.stops() {
+            return self.and([other]);
+        }
+        other.matches.retain(|it| it.rule().asks().is_some_and(|filter| !self.asks(filter)));
+        self.matches.append(&mut other.matches);
+        self
+    }
+
     /// Counts the matches, and gives the verdict for the stanza.
     ///
     /// The end of a subscription and the leave from a room always pass, so that both sides agree. A rule removes their content.

@@ -1,0 +1,120 @@
+//! The [delivery rules](crate::rules) in a room. Users whom a rule separates are never occupants at the same time, so a message
+//! needs no decision for each receiver. Neither of them reads the history of the other.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::{BareJid, Jid};
+use minidom::Element;
+
+use super::Room;
+use super::affiliations::Role;
+use super::broadcast::Notice;
+use crate::machine::{Env, Step};
+use crate::rules::{Decision, Traffic, TrafficKind};
+use crate::{author, ns};
+
+/// The users in the room, in classes that the rules treat alike. A check visits one user of each class. This is not replicated.
+#[derive(Clone, Debug, Default)]
+pub(super) struct UserClasses {
+    /// The [generation](crate::registries::Registries::generation) of the classes. It is 0 without rules.
+    generation: u64,
+    classes: BTreeMap<u64, BTreeSet<BareJid>>,
+    /// Users who have entered since the last check, including restored occupants.
+    unchecked: Vec<BareJid>,
+}
+
+impl UserClasses {
+    pub(super) fn add(&mut self, user: &BareJid) {
+        self.unchecked.extend((self.generation > 0).then(|| user.clone()));
+    }
+
+    pub(super) fn remove(&mut self, user: &BareJid) {
+        self.classes.retain(|_, users| !users.remove(user) || !users.is_empty());
+    }
+}
+
+impl Room {
+    fn decide_meeting(&self, user: &Jid, other: &Jid, env: &Env<'_>) -> Decision {
+        Traffic { room: Some(&self.address), ..Traffic::new(TrafficKind::Room, user, other) }
+            .decide(env.options)
+    }
+
+    /// Decides whether a user may be in this room with its present occupants.
+    pub(crate) fn decide_admission(&self, user: &BareJid, env: &Env<'_>) -> Decision {
+        if env.options.rules.is_empty() || env.options.is_host_address(user) {
+            return Decision::default();
+        }
+        let UserClasses { classes, unchecked, .. } = &self.granted.users;
+        let is_other = |other: &&BareJid| *other != user && self.has_user(other);
+        let others = classes
+            .values()
+            .filter_map(|it| it.iter().find(is_other))
+            .chain(unchecked.iter().filter(is_other));
+        let to_room = Traffic::new(TrafficKind::Room, user, &self.address).decide(env.options);
+        to_room.and(others.map(|other| self.decide_meeting(user, other, env)))
+    }
+
+    /// Removes the occupants that the rules do not permit. Of two separated users, the one whose class has not changed stays.
+    /// If that does not decide, the higher affiliation stays.
+    pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
+        let options = step.options;
+        let generation = if options.rules.is_empty() { 0 } else { options.generation() };
+        if generation == self.granted.users.generation && self.granted.users.unchecked.is_empty() {
+            return;
+        }
+        let (mut users, mut old) = (std::mem::take(&mut self.granted.users.unchecked), BTreeMap::new());
+        if std::mem::replace(&mut self.granted.users.generation, generation) != generation {
+            old = std::mem::take(&mut self.granted.users.classes);
+            users = self.occupants.iter().filter(|_| generation > 0).map(|it| it.user.clone()).collect();
+        }
+        let rank = |user: BareJid| {
+            let class = options.rules.class_in(&self.address, &user, options);
+            let is_changed = old.get(&class).is_none_or(|users| !users.contains(&user));
+            (is_changed, Reverse(self.own_affiliation(&user)), user, class)
+        };
+        let ranked: BTreeSet<_> = users.into_iter().filter(|user| self.has_user(user)).map(rank).collect();
+        let mut updates = vec![];
+        for (_, _, user, class) in ranked {
+            let decision = self.decide_admission(&user, step);
+            if !decision.stops() {
+                self.granted.users.classes.entry(class).or_default().insert(user);
+                continue;
+            }
+            decision.count();
+            for occupant in self.occupants.of_user(&user).cloned().collect::<Vec<_>>() {
+                let notice = Notice { reason: Some(decision.reason().into()), ..Notice::codes(&[307]) };
+                let affiliation = occupant.affiliation;
+                updates.push(self.set_affiliation_and_role(occupant, affiliation, Role::None, notice, step));
+            }
+        }
+        if !updates.is_empty() {
+            self.announce(updates, step);
+            self.destroy_if_empty(step);
+        }
+    }
+
+    /// Whether a rule separates a reader from the author of an archived message. `x` finds the element that names the author.
+    pub(super) fn hides_message(
+        &self,
+        x: impl FnOnce() -> Option<Element>,
+        reader: &Jid,
+        env: &Env<'_>,
+    ) -> bool {
+        let author = || Jid::stored(x()?.get_child("item", ns::MUC_USER)?.attr("jid")?).ok();
+        !env.options.rules.is_empty()
+            && author().is_some_and(|author| self.hides_author(&author, reader, env))
+    }
+
+    /// Whether a rule separates a reader from the author of the subject.
+    pub(super) fn hides_subject(&self, reader: &Jid, env: &Env<'_>) -> bool {
+        let subject = self.subject.message.iter().filter(|_| !env.options.rules.is_empty());
+        subject
+            .flat_map(|it| author::all(it, env.options))
+            .any(|author| self.hides_author(&author, reader, env))
+    }
+
+    fn hides_author(&self, author: &Jid, reader: &Jid, env: &Env<'_>) -> bool {
+        !env.options.is_host_address(reader) && self.decide_meeting(author, reader, env).stops()
+    }
+}
