@@ -1,4 +1,4 @@
-//! Keeps the node's copy of the shared groups up to date, and tells running sessions and rooms about changes.
+//! Keeps the node's copy of the shared groups and the delivery rules up to date, and tells running sessions and rooms about changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,6 +9,7 @@ use muster_cluster::Slot;
 use muster_proto::groups::{self, Affected, GroupId};
 use muster_proto::machine::Input;
 use muster_proto::room::Room;
+use muster_proto::rules::ALL_DOMAINS;
 use muster_proto::session::Session;
 use muster_proto::store::StoreError;
 use tokio::time::sleep;
@@ -41,6 +42,19 @@ impl NodeContext {
                 }
                 Ok(outcome?)
             });
+            // Telling all entities takes seconds, which must not delay the next read.
+            let (context, changes) = (self.clone(), &self.group_reloads.rule_changes);
+            self.tasks.follow(
+                "rule-changes",
+                POLL_INTERVAL,
+                changes,
+                async move |Changes { keys, .. }| {
+                    if !keys.is_empty() {
+                        context.wake_domains(&keys).await;
+                    }
+                    Ok(Next::Interval)
+                },
+            );
         }
         while !refresher.refresh(None).await {
             sleep(RETRY_INTERVAL).await;
@@ -58,9 +72,26 @@ impl NodeContext {
                 read
             }
         };
+        affected.rule_owners.iter().for_each(|it| self.group_reloads.rule_changes.request(Some(it.clone())));
         self.wake(self.kinds.of::<Room>(), affected.rooms.iter()).await;
         self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter()).await;
         read
+    }
+
+    /// Tells the rooms and sessions of some domains, or of [`ALL_DOMAINS`], that the rules decide differently.
+    async fn wake_domains(&self, owners: &[String]) {
+        let is_concerned = |address: &BareJid| {
+            let found = self.options.domains.find(address.domain().as_str());
+            found.is_some_and(|(domain, _)| owners.iter().any(|it| it == ALL_DOMAINS || *it == domain.name))
+        };
+        for registry in [self.kinds.of::<Room>(), self.kinds.of::<Session>()] {
+            let mut addresses = vec![];
+            registry.call_each(|address| {
+                addresses.extend(is_concerned(address).then(|| address.clone()));
+                None
+            });
+            self.wake(registry, addresses.iter()).await;
+        }
     }
 
     /// Tells those of these entities that run on this node about a change. The pauses let other work pass.

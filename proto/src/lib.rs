@@ -34,6 +34,7 @@ pub mod push;
 pub mod registries;
 pub mod remote_domain;
 pub mod room;
+pub mod rules;
 pub mod runtime_settings;
 pub mod sasl;
 pub mod secret;

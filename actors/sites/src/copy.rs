@@ -93,7 +93,8 @@ impl Keeper {
     async fn pass(&self, settings: BTreeSet<String>) -> Result<(), StoreError> {
         copy::domains(self).await?;
         copy::settings(self, &Vec::from_iter(settings)).await?;
-        copy::groups(self).await
+        copy::groups(self).await?;
+        copy::rules(self).await
     }
 }
 

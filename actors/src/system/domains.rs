@@ -28,8 +28,9 @@ impl System {
     }
 
     /// Waits until this node has compared its groups with the store, or has failed to.
-    pub async fn reload_groups(&self) {
-        self.context.group_reloads.refresher.refresh(None).await;
+    /// It also reads the changed delivery rules. Returns whether both reads have succeeded.
+    pub async fn reload_groups(&self) -> bool {
+        self.context.group_reloads.refresher.refresh(None).await
     }
 
     /// The epoch of the view by which this node acts. It rises when a node joins or leaves.

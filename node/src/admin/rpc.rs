@@ -95,6 +95,12 @@ requests! {
         node.domains.close_sessions(&node.system);
         Ok(is_read)
     };
+    /// The node reads the changed delivery rules, and answers with its counters of one list.
+    "rules": ReadRules(owner: String) -> HashMap<String, u64> = |node| {
+        let is_read = node.system.reload_groups().await;
+        let list = node.system.options().rules.list(&owner).unwrap_or_default();
+        is_read.then(|| list.counts().collect()).ok_or_else(|| "the store has failed".into())
+    };
     /// The node begins or ends its drain. The response does not wait for that.
     "drain": SetDraining(is_draining: bool) -> () = |node| {
         actix_rt::spawn(set_draining(node.system.clone(), node.config.node.clone(), is_draining));

@@ -37,8 +37,6 @@ use crate::admin::sessions::SessionToken;
 use crate::admin::site_calls::{Call, HttpCall, KnownCaller, Origin, other_home};
 use crate::admin::{rotation, sites};
 
-/// The maximum size of the body of a forwarded request, in bytes.
-const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The headers that the API reads after the authentication.
 const API_HEADERS: [&str; 2] = ["content-type", "idempotency-key"];
 /// The headers that pages read. [`HomePage::cookie`] selects the only cookie.
@@ -77,9 +75,9 @@ fn payload(bytes: Bytes) -> Payload {
 pub(super) async fn read_body(request: &mut ServiceRequest) -> Result<String, ApiError> {
     let stream =
         request.extract::<web::Payload>().await.map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let bytes = stream.to_bytes_limited(BODY_BYTES_MAX).await;
-    let bytes =
-        bytes.map_err(|_| ApiError::bad_request(format!("the body may have {BODY_BYTES_MAX} bytes")))?;
+    let bytes_max = api::body_bytes_max(request.path().trim_start_matches(api::PATH));
+    let bytes = stream.to_bytes_limited(bytes_max).await;
+    let bytes = bytes.map_err(|_| ApiError::bad_request(format!("the body may have {bytes_max} bytes")))?;
     let bytes = bytes.map_err(|error| ApiError::bad_request(error.to_string()))?;
     request.set_payload(payload(bytes.clone()));
     String::from_utf8(bytes.into()).map_err(|_| ApiError::bad_request("the body is not UTF-8"))
@@ -263,6 +261,7 @@ impl Responder {
             Call::CopyChanges => {
                 system.site().copy.copy_shared().await;
                 query_all(system, &rpc::ReadDomains).await;
+                query_all(system, &rpc::ReadRules(String::new())).await;
                 Value::Null
             }
         })

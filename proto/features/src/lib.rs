@@ -47,12 +47,14 @@ features! {
     }
     /// Features of accounts and their clients.
     account {
+        rule_filters: DeliveryRules;
         blocking: Blocking;
         sleep: Sleep;
         pubsub: Pep, PublishSubscribe;
         privileges: PrivilegedEntity, Delegation;
         // The filters above drop messages, which the archive must not take.
         archive: Archive, ArchivePreferences;
+        inbox: Inbox;
         carbons: Carbons;
         avatars: AvatarConversion;
         client_state: ClientState;

@@ -71,7 +71,11 @@ impl<P: Protocol> ExternalDomain<P> {
             stanza.to = Some(to);
         }
         step.out.is_partition_busy |= self.load.count(step.now);
-        match step.features.filter_external(step, &mut self.budgets, &mut stanza) {
+        let mut verdict = step.features.filter_external(step, &mut self.budgets, &mut stanza);
+        if verdict == Verdict::Pass {
+            verdict = crate::rules::of_external(&stanza, step).enforce(&mut stanza, step);
+        }
+        match verdict {
             Verdict::Pass => step.route(stanza),
             Verdict::Drop => {}
             Verdict::Refuse(error) => step.refuse(&stanza, error),

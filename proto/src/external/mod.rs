@@ -13,7 +13,7 @@ use jid::BareJid;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::hooks::Budgets;
+use crate::hooks::{Budgets, Verdict};
 use crate::machine::{ClusterTime, Input, Machine, Order, SessionRequest, SocketId, Step};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
@@ -197,7 +197,13 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             }
             Input::Closed { socket, .. } => self.handle_lost_sockets(|lost| lost == socket, step),
             Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, step),
-            Input::Stanza(stanza) => P::send(self, stanza, step),
+            Input::Stanza(mut stanza) => {
+                match crate::rules::of_service(&stanza, step).enforce(&mut stanza, step) {
+                    Verdict::Pass => P::send(self, stanza, step),
+                    Verdict::Drop => {}
+                    Verdict::Refuse(error) => step.refuse(&stanza, error),
+                }
+            }
             Input::Order(order) => P::handle_order(self, order, step),
             // The queues end with the last node.
             Input::Shutdown => {

@@ -69,6 +69,8 @@ pub struct Affected {
     lists: BTreeMap<u128, MemberList>,
     /// The rooms.
     pub rooms: BTreeSet<BareJid>,
+    /// The owners of the lists of [rules](crate::rules) that decide differently now. That concerns all their accounts and rooms.
+    pub rule_owners: BTreeSet<String>,
 }
 
 /// Numbers for operators.
@@ -167,6 +169,18 @@ impl LiveGroups {
     pub fn has_role(&self, account: &BareJid, role: Role) -> bool {
         self.0.has_roles.load(Ordering::Acquire)
             && self.0.table.read().groups_of(account).any(|loaded| loaded.group.role == Some(role))
+    }
+
+    /// Visits the groups of an account.
+    pub(crate) fn for_each_of(&self, account: &BareJid, mut visit: impl FnMut(&GroupId)) {
+        self.0
+            .table
+            .read()
+            .accounts
+            .get(account)
+            .into_iter()
+            .flat_map(|it| &it.groups)
+            .for_each(|id| visit(id));
     }
 
     /// The members of all groups that give a role.

@@ -38,7 +38,7 @@ async fn read(
     let live = &host.options().groups;
     let revision = GROUP_REVISIONS.get(&id.domain, &id.id).read(host).await?;
     let Some((revision, group)) = revision.zip(stored::get(host, id).await?) else {
-        live.set(id, None, affected);
+        set(host, id, None, affected);
         return Ok(());
     };
     let members = GROUP_MEMBERS.all(id.to_string()).read(host).await?;
@@ -46,16 +46,30 @@ async fn read(
     if stored::get(host, id).await?.as_ref() == Some(&group) {
         let members = live.shared(members.into_iter().map(read_member));
         let list = MemberList::new(id.id.clone(), group.name.clone(), members);
-        live.set(id, Some(Loaded { revision, group, list }), affected);
+        set(host, id, Some(Loaded { revision, group, list }), affected);
     }
     Ok(())
 }
 
-/// Reads all groups whose revisions have changed. Without a change this takes one query.
+fn set(host: &impl AccountEnvironment, id: &GroupId, new: Option<Loaded>, affected: &mut Affected) {
+    let (options, before) = (host.options(), host.options().generation());
+    options.groups.set(id, new, affected);
+    let owner = options.rules.owner_naming(id).filter(|_| options.generation() != before);
+    affected.rule_owners.extend(owner.map(str::to_owned));
+}
+
+/// Reads all groups and lists of rules whose revisions have changed. Without a change this takes two queries.
 ///
 /// # Errors
 /// The store failed. `affected` covers the groups that were read before.
 pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
+    // A new rule can name a new group, so the groups come first.
+    let groups = reload_changed(host, affected).await;
+    affected.rule_owners.extend(crate::rules::reload(host).await?);
+    groups
+}
+
+async fn reload_changed(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
     let live = &host.options().groups;
     let mut domains = BTreeMap::from_iter(GROUP_DOMAINS.all("cluster").read(host).await?);
     domains.retain(|domain, _| is_kept(host, domain));
@@ -66,7 +80,7 @@ pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected)
         for id in differing(&live.revisions(&domain), &stored) {
             match stored.contains_key(&id) {
                 true => read(host, &GroupId::new(&domain, id), affected).await?,
-                false => live.set(&GroupId::new(&domain, id), None, affected),
+                false => set(host, &GroupId::new(&domain, id), None, affected),
             }
         }
         live.set_revision(&domain, revision);
@@ -75,6 +89,9 @@ pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected)
 }
 
 /// The names whose revisions differ, or that only one map has.
-fn differing(known: &BTreeMap<String, Vec<u8>>, stored: &BTreeMap<String, Vec<u8>>) -> BTreeSet<String> {
+pub(crate) fn differing(
+    known: &BTreeMap<String, Vec<u8>>,
+    stored: &BTreeMap<String, Vec<u8>>,
+) -> BTreeSet<String> {
     known.keys().chain(stored.keys()).filter(|name| known.get(*name) != stored.get(*name)).cloned().collect()
 }

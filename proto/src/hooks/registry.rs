@@ -387,7 +387,7 @@ impl Features {
     }
 
     /// Whether the account's presence is hidden from a contact who is subscribed to it.
-    pub fn hides_presence(&self, session: &Session, contact: &BareJid) -> bool {
+    pub(crate) fn hides_presence(&self, session: &Session, contact: &BareJid) -> bool {
         self.hooks.hides.iter().any(|hides| hides(session, contact))
     }
 }

@@ -71,7 +71,7 @@ pub enum Input {
     /// The last node of the cluster stops, or the domain has become inactive.
     #[serde(skip)]
     Shutdown,
-    /// The node has read a change of the shared groups that can concern this entity.
+    /// The node has read a change of the shared groups or the rules that can concern this entity.
     #[serde(skip)]
     GroupsChanged,
     /// A step of the repair after a cut from another site.

@@ -350,7 +350,7 @@ fn send_queries(cx: &mut Cx<'_, '_>) {
     {
         let client = state(cx.session).clients.get(&jid).filter(|it| it.query == QueryState::Unanswered);
         let Some(client) = client.cloned() else { continue };
-        if cx.step.features.hides_presence(cx.session, &jid.to_bare()) || use_cache(cx, &jid, &client) {
+        if cx.session.hides_presence(&jid.to_bare(), cx.step) || use_cache(cx, &jid, &client) {
             continue;
         }
         cx.session.transient().value::<Queries>().open.push(jid.clone());

@@ -83,7 +83,7 @@ pub(super) fn may_read<C: NodeContainer>(
 /// Whether an address may get events: it may read the node, and the account does not block it (XEP-0163 §4.3.3).
 pub(super) fn may_be_notified<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, user: &Jid) -> bool {
     may_read(session, env, node, user).is_ok()
-        && session.account().is_none_or(|account| !env.features.hides_presence(account, &user.to_bare()))
+        && session.account().is_none_or(|account| !account.hides_presence(&user.to_bare(), env))
 }
 
 /// As [`may_read`], for an address with this roster item.

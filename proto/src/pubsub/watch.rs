@@ -121,7 +121,7 @@ pub fn report(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         _ => (OFFLINE, &client.jid),
     };
     for (holder, name) in cx.session.features.get::<Watchers>().into_iter().flat_map(|all| &all.0) {
-        if !cx.step.features.hides_presence(cx.session, holder) {
+        if !cx.session.hides_presence(holder, cx.step) {
             cx.step.route(notice(state, name, from, holder));
         }
     }

@@ -25,7 +25,8 @@ impl Room {
             (None, true) => Affiliation::Member,
             (None, false) => Affiliation::None,
         };
-        self.affiliation(user, env) >= least || self.is_inside(user, env)
+        self.affiliation(user, env) >= least && !self.decide_admission(user, env).stops()
+            || self.is_inside(user, env)
     }
 
     /// Whether a user can read the name, the description and the picture. A public room shows them to everybody.

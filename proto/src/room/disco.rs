@@ -45,7 +45,10 @@ impl Room {
         el("query", ns::DISCO_INFO)
             .child(identity(&name))
             .children_of(features.into_iter().map(feature))
-            .children_of(is_described.then(|| self.details(self.shows_content(user, env), env).to_element()))
+            .children_of(is_described.then(|| {
+                self.details(self.shows_content(user, env) && !self.hides_subject(user, env), env)
+                    .to_element()
+            }))
     }
 
     /// The features that describe the type of the room (§16.3).

@@ -155,13 +155,14 @@ impl Room {
         self.send_occupant_list(occupant, session, step);
         self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Session(session), step);
         self.send_history(session, wanted, step);
-        step.route(self.subject_message().with_to(session.clone()));
+        step.route(self.subject_message(self.hides_subject(session, step)).with_to(session.clone()));
     }
 
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
-    pub(super) fn subject_message(&self) -> Stanza {
+    pub(super) fn subject_message(&self, is_hidden: bool) -> Stanza {
         let none = || Stanza::message(MessageType::Groupchat).with(&el("subject", ns::CLIENT));
-        let mut message = self.subject.message.clone().unwrap_or_else(none);
+        let mut message = self.subject.message.clone().filter(|_| !is_hidden).unwrap_or_else(none);
+        message.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR));
         if !self.sees_jids(Role::None) {
             hide_stamps(&mut message);
         }
@@ -209,6 +210,11 @@ impl Room {
             if is_wrong {
                 return Err(Condition::NotAuthorized.text("The password is wrong."));
             }
+        }
+        let admission = self.decide_admission(&user, step);
+        if admission.stops() {
+            admission.count();
+            return Err(admission.error());
         }
         self.nick_is_free(&nick, &user)?;
         if !self.has_capacity_for(&user, step) || !self.has_capacity_for_addresses(&user, step) {

@@ -113,6 +113,9 @@ impl Room {
 
     fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, step: &mut Step<'_, Self>) {
         self.commit(Change::Left(session.clone()), step);
+        if !step.options.rules.is_empty() && !self.has_user(&occupant.user) {
+            self.granted.users.remove(&occupant.user);
+        }
         self.update_kept_session(session, step);
         self.set_restored(session, false, step);
         self.notify_features(&RoomEvent::Left(&occupant.user), step);

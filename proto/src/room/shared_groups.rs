@@ -9,6 +9,8 @@ use super::broadcast::Notice;
 use super::config::{Config, Whois};
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
+use crate::accounts::references::is_local;
+use crate::authorization::Requester;
 use crate::groups::MemberList;
 use crate::machine::{ClusterTime, Env, Machine, Step};
 use crate::ns;
@@ -20,7 +22,7 @@ const RETRY_MILLIS: u64 = 100;
 /// The groups that grant the room, from the node's copy. This is not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Granted {
-    /// The [generation](crate::groups::LiveGroups::generation) of the lists. `None`: the room has not read them yet.
+    /// The [generation](crate::registries::Registries::generation) of the lists. `None`: the room has not read them yet.
     generation: Option<u64>,
     pub(super) lists: Vec<MemberList>,
     /// The number of their members that the member list shows.
@@ -29,6 +31,8 @@ pub(super) struct Granted {
     announced: Option<(Vec<MemberList>, Option<String>)>,
     /// When the occupants must be compared with the lists.
     pub(super) due: Option<ClusterTime>,
+    /// The occupants, classified by the groups and addresses that the rules name.
+    pub(super) users: super::rules::UserClasses,
 }
 
 impl Room {
@@ -64,9 +68,31 @@ impl Room {
         members
     }
 
+    /// An upper bound of [`Room::notified_members`]. It is 0 in a public room, with a password, and above `limits.room_occupants_max`.
+    pub(super) fn notified_count(&self, env: &Env<'_>) -> usize {
+        let is_private = self.config.members_only || self.config.whois == Whois::Anyone;
+        if !env.options.inbox || !is_private || self.config.password.is_some() {
+            return 0;
+        }
+        let granted: usize = self.granted.lists.iter().map(|list| list.members().len()).sum();
+        let count = self.affiliations.len() + granted;
+        if count <= env.options.limits.room_occupants_max { count } else { 0 }
+    }
+
+    /// The local members, also through groups, whose devices are notified of messages without being in the room.
+    pub fn notified_members(&self, env: &Env<'_>) -> BTreeSet<&BareJid> {
+        if self.notified_count(env) == 0 {
+            return BTreeSet::new();
+        }
+        let all = self.affiliations.keys().chain(self.granted.lists.iter().flat_map(MemberList::addresses));
+        all.filter(|user| is_local(user, env.options) && self.listed_affiliation(user) >= Affiliation::Member)
+            .filter(|user| self.shows_content(&Requester::of(user), env))
+            .collect()
+    }
+
     /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
     pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
-        let generation = step.options.groups.generation();
+        let generation = step.options.generation();
         let known = self.granted.generation.replace(generation);
         if known == Some(generation) {
             return;
@@ -88,6 +114,7 @@ impl Room {
         self.granted.due = self.writing.is_busy().then_some(ClusterTime(step.now.0 + RETRY_MILLIS));
         let (old, mut since) =
             self.granted.announced.take().unwrap_or_else(|| (self.granted.lists.clone(), None));
+        self.follow_rules(step);
         self.end_registrations(step);
         let absent = self.changed_absent(&old);
         for (user, before) in absent.iter().filter(|_| absent.len() <= CHANGES_MAX) {

@@ -66,6 +66,22 @@ impl Session {
         }
     }
 
+    /// Sends unavailable presence to the selected receivers of directed presence (XEP-0191 §3.3). That also leaves rooms.
+    pub fn end_directed_presence(
+        &mut self,
+        is_ended: impl Fn(&Self, &Jid) -> bool,
+        step: &mut Step<'_, Self>,
+    ) {
+        let directed =
+            self.resources.iter().flat_map(|client| client.directed.iter().map(move |to| (client, to)));
+        let ended = directed.filter(|(_, to)| is_ended(self, to));
+        let ended: Vec<_> = ended.map(|(client, to)| (client.sid, client.jid.clone(), to.clone())).collect();
+        for (sid, from, to) in ended {
+            self.commit(Change::Directed(sid, to.clone(), false), step);
+            step.route(Stanza::presence(PresenceType::Unavailable).with_from(from).with_to(to));
+        }
+    }
+
     /// Tells clients that their rooms were lost with a node, so that they can join again (XEP-0045 §11.1).
     pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let is_lost =

@@ -176,7 +176,7 @@ impl Session {
 
     /// Sends a contact the presence of all available resources, after a new subscription (§3.1.5).
     pub fn send_presence_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
-        if step.features.hides_presence(self, &contact.to_bare()) {
+        if self.hides_presence(&contact.to_bare(), step) {
             return;
         }
         for presence in self.available().filter_map(|resource| resource.presence.clone()) {
@@ -195,14 +195,14 @@ impl Session {
     /// The contacts that are subscribed to the user's presence.
     pub(super) fn presence_subscribers(&self, env: &Env<'_>) -> Vec<Jid> {
         let watchers = self.roster.addresses(None, |item| item.from).into_iter();
-        let seeing = watchers.filter(|contact| !env.features.hides_presence(self, contact));
+        let seeing = watchers.filter(|contact| !self.hides_presence(contact, env));
         seeing.map(|contact| contact.clone().into()).collect()
     }
 
     /// Repeats unanswered subscription requests, because they may have been lost (§3.1.2).
     fn repeat_requests(&self, step: &mut Step<'_, Self>) {
         let asked = self.roster.personal_items().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
-        let seeing = asked.filter(|contact| !step.features.hides_presence(self, contact));
+        let seeing = asked.filter(|contact| !self.hides_presence(contact, step));
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
         fanout(&request, seeing.map(|contact| contact.clone().into()).collect(), step);
     }

@@ -22,7 +22,7 @@ const EARLY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The progress of a session in following the groups. It is not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GroupProgress {
-    /// The [generation](crate::groups::LiveGroups::generation) that the roster has.
+    /// The [generation](crate::registries::Registries::generation) that the roster has.
     generation: u64,
     /// When the session noticed a newer generation.
     due: Option<ClusterTime>,
@@ -46,7 +46,7 @@ impl Session {
     /// Notices changed groups at the beginning of a step. The step for a stanza must not change the session for another reason, so
     /// an account with clients continues in a timer.
     pub(super) fn notice_groups(&mut self, env: &Env<'_>) {
-        let generation = env.options.groups.generation();
+        let generation = env.options.generation();
         if generation == self.transient.groups.generation {
             return;
         }
@@ -69,19 +69,20 @@ impl Session {
 
     /// Gives the roster the shared contacts that the groups have now.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
-        (self.transient.groups.generation, self.transient.groups.due) =
-            (step.options.groups.generation(), None);
+        (self.transient.groups.generation, self.transient.groups.due) = (step.options.generation(), None);
         let lists = step.options.groups.visible(&self.address, step.options);
         if self.resources.is_empty() {
             self.roster.share_offline(&self.address, lists);
             return self.release_early_probes(step);
         }
+        self.follow_rules(step);
         if let Some(updates) = self.roster.updates(&lists) {
             let is_watched = self.resources.iter().any(|client| client.interested || client.is_available());
             let changed = if is_watched { self.roster.differences(&self.address, &lists) } else { vec![] };
             self.commit(Change::Shared(updates), step);
-            let is_former =
-                |contact| !self.roster.is_from(contact) && !step.features.hides_presence(self, contact);
+            // New contacts have seen no presence that would have to end.
+            self.record_separated(step);
+            let is_former = |contact| !self.roster.is_from(contact) && !self.hides_presence(contact, step);
             let former = changed.iter().filter(|(contact, before)| before.from && is_former(contact));
             self.send_unavailable_to_all(former.map(|(contact, _)| contact.clone().into()).collect(), step);
             let changed = changed.into_iter().map(|(contact, before)| (contact, !before.to));
@@ -91,7 +92,7 @@ impl Session {
         self.notify_features(None, &Event::Groups, step);
     }
 
-    fn send_unavailable_to_all(&self, contacts: Vec<Jid>, step: &mut Step<'_, Self>) {
+    pub(super) fn send_unavailable_to_all(&self, contacts: Vec<Jid>, step: &mut Step<'_, Self>) {
         for client in self.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(client.jid.clone());
             self.fan_out_presence(&gone, contacts.clone(), step);

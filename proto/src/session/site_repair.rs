@@ -139,14 +139,14 @@ impl Session {
 
     /// Sends the presence of a client to its receivers at that site again, and checks its rooms there.
     fn refresh(&self, client: &Resource, site: SiteId, step: &mut Step<'_, Self>) {
-        let Env { options, features, .. } = step.env;
+        let (env, options) = (step.env, step.options);
         let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
         if let Some(presence) = &client.presence {
             let mut subscribers = self.presence_subscribers(step);
             subscribers.retain(is_there);
             self.fan_out_presence(presence, subscribers, step);
         }
-        let is_visible = |to: &&Jid| !features.hides_presence(self, &to.to_bare());
+        let is_visible = |to: &&Jid| !self.hides_presence(&to.to_bare(), &env);
         for to in client.directed.iter().filter(|to| is_there(to)).filter(is_visible) {
             let xml = client.features.get::<SentPresence>().and_then(|sent| sent.0.get(to));
             let sent = xml.and_then(|xml| Stanza::parse(xml.as_bytes()).ok());

@@ -121,11 +121,7 @@ impl Session {
             (true, false) => self.withdraw_presence(contact, step),
             _ => {}
         }
-        if new.to
-            && !old.to
-            && self.available().next().is_some()
-            && !step.features.hides_presence(self, contact)
-        {
+        if new.to && !old.to && self.available().next().is_some() && !self.hides_presence(contact, step) {
             step.route(presence(PresenceType::Probe));
         }
         if new.pending_in && !old.pending_in {

@@ -153,7 +153,7 @@ impl Session {
             env.options.domain(contact.domain().as_str()).is_some()
                 && !env.options.may_be_elsewhere(&contact)
                 && self.roster.is_to(&contact)
-                && !env.features.hides_presence(self, &contact)
+                && !self.hides_presence(&contact, env)
         };
         !step.out.is_unrecorded
             && stanza.kind == Kind::Presence(PresenceType::Available)

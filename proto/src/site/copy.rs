@@ -1,13 +1,16 @@
-//! The copy that each site keeps of the primary site's settings, domains and shared groups.
+//! The copy that each site keeps of the primary site's settings, domains, shared groups and delivery rules.
 //!
 //! The copy has the keys and revisions of the original, so nodes read it as they would read their own data. A revision is written
 //! after its data, so the next pass completes an interrupted one. Revisions are compared for equality, so the copy also follows a
 //! primary site that was restored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::domains::{DOMAIN_CHANGES, DOMAINS, changed_names};
-use crate::groups::{ACCOUNT_GROUPS, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS, GroupId};
+use crate::groups::{
+    ACCOUNT_GROUPS, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS, GroupId, differing,
+};
+use crate::rules::{RULE_REVISIONS, RULES};
 use crate::runtime_settings::{NodeBroadcast, SETTINGS};
 use crate::store::catalogue::Table;
 use crate::store::{CLUSTER, FieldRange, Page, Query, Reply, Select, Store, StoreError, Write};
@@ -55,11 +58,6 @@ async fn originals<T>(
 async fn original<T>(site: &impl CopyEnvironment, select: Select<T>) -> Result<T, StoreError> {
     let reply = originals(site, [select].into_iter()).await?.pop();
     reply.ok_or_else(|| StoreError::Failed("the primary site has sent no reply".into()))
-}
-
-/// The names that have different values, or that only one map has.
-fn differing(own: &Fields, original: &Fields) -> BTreeSet<String> {
-    own.keys().chain(original.keys()).filter(|name| own.get(*name) != original.get(*name)).cloned().collect()
 }
 
 async fn write_all(site: &impl CopyEnvironment, writes: Vec<Write>) -> Result<(), StoreError> {
@@ -125,6 +123,20 @@ pub async fn domains(site: &impl CopyEnvironment) -> Result<(), StoreError> {
     }
     let appended = changes.into_iter().map(|(id, json)| log.append(CLUSTER, id, &json));
     site.write([log.clear(CLUSTER)].into_iter().chain(appended).collect()).await
+}
+
+/// Copies the lists of rules whose revisions differ. The nodes read them at their next comparison.
+///
+/// # Errors
+/// As [`settings`].
+pub async fn rules(site: &impl CopyEnvironment) -> Result<(), StoreError> {
+    let revisions = original(site, fields(RULE_REVISIONS.table, CLUSTER)).await?;
+    for owner in differing(&fields(RULE_REVISIONS.table, CLUSTER).read(site).await?, &revisions) {
+        let list = original(site, RULES.raw().get(CLUSTER, &owner)).await?;
+        let revision = RULE_REVISIONS.set_or_remove(CLUSTER, &owner, revisions.get(&owner));
+        site.write(vec![RULES.raw().set_or_remove(CLUSTER, &owner, list.as_ref()), revision]).await?;
+    }
+    Ok(())
 }
 
 /// Copies the shared groups whose revisions differ. Without a change this takes one query at each site.

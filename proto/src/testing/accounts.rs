@@ -56,6 +56,12 @@ impl World {
         self.events.extend(accounts.map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
         let rooms = affected.rooms.iter().filter(|it| self.rooms.contains_key(*it));
         self.events.extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
+        if !affected.rule_owners.is_empty() {
+            self.events
+                .extend(self.rooms.keys().map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
+            self.events
+                .extend(self.sessions.keys().map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
+        }
         self.run();
     }
 

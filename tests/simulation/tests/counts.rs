@@ -69,17 +69,31 @@ fn allocations() -> usize {
     stats.allocations + stats.reallocations
 }
 
+/// Removes the cases with 1,000 delivery rules, which have no baseline. Each may cost 10 % more than the case without rules.
+fn check_rules(measured: &mut BTreeMap<String, Measurement>) {
+    let cases: Vec<_> =
+        measured.keys().filter_map(|case| case.strip_suffix(", rules")).map(String::from).collect();
+    for case in cases {
+        for (name, count) in measured.remove(&format!("{case}, rules")).unwrap().counts {
+            let without = measured[&case].counts[&name];
+            println!("{case:24}{name:14}{without:12}{count:12} with 1,000 rules");
+            assert!(count <= without + without / 10, "the rules cost too much");
+        }
+    }
+}
+
 #[test]
 fn the_work_for_each_operation_matches_the_baseline() {
     let callgrind = std::env::var_os("CALLGRIND_OUT").map(Into::into);
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     let has_phones = std::env::var_os("PHONES").is_some();
-    let measured = match std::env::var("PHONES").as_deref() {
+    let mut measured = match std::env::var("PHONES").as_deref() {
         Ok("traffic") => measure_traffic(seed),
         Ok("memory") => measure_memory(seed),
         Ok(_) => measure_traffic(seed).into_iter().chain(measure_memory(seed)).collect(),
         Err(_) => measure(seed, &Instruments { allocations, callgrind }),
     };
+    check_rules(&mut measured);
     let mut baseline: BTreeMap<String, Counts> =
         serde_json::from_str(&std::fs::read_to_string(BASELINE).unwrap()).unwrap();
     let mut deviations = 0;

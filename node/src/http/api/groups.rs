@@ -193,7 +193,7 @@ fn parse(address: &str) -> Result<BareJid, ApiError> {
 }
 
 /// The name of a hosted domain in which the caller may perform the requested operation.
-fn hosted(caller: &Caller, system: &System, name: &str) -> Result<String, ApiError> {
+pub(super) fn hosted(caller: &Caller, system: &System, name: &str) -> Result<String, ApiError> {
     caller.authorize(name)?;
     let domain = system.options().domain(parse(name)?.as_str()).map(|domain| domain.name.clone());
     domain.ok_or_else(|| ApiError::not_found(format!("{name} is not a domain of this server")))

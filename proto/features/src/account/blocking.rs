@@ -10,9 +10,9 @@ use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::classify::classify;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict};
-use muster_proto::machine::{Effect, Env, Machine, Step};
+use muster_proto::machine::{Effect, Env, Step};
 use muster_proto::session::strangers::Relation;
-use muster_proto::session::{self, ProbeScope, Session};
+use muster_proto::session::{ProbeScope, Session};
 use muster_proto::stanza::{
     Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
 };
@@ -236,7 +236,7 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             return step.refuse(&iq, error);
         }
         before.iter().for_each(|contact| session.send_unavailable_to(contact, step));
-        end_directed_presence(session, step);
+        session.end_directed_presence(is_blocked, step);
         discard_requests(session, step);
         push_to_clients(session, &push, step);
         step.route(iq.result(None));
@@ -294,18 +294,6 @@ fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
         session.roster.contains(&contact) && !list.blocks(&contact)
     };
     whole.filter(|contact| list.blocks(contact)).chain(list.0.iter().filter(is_resource).cloned()).collect()
-}
-
-/// §3.3: blocked addresses that have received directed presence see the user leave.
-fn end_directed_presence(session: &mut Session, step: &mut Step<'_, Session>) {
-    let directed =
-        session.resources.iter().flat_map(|client| client.directed.iter().map(move |to| (client, to)));
-    let blocked = directed.filter(|(_, to)| is_blocked(session, to));
-    let blocked: Vec<_> = blocked.map(|(client, to)| (client.sid, client.jid.clone(), to.clone())).collect();
-    for (sid, from, to) in blocked {
-        session.commit(session::Change::Directed(sid, to.clone(), false), step);
-        step.route(Stanza::presence(PresenceType::Unavailable).with_from(from).with_to(to));
-    }
 }
 
 /// Removes the waiting subscription requests of blocked addresses.

@@ -249,7 +249,7 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[Stri
     };
     for contact in published.keys().filter_map(|from| BareJid::try_from(from.clone()).ok()) {
         let is_probed = cx.session.roster.is_to(&contact) && !remote::is_remote(&contact, cx.step);
-        if is_probed && !cx.step.features.hides_presence(cx.session, &contact) {
+        if is_probed && !cx.session.hides_presence(&contact, cx.step) {
             cx.step.route(probe(&new_at(&contact)).with_to(contact));
         }
     }
@@ -279,7 +279,7 @@ fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict
         && let Some(contact) =
             stanza.from.as_ref().filter(|it| remote::is_remote(it, cx.step)).map(Jid::to_bare)
         && cx.session.roster.item(&contact).is_some_and(|item| item.ask && !item.from)
-        && !cx.step.features.hides_presence(cx.session, &contact)
+        && !cx.session.hides_presence(&contact, cx.step)
     {
         for client in cx.session.available().filter(|client| id_of(client).is_some()) {
             let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone());

@@ -184,7 +184,7 @@ fn check_next(shared: SharedSearch, session: &mut Session, step: &mut Step<'_, S
     let mut state = shared.lock();
     let Some(search) = state.as_mut() else { return };
     // The answer of a blocked account would never arrive.
-    let is_blocked = |account: &BareJid| step.features.hides_presence(session, account);
+    let is_blocked = |account: &BareJid| session.hides_presence(account, step);
     let Some(account) = search.candidates.find(|account| !is_blocked(account)) else {
         search.checks -= 1;
         if let Some(search) = state.take_if(|search| search.checks == 0) {
@@ -231,8 +231,11 @@ impl Search {
         let [all, disabled] = [Selection::All, Selection::Disabled]
             .map(|selection| AccountQuery::list(&domain, selection, names.clone()));
         step.gather(all, move |_, named, step| match named {
-            Ok(named) => step.gather(disabled, move |_, disabled, step| match disabled {
+            Ok(mut named) => step.gather(disabled, move |session, disabled, step| match disabled {
                 Ok(disabled) => {
+                    named
+                        .reply
+                        .retain(|it| BareJid::stored(it).is_ok_and(|it| !session.hides_presence(&it, step)));
                     self.unanswered.extend([named.unanswered, disabled.unanswered].concat());
                     self.found = with_names(std::mem::take(&mut self.found), named.reply, disabled.reply);
                     self.answer(step);

@@ -144,7 +144,7 @@ impl Session {
             || stanza.kind == Kind::Message(MessageType::Normal) && stanza.child("x", ns::DATA).is_some();
         let is_counted = |from: &Jid| match self.is_own(from) {
             true => is_full && from.is_bare() && is_form(),
-            false => !step.features.hides_presence(self, &from.to_bare()),
+            false => !self.hides_presence(&from.to_bare(), step),
         };
         if (copies == 0 && !is_full && !stanza.is_request()) || !stanza.from.as_ref().is_some_and(is_counted)
         {

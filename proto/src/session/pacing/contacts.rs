@@ -45,9 +45,8 @@ impl Session {
             for ((contact, _), remaining) in next.iter().zip((0..len).rev()) {
                 self.push_to_client(sid, contact, remaining, step);
             }
-            let is_visible = |contact: &BareJid| {
-                self.roster.is_to(contact) && !step.features.hides_presence(self, contact)
-            };
+            let is_visible =
+                |contact: &BareJid| self.roster.is_to(contact) && !self.hides_presence(contact, step);
             let probed = next.into_iter().filter(|(contact, is_probed)| *is_probed && is_visible(contact));
             self.probe_new_contacts(sid, probed.map(|(contact, _)| contact).collect(), step);
         }

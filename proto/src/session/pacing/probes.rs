@@ -71,7 +71,7 @@ impl Session {
             ProbeScope::Site(site) => env.options.is_at(contact, *site),
         };
         let contacts = self.roster.addresses(after, |item| item.to).into_iter();
-        let contacts = contacts.filter(|it| is_in_scope(it) && !env.features.hides_presence(self, it));
+        let contacts = contacts.filter(|it| is_in_scope(it) && !self.hides_presence(it, env));
         contacts.take(count).cloned().collect()
     }
 

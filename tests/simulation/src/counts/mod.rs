@@ -5,6 +5,7 @@
 pub mod memory;
 mod meter;
 pub mod phones;
+mod rules;
 mod users;
 
 use std::collections::BTreeMap;
@@ -44,7 +45,9 @@ pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measure
         let operations = on_cluster(seed, nodes, instruments.clone(), measure_operations).into_iter();
         operations.map(move |(operation, counts)| (format!("{label}, {operation}"), counts))
     };
-    [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).collect()
+    // A message costs least on one node, so the rules have their largest share there.
+    let with_rules = on_cluster(seed, 1, instruments.clone(), rules::measure);
+    [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).chain(with_rules).collect()
 }
 
 async fn measure_operations(scene: FaultTargets, meter: Meter) -> Vec<(&'static str, Measurement)> {

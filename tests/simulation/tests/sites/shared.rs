@@ -4,6 +4,7 @@ use muster_actors::System;
 use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
 use muster_proto::groups::{self, Group, GroupId, Role};
+use muster_proto::rules::{self, ALL_DOMAINS, RuleList};
 use muster_proto::site::SiteId;
 
 use super::*;
@@ -66,6 +67,36 @@ fn members_of_a_group_see_each_other_across_sites_and_cuts() {
         world.cut_off(PADUA);
         world.restart(PADUA).await;
         assert!(is_member(&world, PADUA, "nurse") && !is_member(&world, PADUA, "romeo"));
+    });
+}
+
+#[test]
+fn rules_reach_all_sites_and_stop_the_backlog_of_a_site_that_was_cut_off() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(MANTUA, "romeo").await, world.user(VERONA, "juliet").await);
+        set_members(&world, &["romeo", "juliet"]).await;
+        sleep(seconds(10)).await;
+        world.cut_off(MANTUA);
+        let store = async |system: System| {
+            let json = r#"[{"name":"a","from":["group:verona.lit/house"],"action":"refuse"}]"#;
+            let list = RuleList::new(ALL_DOMAINS, serde_json::from_str(json).unwrap()).unwrap();
+            rules::store(&system.accounts(), &list).await
+        };
+        assert_eq!(world.on_site(VERONA, store).await, Some(Ok(())));
+        sleep(seconds(30)).await;
+        romeo.send(&format!("<message type='chat' to='{}'><body>secret</body></message>", juliet.address));
+        sleep(seconds(5)).await;
+        world.heal();
+        assert!(romeo.within(seconds(60), &["policy-violation"]).await.is_some());
+        assert!(juliet.within(seconds(30), &["secret"]).await.is_none());
+        world.cut_off(MANTUA);
+        world.restart(MANTUA).await;
+        for site in SITES {
+            assert_eq!(
+                world.site(site).nodes.ask(0, |system| system.options().rules.is_empty()),
+                Some(false)
+            );
+        }
     });
 }
 

@@ -3,6 +3,7 @@
 mod contacts;
 mod operations;
 mod rooms;
+mod rules;
 
 use jid::BareJid;
 use muster_proto::groups::{self, Group, GroupId, Member, MemberChanges};

@@ -1,0 +1,45 @@
+//! The files and the output of `muster rules`.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::output::{elements, text};
+use super::{Failure, to_failure};
+
+/// A file of rules.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RuleFile {
+    rules: Vec<muster_proto::rules::Rule>,
+}
+
+/// Replaces the names of TOML files by their rules.
+pub(super) fn read_files(input: &mut Value) -> Result<(), Failure> {
+    let mut rules = vec![];
+    for path in elements(&input["rules"]).iter().filter_map(Value::as_str) {
+        let content = std::fs::read(path).map_err(|error| to_failure(format!("{path}: {error}")))?;
+        let file: RuleFile =
+            toml::from_slice(&content).map_err(|error| to_failure(format!("{path}: {error}")))?;
+        rules.extend(file.rules);
+    }
+    input["rules"] = json!(rules);
+    Ok(())
+}
+
+/// Prints a list as a file for `muster rules set`.
+pub(super) fn print_file(list: &Value) {
+    let file = RuleFile::deserialize(list).ok().and_then(|file| toml::to_string(&file).ok());
+    say!("{}", file.unwrap_or_else(|| list.to_string()).trim_end());
+}
+
+pub(super) fn print_explanation(explanation: &Value) {
+    for rule in elements(&explanation["matches"]) {
+        let list = rule["list"]
+            .as_str()
+            .filter(|it| *it != muster_proto::rules::ALL_DOMAINS)
+            .unwrap_or("the cluster");
+        let effect = if rule["decides"] == true { "decides" } else { "matches, but does not decide" };
+        say!("Rule {} of {list} {effect}: {}", rule["name"], text(&rule["action"]));
+    }
+    say!("Result: {}", text(&explanation["action"]));
+}

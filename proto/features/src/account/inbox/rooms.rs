@@ -1,0 +1,145 @@
+//! Rooms as conversations. An account stores only its read positions, and asks each room for the count.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::{BareJid, Jid};
+use minidom::Element;
+use muster_proto::hooks::{Cx, Responder};
+use muster_proto::machine::ClusterTime;
+use muster_proto::ns;
+use muster_proto::room::MEMBERSHIPS;
+use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
+use muster_proto::xml::{Build, el};
+
+use super::index::Snapshot;
+use super::list::Entry;
+use super::{Join, is_room, item_ids, query};
+use crate::account::sleep;
+
+/// The number of rooms in one user's list.
+const ROOMS_MAX: usize = 200;
+/// The time limit for the answer of a room.
+const TIMEOUT_MILLIS: u64 = 3_000;
+/// The time for which notifications use the answer of a room that has sent the account nothing.
+const CACHED_MILLIS: u64 = 60_000;
+
+/// The answers of rooms, by room and with the read position of the request.
+#[derive(Clone, Debug, Default)]
+struct Cache {
+    until: Option<ClusterTime>,
+    answers: BTreeMap<BareJid, (u64, Option<Entry>)>,
+    /// The number of room messages so far. An answer can lack a message that has arrived since its request.
+    messages: u64,
+}
+
+/// The rooms of a user that have messages.
+pub(super) struct Rooms {
+    pub entries: Vec<Entry>,
+    /// `false`: a room has not answered, or the user has too many.
+    pub is_complete: bool,
+}
+
+/// A room has sent a message, so its cached count is out of date.
+pub(in crate::account) fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    if let (Some(cache), Some(from)) = (cx.session.transient().existing::<Cache>(), &message.from) {
+        cache.answers.remove(&from.to_bare());
+        cache.messages += 1;
+    }
+}
+
+/// The rooms of this server that the user belongs to. Strangers can grant memberships, so these come last.
+fn candidates(cx: &Cx<'_, '_>, memberships: Vec<BareJid>) -> Vec<BareJid> {
+    let (session, mut seen) = (&*cx.session, BTreeSet::new());
+    let entered = session.resources.iter().flat_map(|client| &client.directed).map(Jid::to_bare);
+    entered
+        .chain(sleep::rooms(session).cloned())
+        .chain(cx.step.options.groups.rooms_of(&session.address))
+        .chain(item_ids(session, ns::BOOKMARKS).filter_map(|id| id.parse().ok()))
+        .chain(memberships)
+        .filter(|room| is_room(room, cx.step) && !session.hides_presence(room, cx.step))
+        .filter(|room| seen.insert(room.clone()))
+        .take(ROOMS_MAX + 1)
+        .collect()
+}
+
+/// Asks all rooms of the user at once.
+pub(super) fn ask_all(
+    cx: &mut Cx<'_, '_>,
+    snapshot: Snapshot,
+    uses_cache: bool,
+    then: impl FnOnce(&mut Cx<'_, '_>, Rooms) + Send + 'static,
+) {
+    query(MEMBERSHIPS.all_names(&cx.session.address), cx, move |cx, memberships| {
+        let (is_known, now) = (memberships.is_ok(), cx.step.now);
+        let rooms = candidates(cx, memberships.unwrap_or_default());
+        let join =
+            Join::new(Rooms { entries: vec![], is_complete: is_known && rooms.len() <= ROOMS_MAX }, then);
+        let cache = cx.session.transient().value::<Cache>();
+        if !uses_cache || cache.until.is_none_or(|until| until <= now) {
+            (cache.until, cache.answers) = (Some(ClusterTime(now.0 + CACHED_MILLIS)), BTreeMap::new());
+        }
+        let messages = cache.messages;
+        for room in rooms.into_iter().take(ROOMS_MAX) {
+            let (join, read) =
+                (join.clone(), snapshot.room_positions.get(&room).copied().unwrap_or_default());
+            let cached = cx.session.transient().value::<Cache>().answers.get(&room);
+            if let Some((_, entry)) = cached.filter(|(position, _)| *position == read).cloned() {
+                join.finish(cx, |rooms| rooms.entries.extend(entry));
+                continue;
+            }
+            ask(cx, room.clone().into(), read, false, move |cx, answer| {
+                let (is_answered, entry) = (answer.is_ok(), answer.ok().flatten());
+                // A missing answer is cached too, so an unreachable room does not delay each notification.
+                let cache = cx.session.transient().value::<Cache>();
+                if uses_cache && (cache.messages == messages || !is_answered) {
+                    cache.answers.insert(room, (read, entry.clone()));
+                }
+                join.finish(cx, |rooms| {
+                    rooms.entries.extend(entry);
+                    rooms.is_complete &= is_answered;
+                });
+            });
+        }
+        join.finish(cx, |_| {});
+    });
+}
+
+/// Asks one room for its messages after the id `read`. `Ok(None)`: it has none that the user may read.
+pub(super) fn ask(
+    cx: &mut Cx<'_, '_>,
+    room: Jid,
+    read: u64,
+    wants_message: bool,
+    then: impl FnOnce(&mut Cx<'_, '_>, Result<Option<Entry>, StanzaError>) + Send + 'static,
+) {
+    let request = el("count", ns::CONVERSATIONS).with("read", read.to_string());
+    let request = request.with_some("message", wants_message.then_some("true"));
+    let to = room.clone();
+    cx.session.request_within(
+        TIMEOUT_MILLIS,
+        IqType::Get,
+        to,
+        &request,
+        cx.step,
+        move |session, answer, step| {
+            let is_final =
+                |it: &&Stanza| it.child("error", ns::CLIENT).is_none_or(|it| it.attr("type") != Some("wait"));
+            let entry = match answer.filter(is_final) {
+                Some(answer) => {
+                    Ok(answer.child("counted", ns::CONVERSATIONS).and_then(|it| entry_of(room, it)))
+                }
+                None => Err(Condition::ResourceConstraint
+                    .text("The room has not answered.")
+                    .of_type(ErrorType::Wait)),
+            };
+            then(&mut Cx::of_account(session, step), entry);
+        },
+    );
+}
+
+fn entry_of(peer: Jid, mut answer: Element) -> Option<Entry> {
+    let [last, shown, unread] =
+        ["last", "shown", "unread"].map(|name| answer.attr(name)?.parse::<u64>().ok());
+    let result = answer.remove_child("result", ns::MAM);
+    Some(Entry { peer, last: last?, shown: shown?, unread: unread?, result })
+}

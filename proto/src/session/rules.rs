@@ -1,0 +1,116 @@
+//! The [delivery rules](crate::rules) at an account: its contacts, and the presence that ends or returns after a change.
+
+use std::collections::BTreeSet;
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::strangers::Relation;
+use super::{Change, Session};
+use crate::hooks::{FeatureChange, State};
+use crate::machine::{Env, Machine, Step};
+use crate::options::HostKind;
+use crate::rules::{Decision, Traffic, TrafficKind};
+use crate::stanza::{PresenceType, Stanza};
+
+/// The contacts with which the rules permitted no presence when the session last compared them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SeparatedContacts(BTreeSet<BareJid>);
+
+impl State for SeparatedContacts {
+    type Change = Self;
+    const NAME: &'static str = "separated-contacts";
+    const IS_TRANSIENT: bool = true;
+
+    fn apply(&mut self, new: Self) {
+        *self = new;
+    }
+}
+
+impl Session {
+    /// Decides on traffic from or to this account.
+    pub(crate) fn decide(&self, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
+        // The user has caused an answer, so its sender is no stranger.
+        let is_contact =
+            self.is_contact(&traffic, env).filter(|is| *is || !traffic.stanza.is_some_and(Stanza::is_answer));
+        Traffic { is_contact, ..traffic }.decide(env.options)
+    }
+
+    /// See [`Traffic::is_contact`]. The accounts of the sender and of the receiver give the same answer.
+    fn is_contact(&self, traffic: &Traffic<'_>, env: &Env<'_>) -> Option<bool> {
+        let is_sender = self.is_own(traffic.from);
+        let other = if is_sender { traffic.to } else { traffic.from }.to_bare();
+        let is_known = |other: &BareJid| {
+            self.roster.personal(other).is_some_and(|item| item.to || item.from || item.ask && !is_sender)
+                || self.roster.is_shared(other)
+                || is_sender && self.requests.contains_key(other)
+        };
+        match env.options.host(other.domain().as_str()) {
+            Some(kind) => (kind == HostKind::Users).then(|| is_known(&other)),
+            // The users of a gateway in the roster are contacts (XEP-0100).
+            None if is_known(&other) || is_known(&other.to_domain()) => Some(true),
+            None => (self.relation(Some(&other)) != Relation::Room).then_some(false),
+        }
+    }
+
+    /// Whether this account exchanges no presence with an address, because of a feature or a rule.
+    pub fn hides_presence(&self, other: &BareJid, env: &Env<'_>) -> bool {
+        env.features.hides_presence(self, other) || self.is_separated_from(other, env)
+    }
+
+    /// Whether the rules permit no presence between this account and an address.
+    fn is_separated_from(&self, other: &Jid, env: &Env<'_>) -> bool {
+        let kind = || match env.options.host(other.domain().as_str()) {
+            Some(HostKind::Rooms) => TrafficKind::Room,
+            _ => TrafficKind::Presence,
+        };
+        !env.options.rules.is_empty() && self.decide(Traffic::new(kind(), &self.address, other), env).stops()
+    }
+
+    /// Updates [`SeparatedContacts`]. Returns the added contacts and the removed ones.
+    pub(super) fn record_separated(&mut self, step: &mut Step<'_, Self>) -> [Vec<BareJid>; 2] {
+        let old = self.features.get::<SeparatedContacts>().cloned().unwrap_or_default().0;
+        let contacts =
+            (!step.options.rules.is_empty()).then(|| self.roster.addresses(None, |it| it.to || it.from));
+        let new: BTreeSet<_> =
+            contacts.into_iter().flatten().filter(|it| self.is_separated_from(it, step)).cloned().collect();
+        let changed = [new.difference(&old).cloned().collect(), old.difference(&new).cloned().collect()];
+        if new != old {
+            self.commit(
+                Change::Feature(FeatureChange::new::<SeparatedContacts>(&SeparatedContacts(new))),
+                step,
+            );
+        }
+        changed
+    }
+
+    /// Ends the presence that the rules forbid now, and restores the presence that they permit again. Subscriptions stay.
+    pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
+        let [mut separated, mut restored] = self.record_separated(step);
+        separated.retain(|contact| !step.features.hides_presence(self, contact));
+        let subscribers = separated.iter().filter(|it| self.roster.is_from(it)).map(|it| it.clone().into());
+        self.send_unavailable_to_all(subscribers.collect(), step);
+        // A contact of this domain follows the same change, and sends its own unavailable presence.
+        separated.retain(|contact| self.roster.is_to(contact) && contact.domain() != self.address.domain());
+        for contact in separated {
+            self.deliver_to_own_resources(
+                &Stanza::presence(PresenceType::Unavailable).with_from(contact),
+                None,
+                step,
+            );
+        }
+        restored.retain(|contact| self.roster.contains(contact));
+        self.announce_contacts(restored.iter().map(|contact| (contact.clone(), true)).collect(), step);
+        restored.retain(|contact| self.roster.is_from(contact));
+        restored.iter().for_each(|contact| self.send_presence_to(contact, step));
+        if !step.options.rules.is_empty() {
+            let env = step.env;
+            self.end_directed_presence(|session, to| session.is_separated_from(to, &env), step);
+            let is_stopped = |from: &&BareJid| {
+                self.decide(Traffic::new(TrafficKind::Subscription, from, &self.address), &env).stops()
+            };
+            let stopped: Vec<_> = self.requests.keys().filter(is_stopped).cloned().collect();
+            stopped.into_iter().for_each(|from| self.discard_request(from, step));
+        }
+    }
+}
