@@ -146,6 +146,28 @@ fn a_removed_message_leaves_the_archive_the_preview_and_the_offline_delivery() {
 }
 
 #[test]
+fn a_removed_message_is_not_delivered_if_its_id_is_missing_or_used_again() {
+    let api = start();
+    let mut nurse = api.bind(NURSE, "kitchen");
+    let mut send = |id: &str, body: &str| {
+        let message = format!("<message to='{JULIET}' type='chat' {id}><body>{body}</body></message>");
+        let ping = format!("<iq to='{JULIET}' type='get' id='after'><ping xmlns='urn:xmpp:ping'/></iq>");
+        nurse.ask(&(message + &ping), &["id='after'"]);
+    };
+    send("", "A secret");
+    send("id='1'", "A secret");
+    write(&api, NURSE, JULIET, "Good night");
+    let page = read(&api, JULIET, "archive");
+    for index in 0..2 {
+        let id = page["messages"][index]["id"].as_str().unwrap();
+        assert_eq!(call(&api, &format!("DELETE /accounts/{JULIET}/archive/{id}")).0, 200);
+    }
+    send("id='1'", "Farewell");
+    let delivered = api.bind(JULIET, "balcony").ask("<presence/>", &["Farewell"]);
+    assert!(delivered.contains("Good night") && !delivered.contains("A secret"), "{delivered}");
+}
+
+#[test]
 fn an_occupant_writes_to_a_room_and_the_api_moderates_it() {
     let api = start();
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL, "owner": JULIET, "members_only": true }));

@@ -144,7 +144,7 @@ pub fn stamp(message: &mut Stanza, archive: &BareJid, id: Option<u64>) {
 }
 
 /// The id that this archive has given a message. Parses the message.
-pub(crate) fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
+pub fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
     let children = message.facts.contains(Facts::STANZA_ID).then(|| message.children())?;
     let is_ours =
         |child: &&Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive.as_str());

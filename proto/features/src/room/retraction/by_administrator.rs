@@ -39,7 +39,9 @@ fn remove_entry(cx: &mut Cx<'_, '_>, iq: Stanza, id: u64) {
         };
         let cx = &mut Cx::of_account(session, step);
         inbox::on_removed(cx, id, &message);
-        in_accounts::remember(cx, &message, message.id.as_deref());
+        // The author can omit the id of a message, or use it again.
+        let entry = in_accounts::entry_name(id);
+        in_accounts::remember(cx, &message, message.id.as_deref().into_iter().chain([entry.as_str()]));
         // An author must not protect a text by adding these elements.
         let children = message.children();
         message.set_children(children.iter().filter(|child| !child.has_ns(ns::RETRACT)));

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 
 use data_encoding::HEXLOWER;
 use muster_proto::hooks::{Cx, State};
-use muster_proto::ns;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::{archive, ns};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -38,6 +38,11 @@ fn reference(message: &Stanza, id: &str) -> String {
     let [from, to] = [from, to].map(|jid| jid.split_once('/').unwrap_or((jid, "")));
     let nick = if message.facts.contains(Facts::MUC_USER) { from.1 } else { "" };
     HEXLOWER.encode(&Sha1::digest([from.0, nick, to.0, id].join("\n"))[..8])
+}
+
+/// A name for an entry of the archive. No sender can use it as an id, because XML has no null character.
+pub(super) fn entry_name(id: u64) -> String {
+    format!("\0{id}")
 }
 
 fn is_known(session: &Session, reference: &String) -> bool {
@@ -87,9 +92,13 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
 /// message from the archive. Version 0.3 of XEP-0424 names a message by its `origin-id`.
 pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
     let is_named = |id: Option<&str>| id.is_some_and(|id| is_known(session, &reference(message, id)));
-    message.facts.contains(Facts::DELAY)
-        && is_direct(message)
-        && session.features.get::<RetractedIds>().is_some()
+    if !message.facts.contains(Facts::DELAY) || session.features.get::<RetractedIds>().is_none() {
+        return false;
+    }
+    if is_named(archive::id_in(message, &session.address).map(entry_name).as_deref()) {
+        return true;
+    }
+    is_direct(message)
         && (is_named(message.id.as_deref())
             || message.child("origin-id", ns::SID).is_some_and(|origin| is_named(origin.attr("id")))
             || corrects_known(session, message))
