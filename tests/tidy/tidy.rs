@@ -390,7 +390,9 @@ fn every_feature_is_in_the_list() {
     let listed: Vec<_> = list.split(|char: char| !char.is_alphanumeric()).collect();
     let (mut faults, mut found) = (Vec::new(), 0);
     for (name, text) in sources() {
-        if !name.strip_prefix("proto/features/src/").is_some_and(|file| file.contains('/')) {
+        if !name.strip_prefix("proto/features/src/").is_some_and(|file| file.contains('/'))
+            || name.ends_with("/tests.rs")
+        {
             continue;
         }
         for line in text.lines().filter_map(|line| line.strip_prefix("impl Feature for ")) {

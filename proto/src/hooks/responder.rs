@@ -57,6 +57,19 @@ pub trait Responder: AccountOrService {
         step: &mut Step<'_, Self>,
         then: impl FnOnce(&mut Self, Option<&Stanza>, &mut Step<'_, Self>) + Send + 'static,
     ) {
+        self.request_within(TIMEOUT, kind, to, payload, step, then);
+    }
+
+    /// As [`Responder::request`], with another time limit.
+    fn request_within(
+        &mut self,
+        timeout_millis: u64,
+        kind: IqType,
+        to: Jid,
+        payload: &Element,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, Option<&Stanza>, &mut Step<'_, Self>) + Send + 'static,
+    ) {
         let open = self.requests().0.len();
         if open >= OPEN_MAX {
             return then(self, None, step);
@@ -64,8 +77,9 @@ pub trait Responder: AccountOrService {
         let id = format!("{:016x}-{open}", step.random);
         let id = if self.account().is_some() { id } else { step.options.host_request_id(id) };
         let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
-        let until = ClusterTime(step.now.0 + TIMEOUT);
-        self.requests().0.push(Request { id: id.into(), to, until, then: Box::new(then) });
+        let until = ClusterTime(step.now.0 + timeout_millis);
+        let at = self.requests().0.partition_point(|request| request.until <= until);
+        self.requests().0.insert(at, Request { id: id.into(), to, until, then: Box::new(then) });
         self.send_request(iq, step);
     }
 

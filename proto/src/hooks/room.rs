@@ -37,6 +37,7 @@ pub enum RoomHookPoint {
     Joined,
     Left,
     MessageSent,
+    Replaced,
     AffiliationChanged,
     Configured,
     AccountRemoved,
@@ -60,6 +61,8 @@ pub enum RoomEvent<'a> {
         /// Whether the message was added to the history.
         is_kept: bool,
     },
+    /// Tombstones have replaced archived messages.
+    Replaced,
     /// The affiliation of this user or domain was set or removed.
     AffiliationChanged(&'a BareJid),
     /// The room has a new configuration in place of this one.
@@ -82,6 +85,7 @@ impl RoomEvent<'_> {
             Self::AffiliationChanged(_) => RoomHookPoint::AffiliationChanged,
             Self::Configured(_) => RoomHookPoint::Configured,
             Self::AccountRemoved(_) => RoomHookPoint::AccountRemoved,
+            Self::Replaced => RoomHookPoint::Replaced,
             Self::Destroying => RoomHookPoint::Destroying,
             Self::Timer => RoomHookPoint::Timer,
         }
@@ -107,7 +111,7 @@ type Setting = (Field, fn(&str) -> bool);
 pub(crate) struct RoomHooks {
     pub(super) requests: Vec<(RequestKey, OnRoomIq)>,
     filters: [Vec<OnRoomStanza>; 2],
-    events: [Vec<OnRoomEvent>; 9],
+    events: [Vec<OnRoomEvent>; RoomHookPoint::Timer as usize + 1],
     pub(crate) author: Option<fn(&Room, &BareJid) -> String>,
     pub(crate) presence: Vec<fn(&Room, &Occupant, &mut Stanza)>,
     pub(crate) settings: Vec<Setting>,

@@ -315,7 +315,7 @@ impl Room {
         message: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let bytes = message.content_bytes() * self.occupants.session_count();
+        let bytes = message.content_bytes() * self.occupants.session_count().max(self.notified_count(step));
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
         let now = Duration::from_millis(step.now.0);
         let tokens = step.options.limits.room_sent_bytes_per_minute_max as u64;

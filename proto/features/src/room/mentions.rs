@@ -1,13 +1,17 @@
 //! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there get the message, if
 //! the owner of the room has enabled this.
+//!
+//! With `archive.inbox`, a private room also sends each message to the accounts of its other members. Such a *member copy* only
+//! causes push notifications: no client gets it, and no account stores it.
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::authorization::Requester;
+use muster_proto::classify::{Content, classify};
 use muster_proto::form::Field;
-use muster_proto::hooks::{Feature, Hooks, RoomEvent, RoomHookPoint, Spec};
+use muster_proto::hooks::{Feature, Hooks, RoomEvent, RoomFilter, RoomHookPoint, Spec, Verdict};
 use muster_proto::machine::Step;
-use muster_proto::room::Room;
+use muster_proto::room::{Room, deliver};
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el, parse};
 use muster_proto::{author, datetime, ns};
@@ -33,18 +37,47 @@ impl Feature for Mentions {
         let label = "Forward messages to members who are mentioned and absent?";
         hooks.room_setting(Field::boolean(ENABLED, false).label(label), |_| true);
         hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
-            if let RoomEvent::MessageSent { message, .. } = event
-                && cx.room.setting(ENABLED).is_some()
-            {
-                forward(cx.room, message, cx.step);
+            let RoomEvent::MessageSent { message, is_kept } = *event else { return };
+            let mentioned = cx.room.setting(ENABLED).is_some().then(|| forward(cx.room, message, cx.step));
+            if is_kept && cx.step.options.inbox {
+                copy_to_members(cx.room, message, &mentioned.unwrap_or_default(), cx.step);
             }
+        });
+        // The room would take the refusal of a member copy for that of an invitation.
+        hooks.room_filter(RoomFilter::Incoming, |_, stanza| {
+            if stanza.is_answer() && is_member_copy(stanza) { Verdict::Drop } else { Verdict::Pass }
         });
     }
 }
 
+/// Whether a room has sent the message only to notify a member.
+pub(crate) fn is_member_copy(message: &Stanza) -> bool {
+    message.child("member", ns::CONVERSATIONS).is_some()
+}
+
+/// Occupants get a copy too, because only an account knows whether all its devices are in the room.
+fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &mut Step<'_, Room>) {
+    if !matches!(classify(message).content, Content::Text | Content::Call | Content::Amendment) {
+        return;
+    }
+    let (sender, mut members) = (room.author_of(message), room.notified_members(step));
+    members.retain(|user| !mentioned.contains(user) && sender.is_none_or(|sender| sender.user != **user));
+    if members.is_empty() {
+        return;
+    }
+    let (informed, others) = members
+        .into_iter()
+        .map(|user| Jid::from(user.clone()))
+        .partition(|user| room.shows_addresses(&Requester::of(user), step));
+    let mut copy = message.clone().with(&el("member", ns::CONVERSATIONS));
+    deliver(copy.clone(), others, step);
+    sender.into_iter().for_each(|sender| author::add(&mut copy, &sender.shown().jid));
+    deliver(copy, informed, step);
+}
+
 /// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
-/// registered with the room.
-fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) {
+/// registered with the room. Returns the notified members.
+fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<BareJid> {
     let children = original.children();
     let is_mention =
         |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
@@ -54,7 +87,9 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) {
     absent.sort_unstable();
     absent.dedup();
     absent.retain(|user| room.shows_content(&Requester::of(user), step));
-    let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else { return };
+    let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else {
+        return vec![];
+    };
     let notice = |message: Element| {
         let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(step.date));
         let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
@@ -72,11 +107,12 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) {
     let mut signed = notice(message.clone().children_of(item.map(|item| el("x", ns::MUC_USER).child(item))));
     real.into_iter().for_each(|real| author::add(&mut signed, real));
     let anonymous = notice(message);
-    let told = (BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX);
-    for user in absent.into_iter().take(told) {
-        let notice = if room.shows_addresses(&Requester::of(&user), step) { &signed } else { &anonymous };
-        step.route(notice.clone().with_to(user));
+    absent.truncate((BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX));
+    for user in &absent {
+        let notice = if room.shows_addresses(&Requester::of(user), step) { &signed } else { &anonymous };
+        step.route(notice.clone().with_to(user.clone()));
     }
+    absent
 }
 
 #[cfg(test)]

@@ -145,6 +145,7 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     Ok(info
         .with_features(cx.step.features.announced(AddressKind::Account))
         .with_features(full_text)
+        .with_features(cx.step.options.inbox.then_some(ns::INBOX))
         .to_element(None))
 }
 

@@ -1,0 +1,173 @@
+//! A room counts the unread messages of a user from the end of its archive. All users share one summary of that end.
+
+use std::sync::{Arc, Weak};
+
+use muster_proto::archive::{self, Archiving, HISTORY};
+use muster_proto::hooks::{Hooks, IqAnswer, RoomCx, RoomHookPoint};
+use muster_proto::machine::{ClusterTime, Step};
+use muster_proto::room::Room;
+use muster_proto::stanza::{IqType, Stanza, StanzaError};
+use muster_proto::store::Page;
+use muster_proto::xml::{Build, el};
+use muster_proto::{codecs, ns};
+use parking_lot::Mutex;
+
+use super::conversation::{Conversation, Update, UpdateKind, hash};
+use super::index::busy;
+
+/// The count of a room stops at this number.
+const UNREAD_MAX: usize = 100;
+/// A scan ends after this number of entries, because a room can also archive markers and reactions.
+const SCANNED_MAX: usize = 2_000;
+/// The number of requests that can wait for a scan. Further ones get an error.
+const WAITING_MAX: usize = 10_000;
+/// A room reads its archive again after this time, because retention and administrators remove messages.
+const CACHED_MILLIS: u64 = 60_000;
+
+/// The end of the archive.
+#[derive(Clone, Debug, Default)]
+struct Summary {
+    /// Messages, corrections and tombstones, newest first.
+    updates: Vec<Update>,
+    /// The summary includes the archive up to this id.
+    cursor: u64,
+    /// `None`: the archive has changed before the cursor.
+    valid_until: Option<ClusterTime>,
+    /// The requests that wait for the next scan. The running scan owns them.
+    waiting: Weak<Mutex<Vec<Stanza>>>,
+}
+
+pub(super) fn register(hooks: &mut Hooks) {
+    hooks.room_iq(IqType::Get, ns::CONVERSATIONS, "count", |cx, iq| count(cx, iq).into());
+    for point in [RoomHookPoint::Replaced, RoomHookPoint::Configured, RoomHookPoint::Destroying] {
+        hooks.on_room(point, |cx, _| {
+            if let Some(summary) = cx.room.transient.existing::<Summary>() {
+                summary.valid_until = None;
+            }
+        });
+    }
+}
+
+fn count(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    cx.room.may_read(iq, cx.step)?;
+    match cx.room.transient.value::<Summary>().waiting.upgrade() {
+        Some(waiting) if waiting.lock().len() >= WAITING_MAX => return Err(busy()),
+        Some(waiting) => waiting.lock().push(iq.clone()),
+        None => Scan::start(vec![iq.clone()], cx.room, cx.step),
+    }
+    Ok(IqAnswer::Deferred)
+}
+
+/// Reads the archive backwards, from its end to the cursor of the summary.
+#[derive(Default)]
+struct Scan {
+    requests: Vec<Stanza>,
+    waiting: Arc<Mutex<Vec<Stanza>>>,
+    updates: Vec<Update>,
+    scanned: usize,
+    /// The ids of the cursor and of the newest entry.
+    range: (u64, u64),
+}
+
+impl Scan {
+    fn start(requests: Vec<Stanza>, room: &mut Room, step: &mut Step<'_, Room>) {
+        let (end, summary) = (room.newest_message_id(), room.transient.value::<Summary>());
+        if summary.valid_until.is_none_or(|until| until <= step.now) {
+            *summary =
+                Summary { valid_until: Some(ClusterTime(step.now.0 + CACHED_MILLIS)), ..Summary::default() };
+        }
+        let scan = Self { requests, range: (summary.cursor, end), ..Self::default() };
+        summary.waiting = Arc::downgrade(&scan.waiting);
+        scan.read_before(end + 1, room, step);
+    }
+
+    fn read_before(mut self, before: u64, room: &mut Room, step: &mut Step<'_, Room>) {
+        let cursor = self.range.0;
+        if before <= cursor + 1 || self.scanned >= SCANNED_MAX || needed(&self.updates).is_some() {
+            return self.finish(Ok(()), room, step);
+        }
+        // The page includes the entry at the cursor, which ends the scan.
+        let page =
+            Page { after: cursor.checked_sub(1), before: Some(before), limit: UNREAD_MAX, newest: true };
+        room.read_archive(page, step, move |room, entries, step| match entries {
+            Ok(entries) => {
+                let new = entries.iter().rev().filter(|(id, _)| *id > cursor);
+                self.updates.extend(new.filter_map(|(id, xml)| update_of(room, *id, xml)));
+                self.scanned += entries.len();
+                self.read_before(entries.first().map_or(0, |(id, _)| *id), room, step);
+            }
+            Err(error) => self.finish(Err(error), room, step),
+        });
+    }
+
+    fn finish(self, result: Result<(), StanzaError>, room: &mut Room, step: &mut Step<'_, Room>) {
+        if result.is_ok() {
+            let summary = room.transient.value::<Summary>();
+            summary.updates.splice(..0, self.updates);
+            summary.updates.truncate(needed(&summary.updates).unwrap_or(SCANNED_MAX));
+            summary.cursor = self.range.1;
+        }
+        for iq in self.requests {
+            match result.clone().and_then(|()| room.may_read(&iq, step)) {
+                Ok(()) => answer(iq, room, step),
+                Err(error) => step.refuse(&iq, error),
+            }
+        }
+        let waiting = std::mem::take(&mut *self.waiting.lock());
+        if !waiting.is_empty() {
+            Self::start(waiting, room, step);
+        }
+    }
+}
+
+/// The number of updates that contain [`UNREAD_MAX`] messages, if there are so many.
+fn needed(updates: &[Update]) -> Option<usize> {
+    let mut messages = updates.iter().enumerate().filter(|(_, it)| matches!(it.kind, UpdateKind::Message(_)));
+    messages.nth(UNREAD_MAX - 1).map(|(at, _)| at + 1)
+}
+
+/// Retractions and markers are left out, because the archive has tombstones and the account has the position.
+fn update_of(room: &Room, id: u64, xml: &[u8]) -> Option<Update> {
+    let element = codecs::element(&HISTORY, &room.address, id, xml)?;
+    let kind = UpdateKind::of(&Stanza::from_element(&element).ok()?, &element)?;
+    let item = element.get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
+    let author = hash(item.and_then(|item| item.attr("jid")?.split('/').next()).unwrap_or_default());
+    (!matches!(kind, UpdateKind::Retraction(_) | UpdateKind::Displayed(_))).then_some(Update {
+        id,
+        author,
+        kind,
+    })
+}
+
+fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
+    let (Some(request), Some(from)) = (iq.child("count", ns::CONVERSATIONS), &iq.from) else { return };
+    let read = request.attr("read").and_then(|id| id.parse().ok()).unwrap_or_default();
+    let (mut conversation, user) = (Conversation::with_position(read), hash(from.as_bare_str()));
+    room.transient
+        .value::<Summary>()
+        .updates
+        .iter()
+        .rev()
+        .for_each(|update| conversation.apply(*update, user));
+    let id = conversation.shown;
+    let counted = el("counted", ns::CONVERSATIONS)
+        .with("last", conversation.last.to_string())
+        .with("shown", id.to_string())
+        .with("unread", conversation.unread().to_string());
+    if id == 0 || request.attr("message").is_none() {
+        return step.route(iq.result((id > 0).then_some(&counted)));
+    }
+    room.read_archive(super::only(id), step, move |room, entries, step| {
+        let entry = match room.may_read(&iq, step).and(entries) {
+            Ok(mut entries) => entries.pop(),
+            Err(error) => return step.refuse(&iq, error),
+        };
+        let result = entry.and_then(|(_, xml)| codecs::element(&HISTORY, &room.address, id, &xml)).map(
+            |mut message| {
+                room.redact(&iq, &mut message, step);
+                archive::result(room.address.as_str(), id, Some(message))
+            },
+        );
+        step.route(iq.result(Some(&counted.children_of(result))));
+    });
+}
