@@ -42,6 +42,11 @@ fn a_wall_is_set_explained_and_applied_to_the_api() {
         send(&api.log_in("lord@capulet.lit"), "GET", &format!("/rules/explain?{pair}"), &Value::Null);
     assert!(answer.contains("refuse") && !answer.contains("wall"), "{answer}");
 
+    let lord = api.log_in("lord@capulet.lit");
+    let remove_group = || send(&lord, "DELETE", "/groups/capulet.lit/trading", &Value::Null).0;
+    assert_eq!(remove_group(), 403);
+
     api.does("PUT", "/rules", "/rules", json!({ "rules": [] }));
     api.does("POST", "/messages", "/messages", message);
+    assert_eq!(remove_group(), 200);
 }

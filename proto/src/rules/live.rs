@@ -53,7 +53,7 @@ impl LiveRules {
     }
 
     /// The owner of the widest list that names a group.
-    pub(crate) fn owner_naming<'a>(&self, id: &'a GroupId) -> Option<&'a str> {
+    pub fn owner_naming<'a>(&self, id: &'a GroupId) -> Option<&'a str> {
         let names = |owner: &&str| self.list(owner).is_some_and(|list| list.groups.contains_key(id));
         [ALL_DOMAINS, &id.domain].into_iter().find(names)
     }

@@ -6,7 +6,9 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
+use muster_proto::authorization::Target;
 use muster_proto::groups::{self, Group, GroupError, GroupId, Member, Role};
+use muster_proto::rules::ALL_DOMAINS;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -211,13 +213,16 @@ async fn read(system: &System, id: GroupId, group: Group) -> Result<GroupDetails
     Ok(details(system, (id.id, group, members as usize)))
 }
 
-/// Refuses the request unless the caller has everything that the group grants.
+/// Refuses the request unless the caller has everything that the group grants, and administers the rules that name it.
 pub(super) fn require_grants(
     caller: &Caller,
     system: &System,
     id: &GroupId,
     group: &Group,
 ) -> Result<(), ApiError> {
+    if system.options().rules.owner_naming(id) == Some(ALL_DOMAINS) && !caller.may(Target::Cluster) {
+        return Err(caller.forbidden("a delivery rule of the cluster names this group"));
+    }
     let why = "the group grants a role or a room that the caller does not administer";
     // A room whose domain has left grants nothing, and has no administrator.
     let mut group = group.clone();
