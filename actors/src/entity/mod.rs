@@ -108,7 +108,7 @@ pub struct EntityActor<M: EntityKind> {
     /// Inputs that wait for a filter.
     questions: Option<Box<questions::HeldInputs>>,
     /// The new owner of the slot, and when the move began.
-    leaving: Option<(u64, Instant)>,
+    leaving: Option<Box<(u64, Instant)>>,
     lingering: bool,
     compress_timer: compression::CompressTimer,
     /// Whether the timer that shrinks the journal again runs.
@@ -297,7 +297,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.report_left();
             }
             Call::Leave(to) => {
-                self.leaving = Some((to, Instant::now()));
+                self.leaving = Some(Box::new((to, Instant::now())));
                 self.await_all();
                 ctx.run_later(LEAVE_WAIT_MAX, |owner, ctx| owner.after_step(ctx));
             }
@@ -467,7 +467,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.held.is_empty() {
             return;
         }
-        if let Some((to, since)) = self.leaving {
+        if let Some(&(to, since)) = self.leaving.as_deref() {
             let is_safe = self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear();
             if is_safe && self.questions.is_none() || since.elapsed() >= LEAVE_WAIT_MAX {
                 self.report_all_safe(ctx);

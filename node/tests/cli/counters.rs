@@ -24,8 +24,9 @@ fn every_documented_counter_exists_from_the_start() {
     let documented: Vec<_> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert!(documented.len() > 40);
     let exists = |name: &str| text.lines().any(|line| line.split([' ', '{']).next() == Some(name));
-    // These have a series for each LDAP server or each other site, and this node has none.
-    let of_servers = ["muster_directory_errors_total", "muster_directory_queries_total"];
+    // These have a series for each LDAP server, filter or other site, and this node has none.
+    let of_servers =
+        ["muster_directory_errors_total", "muster_directory_queries_total", "muster_filter_messages_total"];
     let of_sites =
         |name: &str| name.starts_with("muster_site_entries_") || name == "muster_site_refusals_total";
     let is_expected = |name: &&str| !of_servers.contains(name) && !of_sites(name);
