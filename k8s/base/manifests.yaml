@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 5e3b0ca4de794e9b32f34c1c88c124a1
+# k8s/generate has written this file and muster.toml. Checksum: e4b0a6a469dd26893ac8bed6aa07c77a
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
