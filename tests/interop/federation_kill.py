@@ -21,12 +21,12 @@ def numbers(client):
     heard, errors = [], set()
 
     def came(message):
-        if message["type"] == "error":
-            errors.add(message["id"])
-        elif message["body"] and message["body"] not in heard:
+        if message["type"] != "error" and message["body"] not in heard:
             heard.append(message["body"])
 
+    # The event "message" needs a body. Prosody returns a message without its body if it has dialled the dying node.
     client.add_event_handler("message", came)
+    client.add_event_handler("message_error", lambda message: errors.add(message["id"]))
     return heard, errors
 
 
