@@ -7,6 +7,7 @@
 //! Whether a step changes its machine must depend on its input alone: the idempotency keys of its effects differ between the two cases.
 //! A refused message is recorded as a change, too. Otherwise its repetition could reach a later session of the client.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -81,6 +82,8 @@ pub struct DeliveryContext {
     pub origin: Option<(SocketId, u64)>,
     /// The number of queries to the store that were answered on the way.
     pub replies: u32,
+    /// The number of earlier effects with each name, shared by concurrent continuations. See [`Self::fork`].
+    pub name_uses: Option<Arc<Mutex<BTreeMap<u64, u64>>>>,
     /// Another node forwarded the input.
     pub is_forwarded: bool,
     /// The input is an IQ request from a connection of the entity. The effects of the input do not inherit this.
@@ -120,7 +123,13 @@ impl DeliveryContext {
 
     /// The context of the only or last effect. It takes over the completion.
     pub fn into_effect(self, actor: u64, name: u64) -> Self {
-        let name = name.wrapping_add(u64::from(self.replies) << 32);
+        let mut name = name.wrapping_add(u64::from(self.replies) << 32);
+        if let Some(uses) = &self.name_uses {
+            let mut uses = uses.lock();
+            let count = uses.entry(name).or_default();
+            name = name.wrapping_add(*count << 48);
+            *count += 1;
+        }
         Self::new(self.completion, self.key.map(|key| key.for_effect(actor, name)))
     }
 
@@ -129,6 +138,14 @@ impl DeliveryContext {
         let name = |key: IdempotencyKey| key.for_effect(hash64(receiver.as_str().as_bytes()), 0);
         let (is_forwarded, arrival) = (self.is_forwarded, self.arrival.clone());
         Self { is_forwarded, arrival, ..Self::new(self.completion.clone(), self.key.map(name)) }
+    }
+
+    /// Prepares for several continuations of one step. Their effects for one receiver would otherwise have equal keys, and that
+    /// receiver would drop all but the first.
+    pub fn fork(&mut self) {
+        if self.key.is_some() {
+            self.name_uses.get_or_insert_default();
+        }
     }
 
     /// The context of the answer to a query that the input caused.
@@ -286,5 +303,17 @@ mod tests {
         assert_eq!(key.for_effect(3, 0).number, 9);
         let delivery = DeliveryContext::new(Completion::default(), Some(key));
         assert_ne!(delivery.for_effect(3, 0).key, delivery.for_reply().for_effect(3, 0).key);
+    }
+
+    #[test]
+    fn concurrent_continuations_give_their_effects_different_keys() {
+        let keys = || {
+            let mut delivery =
+                DeliveryContext::new(Completion::default(), Some(IdempotencyKey::new(7, 1, 9)));
+            delivery.fork();
+            [(); 2].map(|()| delivery.for_reply().for_effect(3, 0).key)
+        };
+        assert_ne!(keys()[0], keys()[1]);
+        assert_eq!(keys(), keys());
     }
 }

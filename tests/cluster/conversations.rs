@@ -57,7 +57,12 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
         juliet.says(&format!("<iq type='get' id='q'>{request}</iq>"));
         String::from(&listen_for(&juliet, |heard| heard.attr("id") == Some("q")))
     };
-    assert!(ask("<inbox xmlns='urn:xmpp:inbox:1'/>").contains("all-unread='3'"));
+    // The later requests share one refresh of the index, and then ask the room at the same time.
+    juliet.says(&"<iq type='get' id='q'><inbox xmlns='urn:xmpp:inbox:1'/></iq>".repeat(3));
+    for _ in 0..3 {
+        let answer = String::from(&listen_for(&juliet, |heard| heard.attr("id") == Some("q")));
+        assert!(answer.contains("all-unread='3'"), "{answer}");
+    }
     let items = ask(
         "<pubsub xmlns='http://jabber.org/protocol/pubsub'><items node='urn:xmpp:mds:displayed:0'/></pubsub>",
     );

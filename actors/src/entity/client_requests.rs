@@ -36,7 +36,7 @@ impl Outcome {
 }
 
 /// Whether the entity continues after the effect, in a closure that no replica has.
-fn has_continuation<M: EntityKind>(effect: &Effect<M>) -> bool {
+pub(super) fn has_continuation<M: EntityKind>(effect: &Effect<M>) -> bool {
     match effect {
         Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) | Effect::Persist(_, Some(_)) => true,
         // The account itself asks another entity, for example for an upload slot.

@@ -13,6 +13,7 @@ use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Facts, Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
+use super::client_requests::has_continuation;
 use super::socket_copies::REQUEST_RETRY;
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
@@ -159,7 +160,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Performs the effects of one step.
     pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
-        let UncommittedEffects { effects, delivery, pending, commits, .. } = held;
+        let UncommittedEffects { effects, mut delivery, pending, commits, .. } = held;
+        if effects.iter().filter(|effect| has_continuation(effect)).nth(1).is_some() {
+            delivery.fork();
+        }
         if commits {
             simulation::commits(M::NAME, self.address.as_str(), || self.context.membership.epoch());
         }
