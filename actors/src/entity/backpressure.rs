@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::Either;
+use jid::Jid;
 use muster_cluster::{Incarnation, Role, Slot, hash64};
 use muster_proto::machine::{Effect, Machine};
 use muster_proto::stanza::{Condition, Stanza};
@@ -44,31 +45,32 @@ pub(super) struct PostponedInputs {
 /// The nodes to which a room has sent since the step with its last fan-out.
 #[derive(Default)]
 struct UsedLinks {
-    /// The owners of the receiving accounts, in ascending order.
+    /// The owners of the receiving entities, in ascending order.
     nodes: Vec<u64>,
-    /// Some receivers are no accounts, so the list lacks their nodes.
-    has_external: bool,
 }
 
 impl UsedLinks {
     fn record<M: Machine>(&mut self, context: &NodeContext, effects: &[Effect<M>]) {
         let (table, is_fanout) =
             (context.membership.table(), effects.iter().any(|it| matches!(it, Effect::Fanout { .. })));
-        self.has_external &= !is_fanout;
         self.nodes.retain(|node| !is_fanout && !context.membership.is_dead(*node));
-        let receivers = effects.iter().flat_map(|effect| match effect {
-            Effect::Route(stanza) => stanza.to.as_slice(),
-            Effect::Fanout { to, .. } => &to[..],
-            _ => &[],
-        });
-        for receiver in receivers {
-            if !context.is_account(receiver) {
-                self.has_external = true;
-            } else if let Some(owner) =
-                table.owner(Role::Sessions, Slot::of(receiver.as_bare_str().as_bytes()))
-                && let Err(index) = self.nodes.binary_search(&owner.incarnation.0)
-            {
-                self.nodes.insert(index, owner.incarnation.0);
+        let owner_of = |to: &Jid, stanza| {
+            if context.is_account(to) {
+                return table.owner(Role::Sessions, Slot::of(to.as_bare_str().as_bytes()));
+            }
+            let (registry, address) = context.kinds.entity_for(to, Some(stanza), &context.options)?;
+            table.owner(registry.kind.role, Slot::of(address.as_str().as_bytes()))
+        };
+        for effect in effects {
+            let (stanza, receivers) = match effect {
+                Effect::Route(stanza) => (stanza, stanza.to.as_slice()),
+                Effect::Fanout { stanza, to } => (stanza, &to[..]),
+                _ => continue,
+            };
+            for owner in receivers.iter().filter_map(|to| owner_of(to, stanza)) {
+                if let Err(index) = self.nodes.binary_search(&owner.incarnation.0) {
+                    self.nodes.insert(index, owner.incarnation.0);
+                }
             }
         }
     }
@@ -133,7 +135,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
         let (pacer, membership) = (&self.context.overload.pacer, &self.context.membership);
-        let admitted = if postponed.links.has_external || membership.is_alone() {
+        let admitted = if membership.is_alone() {
             pacer.pace(cost).map(Either::Left)
         } else {
             let mut nodes = postponed.links.nodes.clone();
@@ -214,8 +216,8 @@ impl<M: EntityKind> EntityActor<M> {
 
 #[cfg(test)]
 mod tests {
-    use jid::Jid;
     use muster_cluster::State::Up;
+    use muster_proto::federation::Rules;
     use muster_proto::hooks::Features;
     use muster_proto::room::Room;
     use muster_proto::stanza::PresenceType;
@@ -231,9 +233,14 @@ mod tests {
                 .membership
                 .set_table(testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into());
             context.deliveries.of(8).lock().unsent.push_back(0);
+            context.options.federation.replace(Rules { dns: true, ..Rules::default() });
             let mut links = UsedLinks::default();
-            for (owner, backup, waits) in [(8, 9, true), (9, 9, false), (9, 8, true)] {
-                let mut names = (0..).map(|number| format!("user{number}@capulet.lit"));
+            let cases = [(8, 9, true), (9, 9, false), (9, 8, true)];
+            let receivers = ["user#@capulet.lit", "server#.example"];
+            for (receiver, (owner, backup, waits)) in
+                receivers.into_iter().flat_map(|it| cases.map(|case| (it, case)))
+            {
+                let mut names = (0..).map(|number| receiver.replace('#', &number.to_string()));
                 let name = names.find(|name| context.membership.owner_of_name(name) == Some(owner)).unwrap();
                 let (stanza, to) =
                     (Stanza::presence(PresenceType::Available), vec![Jid::new(&name).unwrap()]);
