@@ -103,6 +103,11 @@ impl Conversation {
 
     /// Applies an update to the conversation of `user`. Messages must come in the order of the archive.
     pub fn apply(&mut self, Update { id, author, kind }: Update, user: Hash) {
+        // Apps show a correction without an original as a new message (XEP-0308 §4).
+        let kind = match kind {
+            UpdateKind::Correction(name, _) if self.last == 0 && self.read == 0 => UpdateKind::Message(name),
+            kind => kind,
+        };
         let amended = |name| self.amendable.filter(|(by, names)| *by == author && names.contains(&name));
         match kind {
             UpdateKind::Message(name) => {

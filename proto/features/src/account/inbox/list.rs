@@ -157,7 +157,7 @@ impl ListQuery {
     }
 
     fn merge(mut self, rooms: Rooms, cx: &mut Cx<'_, '_>) {
-        self.is_complete = rooms.is_complete;
+        self.is_complete = !rooms.has_failed && !rooms.is_truncated;
         if self.sid.is_some() {
             cx.session.charge_work(rooms.entries.len() as u64, cx.step);
         }

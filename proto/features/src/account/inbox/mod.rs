@@ -63,7 +63,7 @@ fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// Continues with the number of the user's unread messages in all chats and rooms, usually in a later step.
 ///
-/// `None`: the feature is off, the store has failed, or the index is being built. A failover loses the continuation.
+/// `None`: the feature is off, the store or a room has failed, or the index is being built. A failover loses the continuation.
 pub fn unread_total(cx: &mut Cx<'_, '_>, then: impl FnOnce(&mut Cx<'_, '_>, Option<u32>) + Send + 'static) {
     if !is_enabled(cx) || cx.step.queue != QueueState::Normal {
         return then(cx, None);
@@ -73,7 +73,7 @@ pub fn unread_total(cx: &mut Cx<'_, '_>, then: impl FnOnce(&mut Cx<'_, '_>, Opti
         let in_chats = snapshot.totals.unread_messages;
         rooms::ask_all(cx, snapshot, true, move |cx, rooms| {
             let total = in_chats + rooms.entries.iter().map(|room| room.unread).sum::<u64>();
-            then(cx, total.try_into().ok());
+            then(cx, total.try_into().ok().filter(|_| !rooms.has_failed));
         });
     });
 }

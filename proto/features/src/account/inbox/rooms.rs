@@ -23,11 +23,14 @@ const TIMEOUT_MILLIS: u64 = 3_000;
 /// The time for which notifications use the answer of a room that has sent the account nothing.
 const CACHED_MILLIS: u64 = 60_000;
 
+/// `Ok(None)`: the room has no message that the user may read.
+type RoomAnswer = Result<Option<Entry>, StanzaError>;
+
 /// The answers of rooms, by room and with the read position of the request.
 #[derive(Clone, Debug, Default)]
 struct Cache {
     until: Option<ClusterTime>,
-    answers: BTreeMap<BareJid, (u64, Option<Entry>)>,
+    answers: BTreeMap<BareJid, (u64, RoomAnswer)>,
     /// The number of room messages so far. An answer can lack a message that has arrived since its request.
     messages: u64,
 }
@@ -35,8 +38,17 @@ struct Cache {
 /// The rooms of a user that have messages.
 pub(super) struct Rooms {
     pub entries: Vec<Entry>,
-    /// `false`: a room has not answered, or the user has too many.
-    pub is_complete: bool,
+    /// A room has not answered, or the memberships could not be read.
+    pub has_failed: bool,
+    /// The user has more than [`ROOMS_MAX`] rooms.
+    pub is_truncated: bool,
+}
+
+impl Rooms {
+    fn add(&mut self, answer: RoomAnswer) {
+        self.has_failed |= answer.is_err();
+        self.entries.extend(answer.ok().flatten());
+    }
 }
 
 /// A room has sent a message, so its cached count is out of date.
@@ -70,10 +82,10 @@ pub(super) fn ask_all(
     then: impl FnOnce(&mut Cx<'_, '_>, Rooms) + Send + 'static,
 ) {
     query(MEMBERSHIPS.all_names(&cx.session.address), cx, move |cx, memberships| {
-        let (is_known, now) = (memberships.is_ok(), cx.step.now);
+        let (has_failed, now) = (memberships.is_err(), cx.step.now);
         let rooms = candidates(cx, memberships.unwrap_or_default());
         let join =
-            Join::new(Rooms { entries: vec![], is_complete: is_known && rooms.len() <= ROOMS_MAX }, then);
+            Join::new(Rooms { entries: vec![], has_failed, is_truncated: rooms.len() > ROOMS_MAX }, then);
         let cache = cx.session.transient().value::<Cache>();
         if !uses_cache || cache.until.is_none_or(|until| until <= now) {
             (cache.until, cache.answers) = (Some(ClusterTime(now.0 + CACHED_MILLIS)), BTreeMap::new());
@@ -83,34 +95,30 @@ pub(super) fn ask_all(
             let (join, read) =
                 (join.clone(), snapshot.room_positions.get(&room).copied().unwrap_or_default());
             let cached = cx.session.transient().value::<Cache>().answers.get(&room);
-            if let Some((_, entry)) = cached.filter(|(position, _)| *position == read).cloned() {
-                join.finish(cx, |rooms| rooms.entries.extend(entry));
+            if let Some((_, answer)) = cached.filter(|(position, _)| *position == read).cloned() {
+                join.finish(cx, |rooms| rooms.add(answer));
                 continue;
             }
             ask(cx, room.clone().into(), read, false, move |cx, answer| {
-                let (is_answered, entry) = (answer.is_ok(), answer.ok().flatten());
                 // A missing answer is cached too, so an unreachable room does not delay each notification.
                 let cache = cx.session.transient().value::<Cache>();
-                if uses_cache && (cache.messages == messages || !is_answered) {
-                    cache.answers.insert(room, (read, entry.clone()));
+                if uses_cache && (cache.messages == messages || answer.is_err()) {
+                    cache.answers.insert(room, (read, answer.clone()));
                 }
-                join.finish(cx, |rooms| {
-                    rooms.entries.extend(entry);
-                    rooms.is_complete &= is_answered;
-                });
+                join.finish(cx, |rooms| rooms.add(answer));
             });
         }
         join.finish(cx, |_| {});
     });
 }
 
-/// Asks one room for its messages after the id `read`. `Ok(None)`: it has none that the user may read.
+/// Asks one room for its messages after the id `read`.
 pub(super) fn ask(
     cx: &mut Cx<'_, '_>,
     room: Jid,
     read: u64,
     wants_message: bool,
-    then: impl FnOnce(&mut Cx<'_, '_>, Result<Option<Entry>, StanzaError>) + Send + 'static,
+    then: impl FnOnce(&mut Cx<'_, '_>, RoomAnswer) + Send + 'static,
 ) {
     let request = el("count", ns::CONVERSATIONS).with("read", read.to_string());
     let request = request.with_some("message", wants_message.then_some("true"));

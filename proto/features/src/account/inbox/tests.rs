@@ -177,6 +177,13 @@ fn corrections_and_retractions_change_the_preview_and_do_not_count() {
 }
 
 #[test]
+fn a_correction_without_an_original_begins_a_conversation() {
+    let mut it = Fixture::new();
+    it.receive(ROMEO, "a", "<body>a</body><replace xmlns='urn:xmpp:message-correct:0' id='unknown'/>");
+    it.expect("romeo:1:a 1/1/1");
+}
+
+#[test]
 fn pages_merge_chats_and_rooms_in_both_directions() {
     let mut it = Fixture::with_hall(0);
     it.receive("a@verona.lit", "m", &body(1));
