@@ -37,9 +37,18 @@ pub fn add_once(stanza: &mut Stanza, author: &Jid, receiver: &Jid, registries: &
     }
 }
 
+fn is_once(child: &Element) -> bool {
+    child.has_ns(ns::AUTHOR) && child.attr("once").is_some()
+}
+
+/// Whether the stanza has an address of [`add_once`], which its receiver may not know.
+pub(crate) fn is_anonymous(stanza: &Stanza) -> bool {
+    stanza.facts.contains(Facts::AUTHOR) && stanza.children().iter().any(is_once)
+}
+
 /// Removes the addresses of [`add_once`], before any queue, archive or notification has the stanza.
 pub fn expire(stanza: &mut Stanza) {
-    stanza.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR) && child.attr("once").is_some());
+    stanza.remove(Facts::AUTHOR, is_once);
 }
 
 /// The addresses of the author: first that in a room, then the real one. Empty: no service has named an author.

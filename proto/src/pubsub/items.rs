@@ -1,8 +1,9 @@
 //! Reading items (XEP-0060 §6.5), in pages if a client wants that or if there are many (XEP-0059).
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use jid::Jid;
+use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::container::NodeContainer;
@@ -15,6 +16,7 @@ use crate::hooks::{Cx, IqAnswer};
 use crate::machine::{Env, Step, store_error};
 use crate::ns;
 use crate::options::RemoteKind;
+use crate::rules::{Traffic, TrafficKind};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el, writer};
 
@@ -41,7 +43,7 @@ pub(super) fn read<C: NodeContainer>(
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.step, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
-    let current = node.current(cx.step.date.0);
+    let current = &*permitted(node.current(cx.step.date.0), cx.session.address(), sender(iq)?, cx.step);
     let bytes_max = page_bytes_max(sender(iq)?, cx.step);
     let (items, set) = if wanted.is_empty() {
         let max =
@@ -67,6 +69,19 @@ pub(super) fn read<C: NodeContainer>(
         Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
+}
+
+/// The items whose publishers no [delivery rule](crate::rules) separates from the reader. They meet at `service`, as in a room.
+fn permitted<'a>(items: &'a [Item], service: &BareJid, reader: &Jid, env: &Env<'_>) -> Cow<'a, [Item]> {
+    let is_hidden = |item: &Item| {
+        let Some(by) = &item.by else { return false };
+        let traffic = Traffic { room: Some(service), ..Traffic::new(TrafficKind::Presence, by, reader) };
+        traffic.decide(env.options).stops()
+    };
+    match !env.options.rules.is_empty() && items.iter().any(is_hidden) {
+        true => items.iter().filter(|item| !is_hidden(item)).cloned().collect(),
+        false => items.into(),
+    }
 }
 
 /// The items of one page, oldest first, and its `<set/>` (XEP-0059). A request without `<set/>` gets the newest items.
@@ -127,7 +142,7 @@ fn fits_page(max: usize, bytes_max: usize) -> impl FnMut(&&Item) -> bool {
 
 /// Items with their stored XML. Trees are built one at a time, because a tree takes many times the memory of its XML.
 pub struct Contents {
-    owner: jid::BareJid,
+    owner: BareJid,
     node: String,
     items: Vec<(Item, Vec<u8>)>,
 }

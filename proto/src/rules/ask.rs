@@ -8,6 +8,7 @@ use jid::Jid;
 use minidom::Element;
 use serde::Deserialize;
 
+use super::stanzas::is_from_foreign_room;
 use super::{Decision, of_incoming, of_outgoing, of_room};
 use crate::classify::{Content, classify};
 use crate::groups::clean_name;
@@ -61,7 +62,10 @@ impl Question {
                 let to = env.options.respelled(to).unwrap_or_else(|| to.clone());
                 stanza.clone().with_from(session.resource(*sid)?.jid.clone()).with_to(to)
             }
-            Input::Stanza(stanza) if arrives_unasked(stanza, env) => {
+            Input::Stanza(stanza)
+                if arrives_unasked(stanza, env)
+                    || is_from_foreign_room(stanza, env.options) && needs_answer(stanza) =>
+            {
                 return Self::first(&of_incoming(session, stanza, env), stanza, asked);
             }
             Input::Stanza(stanza) => session.submitted(stanza, env).filter(needs_answer)?,

@@ -4,13 +4,13 @@ use jid::Jid;
 
 use super::{Action, Decision, Rule, Traffic, TrafficKind};
 use crate::classify::{Content, classify};
+use crate::domains::DomainRef;
 use crate::hooks::Verdict;
 use crate::machine::Env;
 use crate::options::{HostKind, Options};
 use crate::room::Room;
 use crate::room::affiliations::Affiliation;
-use crate::session::Session;
-use crate::session::guests::indirect_receivers;
+use crate::session::{Session, indirect_receivers};
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 use crate::{author, ns};
 
@@ -80,11 +80,31 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
         return Decision::default();
     }
     let authors = author::all(stanza, env.options);
-    let of_author = |from| match stanza.facts.contains(Facts::INVITE) {
-        true => session.decide(Traffic { from, ..traffic }, env),
-        false => Traffic { from, ..traffic }.decide(env.options),
+    // The counters of another domain's rules would reveal an anonymous occupant.
+    let room = author::is_anonymous(stanza).then(|| traffic.from.to_bare());
+    let of_author = |from| {
+        let traffic = Traffic { from, room: room.as_ref(), ..traffic };
+        match stanza.facts.contains(Facts::INVITE) {
+            true => session.decide(traffic, env),
+            false => traffic.decide(env.options),
+        }
     };
-    first_or_stopping(session.decide(traffic, env), traffic.from, host).and(authors.iter().map(of_author))
+    let mut direct = session.decide(traffic, env);
+    if is_from_foreign_room(stanza, env.options) && !direct.stops() {
+        direct.matches.retain(|it| it.list.owner == traffic.to.domain().as_str());
+    } else {
+        direct = first_or_stopping(direct, traffic.from, host);
+    }
+    direct.and(authors.iter().map(of_author))
+}
+
+/// Whether an occupant of another hosted domain's room sends the stanza. That room has not applied the receiver's list.
+pub(super) fn is_from_foreign_room(stanza: &Stanza, options: &Options) -> bool {
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
+    let is_foreign = |(domain, kind): (DomainRef, _)| {
+        kind == HostKind::Rooms && domain.name.as_str() != to.domain().as_str()
+    };
+    from.is_full() && options.domains.find(from.domain().as_str()).is_some_and(is_foreign)
 }
 
 /// Decides on a stanza to a room, unless its sender has done so. A private stanza must also be permitted to the occupant.

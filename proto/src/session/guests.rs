@@ -51,7 +51,7 @@ impl Session {
 }
 
 /// The addresses to which this server would write because of a stanza: invited users, new members of a room, and push services.
-pub(crate) fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
+pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
     if !stanza.is_request() && !stanza.facts.contains(Facts::MUC_USER) {
         return vec![];
     }

@@ -55,6 +55,7 @@ use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
 use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError};
 
+pub use guests::indirect_receivers;
 pub use negotiation::manage;
 pub use offline::Offline;
 pub use pacing::{ProbeScope, REPORT_ID};

@@ -29,7 +29,7 @@ impl State for SeparatedContacts {
 
 impl Session {
     /// Decides on traffic from or to this account.
-    pub(crate) fn decide(&self, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
+    pub fn decide(&self, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
         // The user has caused an answer, so its sender is no stranger.
         let is_contact =
             self.is_contact(&traffic, env).filter(|is| *is || !traffic.stanza.is_some_and(Stanza::is_answer));

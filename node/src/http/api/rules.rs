@@ -254,6 +254,10 @@ pub(super) async fn explain(
     };
     let is_service =
         |jid: &Jid| system.options().host(jid.domain().as_str()).is_some_and(|it| it != HostKind::Users);
+    let is_account = |jid: &Jid| is_local(&jid.to_bare(), system.options());
+    if question.kind.as_deref() == Some("groupchat") && is_account(&from) && is_account(&to) {
+        return Err(ApiError::bad_request("the receiver of a room message is the room; name that room"));
+    }
     traffic.is_contact = match question.contact {
         _ if is_service(&from) || is_service(&to) || question.kind.as_deref() == Some("room") => None,
         None => Some(are_contacts(&system, &from.to_bare(), &to.to_bare()).await.map_err(unavailable)?),

@@ -2,7 +2,7 @@
 
 use muster_proto::hooks::{Cx, Feature, Filter, Hooks, RoomFilter, Spec, Verdict};
 use muster_proto::rules::{Traffic, of_incoming, of_outgoing, of_room};
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
 use super::sleep;
 
@@ -22,6 +22,7 @@ impl Feature for DeliveryRules {
 }
 
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    remove_content_of_error(cx, stanza);
     let mut decision = of_incoming(cx.session, stanza, cx.step);
     // The room of a sleeping device is no stranger, although no client is in it.
     if decision.stopped_by().is_some_and(|rule| rule.contact == Some(false))
@@ -31,4 +32,17 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         decision = traffic.decide(cx.step.options);
     }
     decision.enforce(stanza, cx.step)
+}
+
+/// An error can answer the user's own message, so it passes the rules against strangers. Its other children do not.
+fn remove_content_of_error(cx: &Cx<'_, '_>, stanza: &mut Stanza) {
+    if cx.step.options.rules.is_empty() || stanza.kind != Kind::Message(MessageType::Error) {
+        return;
+    }
+    let mut message = stanza.clone();
+    message.kind = Kind::Message(MessageType::Chat);
+    let decision = Traffic::of(&message, cx.step.options).map(|it| cx.session.decide(it, cx.step));
+    if decision.is_some_and(|it| it.stopped_by().is_some_and(|rule| rule.contact == Some(false))) {
+        stanza.remove(Facts::BODY | Facts::SUBJECT | Facts::OTHER, |child| child.name() != "error");
+    }
 }

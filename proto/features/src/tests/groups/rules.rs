@@ -278,6 +278,51 @@ fn a_domain_neither_sees_nor_affects_the_traffic_of_another() {
 }
 
 #[test]
+fn a_domain_asks_its_filter_in_a_foreign_room_and_learns_no_address() {
+    let (mut world, [ann, bob, _]) = bank();
+    let romeo = world.enter("romeo@montague.lit/r");
+    for client in [ann, bob, romeo] {
+        join(&mut world, client, HALL);
+    }
+    let file = "rules = [{ name = 'ask', kinds = ['message'], action = 'ask', filter = 'f' },
+        { name = 'guess', to = ['bob@capulet.lit'], both_ways = true, kinds = ['message'], action = 'drop' }]";
+    set(&mut world, "montague.lit", file);
+    for (from, to, nick) in [(romeo, bob, "bob"), (bob, romeo, "romeo")] {
+        world.says(from, &chat(&format!("{HALL}/{nick}"), "hello"));
+        assert_has(&heard(&mut world, to), &["hello"]);
+    }
+    assert_eq!(counts(&world, "montague.lit"), [2, 0]);
+}
+
+#[test]
+fn no_item_crosses_a_wall_in_the_node_of_a_third_user() {
+    let (mut world, [ann, bob, cat]) = bank();
+    set(&mut world, ALL_DOMAINS, WALL);
+    let pubsub = |kind, body: &str| {
+        format!("<iq type='{kind}' id='p' to='cat@capulet.lit'><pubsub xmlns='{PUBSUB}'>{body}</pubsub></iq>")
+    };
+    let open =
+        ["access", "publish"].map(|it| format!("<field var='pubsub#{it}_model'><value>open</value></field>"));
+    let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", open.concat());
+    world.says(cat, &pubsub("set", &format!("<create node='n'/><configure>{form}</configure>")));
+    world.says(ann, &pubsub("set", "<publish node='n'><item><tip xmlns='n'/></item></publish>"));
+    let items = pubsub("get", "<items node='n'/>");
+    assert_eq!([cat, bob].map(|it| answer(&mut world, it, &items).contains("<tip")), [true, false]);
+}
+
+#[test]
+fn the_error_of_a_stranger_arrives_without_other_content() {
+    let (mut world, [ann, ..]) = bank();
+    set(&mut world, "capulet.lit", STRANGERS);
+    world.arrives(
+        "<message type='error' id='1' from='a@b.c' to='ann@capulet.lit/r'><body>spam</body><error type='cancel'/></message>",
+    );
+    let error = heard(&mut world, ann);
+    assert_has(&error, &["<error"]);
+    assert_lacks(&error, "spam");
+}
+
+#[test]
 fn strangers_need_a_contact_request() {
     let (mut world, [ann, bob, _]) = bank();
     set(&mut world, "capulet.lit", STRANGERS);
