@@ -60,7 +60,8 @@ fn a_payload_reaches_both_archives_and_the_devices_of_the_sender() {
         assert_eq!(bodies(&page), json!(["<3"]));
         assert!(page["messages"][0]["from"] == JULIET && page.to_string().contains("urn:shop"), "{page}");
     }
-    for payload in ["", "text", "<a>", "<a/></message><message>", "<!-- a -->", "<a>&b;</a>"] {
+    let carbon = "<received xmlns='urn:xmpp:carbons:2'/>";
+    for payload in ["", "text", "<a>", "<a/></message><message>", "<!-- a -->", "<a>&b;</a>", carbon] {
         assert_eq!(
             post(&api, json!({ "from": JULIET, "to": ROMEO, "payload": payload })).0,
             400,
@@ -236,6 +237,10 @@ fn a_token_of_one_domain_reaches_nothing_else() {
     let own = r#"POST /messages {"from":"user@a.test","to":"user@a.test","body":"a"}"#;
     assert_eq!(api.send(&headers, own).0, 200);
     assert_eq!(bodies(&api.send(&headers, "GET /accounts/user@a.test/archive").1), json!(["a"]));
+    let payload = format!("<x xmlns='http://jabber.org/protocol/muc#user'><invite to='{JULIET}'/></x>");
+    let invitation =
+        json!({ "from": "user@a.test", "to": "inn@conference.a.test", "type": "normal", "payload": payload });
+    assert_eq!(api.send(&headers, &format!("POST /messages {invitation}")).0, 403);
     call(&api, "POST /domains/a.test/suspend");
     assert_eq!(api.send(&headers, "GET /accounts/user@a.test").0, 403);
     call(&api, "DELETE /domains/a.test?confirm=a.test");

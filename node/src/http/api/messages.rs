@@ -13,9 +13,9 @@ use jid::{BareJid, Jid};
 use muster_proto::authorization::Target;
 use muster_proto::ns;
 use muster_proto::options::Options;
-use muster_proto::session::submission;
+use muster_proto::session::{indirect_receivers, submission};
 use muster_proto::site::Location;
-use muster_proto::stanza::{Kind, MessageType, Stanza};
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use muster_proto::xml::reader::{Event, Reader};
 use muster_proto::xml::{Build, el};
 use openssl::sha::sha256;
@@ -36,6 +36,9 @@ use crate::http::state::Shared;
 const KEY_LIFETIME: Duration = Duration::from_secs(600);
 /// The number of remembered keys. Beyond it the oldest are removed.
 const KEYS_MAX: usize = 10_000;
+
+/// Clients trust these children if the sender is a bare address, as it is here (XEP-0280 §11, XEP-0313 §8.2).
+const SERVER_PAYLOADS: Facts = Facts::CARBON.union(Facts::RESULT).union(Facts::PUBSUB_EVENT);
 
 /// A message.
 #[derive(Default, Deserialize, ToSchema)]
@@ -74,6 +77,10 @@ impl Message {
         let problem = match Reader::of_messages(&options.limits.xml()).read(&mut rest) {
             Ok(Some(Event::Stanza(stanza))) if stanza.children().is_empty() => {
                 "it needs a body, a subject or a payload with an element".to_owned()
+            }
+            Ok(Some(Event::Stanza(stanza))) if stanza.facts.intersects(SERVER_PAYLOADS) => {
+                "only the server creates carbon copies, archive results and publish-subscribe events"
+                    .to_owned()
             }
             Ok(Some(Event::Stanza(mut stanza))) if rest.is_empty() => {
                 stanza.kind = kind;
@@ -195,10 +202,12 @@ pub(super) async fn send(
     let to = Jid::new(&message.to)
         .map_err(|error| ApiError::bad_request(format!("{:?} is not an address: {error}", message.to)))?;
     caller.record(to.to_bare());
-    if system.options().host(to.domain().as_str()).is_some() {
-        caller.require(Target::Domain(to.domain().as_str()))?;
-    }
     let options = system.options();
+    let require_receiver = |to: &Jid| match options.host(to.domain().as_str()) {
+        Some(_) => caller.require(Target::Domain(to.domain().as_str())),
+        None => Ok(()),
+    };
+    require_receiver(&to)?;
     let is_room = options.conference(to.domain().as_str()).is_some();
     let account = match message.from.as_deref().filter(|from| !is_room || is_account(options, from)) {
         Some(from) => Some(sender(&caller, &users, from).await?),
@@ -221,6 +230,7 @@ pub(super) async fn send(
     }
     let kind = if is_room && to.is_bare() { MessageType::Groupchat } else { MessageType::Chat };
     let stanza = message.to_stanza(kind, options)?.with_to(to.clone()).with_id(&id);
+    indirect_receivers(&stanza).iter().try_for_each(require_receiver)?;
     if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
         users.existing(to.to_bare().as_str()).await?;
     }
