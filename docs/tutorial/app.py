@@ -76,7 +76,10 @@ def webhook():
     event = signed_json()
     if "hours" in (event["body"] or ""):
         answer = Message(from_=HELPDESK, to=event["from"], body="We are open from 9 to 5.")
-        call(messages_send, body=answer, idempotency_key=event["event_id"])
+        sent = messages_send.sync_detailed(client=muster, body=answer, idempotency_key=event["event_id"])
+        # After an error Muster repeats the event, and later ones wait. So only a temporary failure is an error.
+        if sent.status_code == 429 or sent.status_code >= 500:
+            abort(503)
     return {}
 
 
