@@ -23,7 +23,7 @@ use crate::hooks::{Feature, FeatureChange, HookPoint, Hooks, Spec, State, States
 use crate::machine::{Machine, Step, Timestamp};
 use crate::options::{Options, is_at_or_below};
 use crate::sasl::Hash;
-use crate::stanza::{Kind, Stanza};
+use crate::stanza::{Facts, Kind, Stanza};
 use crate::store::{Codec, Write, table};
 pub use accounts::{account_change, admit_sent, emit, is_wanted};
 pub(crate) use accounts::{admit_received, on_stale_presence};
@@ -167,7 +167,7 @@ impl Receiver {
 
     /// Whether this message causes an event. A sender chooses the class of a message, so a journal does not rely on it.
     fn takes(&self, message: &Stanza) -> bool {
-        use Content::{Amendment, Call, CallUpdate, Error, Invitation, Other, Subject, Text};
+        use Content::{Amendment, Call, CallUpdate, Error, Invitation, Other, Receipt, Subject, Text};
         if !matches!(message.kind, Kind::Message(_)) || message.facts.only_chat_state() {
             return false;
         }
@@ -175,6 +175,7 @@ impl Receiver {
             || match classify(message).content {
                 Text | Amendment | Subject | Invitation | Call | CallUpdate | Other => true,
                 Error => false,
+                Receipt if message.facts.contains(Facts::OTHER) => true,
                 _ => message.child_text("body").is_some_and(|body| !body.is_empty()),
             }
     }

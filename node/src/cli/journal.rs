@@ -75,8 +75,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
 fn print(name: &str, report: &Report) -> Result<(), Failure> {
     let Report { records, chains, uncovered, problems } = report;
     output::print(report, || {
-        problems.iter().for_each(|problem| say!("{problem}"));
-        say!("{records} records in {chains} chains; {uncovered} of them are not covered by a head");
+        uncovered.iter().chain(problems).for_each(|line| say!("{line}"));
+        say!("{records} records in {chains} chains");
     });
     problems
         .is_empty()

@@ -273,6 +273,13 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
             errors.at("storage.archive.archive", "has no meaning", "remove it");
         }
     }
+    if sections.archive.legal_hold.iter().any(|it| it.as_str().contains('*')) {
+        errors.at(
+            "archive.legal_hold",
+            "has a wildcard, which holds nothing",
+            "name each account, room or domain",
+        );
+    }
     sections.admin.check(errors);
     receivers::check(&sections.webhook, &sections.redis_stream, errors);
     super::rules::check(sections, errors);

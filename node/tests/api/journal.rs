@@ -131,6 +131,9 @@ fn a_legal_hold_refuses_each_removal_and_keeps_expired_files_until_it_ends() {
     post(&api, "/domains", json!({ "name": "a.test", "archive_days_max": 30 }));
     post(&api, "/accounts", json!({ "jid": "u@a.test", "password": "secret" }));
     post(&api, "/rooms", json!({ "jid": "r@conference.a.test", "owner": "u@a.test" }));
+    let wildcard = json!({ "changes": { "archive.legal_hold": ["*"] } });
+    let headers = vec![("authorization", api.token.clone())];
+    assert_eq!(api.send(&headers, &format!("PATCH /settings {wildcard}")).0, 400);
     let expired = api.folder.path().join("files/1");
     for hold in [json!(["U@a.test", "r@conference.a.test"]), json!([])] {
         let is_held = hold != json!([]);

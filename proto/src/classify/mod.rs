@@ -206,7 +206,7 @@ impl Class<'_> {
             Content::Subject => "subject",
             Content::Invitation => "invitation",
             Content::Call | Content::CallUpdate => "call",
-            Content::Receipt => "receipt",
+            Content::Receipt if !self.stanza.facts.contains(Facts::OTHER) => "receipt",
             _ => "other",
         }
     }

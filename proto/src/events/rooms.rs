@@ -1,6 +1,6 @@
 //! The events of rooms.
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use serde_json::{Value, json};
 
 use super::{EventKind, Receiver, message, occupancy, write};
@@ -39,6 +39,16 @@ pub(crate) fn on_message(
         details
     };
     emit(room, kind, |it| it.takes(said), details, step);
+}
+
+/// Writes the event of an invitation, or of its refusal, that the room sends for this user.
+pub(crate) fn on_invitation(room: &mut Room, sent: &Stanza, sender: &Jid, step: &mut Step<'_, Room>) {
+    let details = |_: &Room| {
+        let mut details = message(sent, None);
+        details["sender"] = sender.as_bare_str().into();
+        details
+    };
+    emit(room, EventKind::RoomPrivateMessage, |_| true, details, step);
 }
 
 /// The events of a change that is not applied yet.

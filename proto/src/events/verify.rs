@@ -46,8 +46,8 @@ pub struct Report {
     pub records: usize,
     /// The number of chains.
     pub chains: usize,
-    /// The number of records that follow the last head of their chain. No head proves that the server has written them.
-    pub uncovered: usize,
+    /// One sentence for each chain with records after its last head. No head proves that the server has written those.
+    pub uncovered: Vec<String>,
     /// One sentence for each missing range and each changed record.
     pub problems: Vec<String>,
 }
@@ -67,7 +67,8 @@ impl Verifier {
         };
         let (mut record, Link { address, chain, number, previous, hash: own }) = (members(record), link);
         record.remove("hash");
-        let (is_changed, hashes) = (hash(&record) != own, (previous, own));
+        // A chain begins with the number 1.
+        let (is_changed, hashes) = (number == 0 || hash(&record) != own, (previous, own));
         let differs =
             *self.chain(&address, chain).records.entry(number).or_insert_with(|| hashes.clone()) != hashes;
         if is_changed {
@@ -96,7 +97,10 @@ impl Verifier {
         for ((address, _), chain) in self.chains {
             let end = chain.heads.iter().map(|head| head.number).fold(chain.start.number, u64::max);
             report.records += chain.records.len();
-            report.uncovered += chain.records.keys().filter(|number| **number > end).count();
+            let last = chain.records.keys().next_back().filter(|last| **last > end);
+            report.uncovered.extend(
+                last.map(|last| format!("{address}: no head covers the records {} to {last}", end + 1)),
+            );
             report.problems.extend(chain.problems(end).iter().map(|problem| format!("{address}: {problem}")));
         }
         report

@@ -16,7 +16,7 @@ use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Step};
 use crate::stanza::{Condition, MessageType, Stanza, StanzaError};
 use crate::xml::{Build, el};
-use crate::{author, ns};
+use crate::{author, events, ns};
 
 /// The maximum number of invitations in one message.
 const INVITES_MAX: usize = 20;
@@ -183,6 +183,7 @@ impl Room {
             false => author::add_once(&mut message, from, &to, step.options),
         }
         self.note_private(&to.to_bare(), &message, step);
+        events::rooms::on_invitation(self, &message, from, step);
         step.route(message);
     }
 
@@ -216,6 +217,7 @@ impl Room {
         message.id = stanza.id.clone();
         stanza.from.iter().for_each(|from| author::add(&mut message, from));
         self.note_private(&inviter, &message, step);
+        events::rooms::on_invitation(self, &message, &invitee, step);
         step.route(message);
         self.close_invitation(Invitation { invitee, inviter }, step);
     }

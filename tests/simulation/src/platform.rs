@@ -174,7 +174,7 @@ fn check_chains(records: Vec<Value>, stores: &[Store], oracle: &Oracle) {
         });
     }
     let report = verifier.finish();
-    if !report.problems.is_empty() || report.uncovered > 0 || report.chains != addresses {
+    if !report.problems.is_empty() || !report.uncovered.is_empty() || report.chains != addresses {
         oracle.fault(
             Invariant::InJournal,
             &format!("the chains of {addresses} addresses are broken: {report:?}"),

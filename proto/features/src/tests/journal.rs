@@ -41,7 +41,7 @@ fn problems(world: &World, address: &str, records: Vec<Value>) -> String {
     verifier.expect(address, &world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap());
     records.into_iter().for_each(|record| verifier.add(record));
     let report = verifier.finish();
-    assert_eq!((report.chains, report.uncovered), (1, 0));
+    assert_eq!((report.chains, report.uncovered.len()), (1, 0));
     report.problems.join("; ").replace(&format!("{address}: "), "")
 }
 
@@ -93,13 +93,14 @@ fn a_receiver_gets_the_chosen_events_for_every_payload() {
         "<composing xmlns='http://jabber.org/protocol/chatstates'/>",
         "<received xmlns='urn:xmpp:receipts' id='m'/>",
         "<order xmlns='urn:shop'/>",
+        "<order xmlns='urn:shop'/><received xmlns='urn:xmpp:receipts' id='m'/>",
         &retraction("m"),
     ] {
         say(&mut world, romeo, JULIET, children);
         say(&mut world, juliet, HALL, children);
     }
     for address in [JULIET, HALL] {
-        assert_eq!(column(&world, address, "content"), "text correction reaction other retraction");
+        assert_eq!(column(&world, address, "content"), "text correction reaction other other retraction");
     }
     say(&mut world, juliet, "paris@example.org", "<body>c</body>");
     let sent = queued(&world, JULIET).pop().unwrap();
@@ -163,6 +164,22 @@ fn a_room_records_its_occupants_and_its_chain_outlives_it() {
     assert_eq!(column(&world, HALL, "event"), [round; 3].join(" "));
     assert_eq!(problems(&world, HALL, queued(&world, HALL)), "");
     assert_eq!(queued(&world, ROMEO).len(), 3, "an occupant has only the private messages");
+}
+
+#[test]
+fn a_room_records_its_invitations() {
+    let (mut world, juliet, _) = stage(Receiver::journal("j", &[HALL]));
+    join(&mut world, juliet, "J");
+    set_persistent(&mut world, juliet, true);
+    let invite =
+        format!("<x xmlns='{}'><invite to='{ROMEO}'><reason>buy</reason></invite></x>", ns::MUC_USER);
+    world.says(juliet, &format!("<message to='{HALL}'>{invite}</message>"));
+    let record = queued(&world, HALL).pop().unwrap();
+    assert_eq!(
+        json!([record["sender"], record["to"], record["content"]]),
+        json!([JULIET, ROMEO, "invitation"])
+    );
+    assert!(record["xml"].as_str().unwrap().contains("buy"));
 }
 
 fn take_over(mut machine: impl Machine, world: &mut World) {
