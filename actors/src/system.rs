@@ -501,7 +501,7 @@ impl System {
         self.context.handovers.clear();
         self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
-        SocketRegistry::of(&self.context).close_up_to(usize::MAX, &why);
+        SocketRegistry::of(&self.context).close_all(&why, usize::MAX);
     }
 
     async fn run_periodic_tasks(self) {

@@ -224,13 +224,11 @@ impl SocketRegistry {
         }
     }
 
-    /// Closes up to this number of connections.
-    pub fn close_up_to(&self, limit: usize, why: &StreamError) {
-        let mut left = limit;
+    /// Closes the connections whose mailboxes have fewer than `waiting_max` messages.
+    pub fn close_all(&self, why: &StreamError, waiting_max: usize) {
         for shard in &self.shards {
-            for mailbox in shard.sockets().values().take(left) {
-                drop(mailbox.send(SocketCall::End(why.clone()), usize::MAX));
-                left -= 1;
+            for mailbox in shard.sockets().values() {
+                drop(mailbox.send(SocketCall::End(why.clone()), waiting_max));
             }
         }
     }

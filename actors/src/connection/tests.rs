@@ -340,7 +340,7 @@ fn no_data_follows_the_end_of_a_stream() {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
         let socket = SocketId { node: 7, number: 1 };
-        SocketRegistry::of(&context).close_up_to(1, &StreamCondition::SystemShutdown.into());
+        SocketRegistry::of(&context).close_all(&StreamCondition::SystemShutdown.into(), usize::MAX);
         for late in [ToSocket::Stanza(Stanza::message(MessageType::Chat)), ToSocket::Ack(1)] {
             context.sockets.send(&context, socket, late);
         }
