@@ -205,9 +205,9 @@ LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES)
 PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
-long-bench-million: $(if $(MUSTER),,build) generator ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
+long-bench-million: $(if $(MUSTER),,build) generator needs-postgres ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
 	MUSTER_LIMITS__IDLE_SECONDS_MAX=3600 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 MUSTER_ARCHIVE__DEFAULT=never \
-	  $(LOAD_RUN) --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),1000)
+	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),1000)
 
 .PHONY: long-bench-phones
 long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added
