@@ -53,9 +53,13 @@ on_every_stage! {
         }
         juliet.hears_it_close();
 
-        stage.scene("Her friend sees her go");
+        stage.scene("Her friend sees her go, and she leaves his roster");
+        let (mut is_gone, mut is_removed) = (false, false);
         muster_tests::setup::listen_for(&romeo, |heard| {
-            heard.name() == "presence" && matches!(heard.attr("type"), Some("unavailable" | "unsubscribed" | "unsubscribe"))
+            let item = heard.get_child("query", "jabber:iq:roster").and_then(|query| query.children().next());
+            is_removed |= item.is_some_and(|item| item.attr("subscription") == Some("remove"));
+            is_gone |= heard.name() == "presence" && matches!(heard.attr("type"), Some("unavailable" | "unsubscribed" | "unsubscribe"));
+            is_gone && is_removed
         });
         assert_eq!(log_in(stage, "juliet", "capulet.lit", PASSWORD), Outcome::Failure("not-authorized".into()));
         romeo.forgets();

@@ -73,14 +73,19 @@ pub(super) fn read<C: NodeContainer>(
 
 /// The items whose publishers no [delivery rule](crate::rules) separates from the reader. They meet at `service`, as in a room.
 fn permitted<'a>(items: &'a [Item], service: &BareJid, reader: &Jid, env: &Env<'_>) -> Cow<'a, [Item]> {
-    let is_hidden = |item: &Item| {
-        let Some(by) = &item.by else { return false };
+    if env.options.rules.is_empty() {
+        return items.into();
+    }
+    let mut hidden: BTreeSet<&BareJid> = items.iter().filter_map(|item| item.by.as_ref()).collect();
+    hidden.retain(|by| {
         let traffic = Traffic { room: Some(service), ..Traffic::new(TrafficKind::Presence, by, reader) };
         traffic.decide(env.options).stops()
-    };
-    match !env.options.rules.is_empty() && items.iter().any(is_hidden) {
-        true => items.iter().filter(|item| !is_hidden(item)).cloned().collect(),
-        false => items.into(),
+    });
+    match hidden.is_empty() {
+        true => items.into(),
+        false => {
+            items.iter().filter(|it| it.by.as_ref().is_none_or(|by| !hidden.contains(by))).cloned().collect()
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applies the operator's [delivery rules](muster_proto::rules) to the stanzas of accounts and rooms.
 
 use muster_proto::hooks::{Cx, Feature, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::rules::{Traffic, of_incoming, of_outgoing, of_room};
+use muster_proto::rules::{Decision, Traffic, of_incoming, of_outgoing, of_room};
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
 use super::sleep;
@@ -25,13 +25,17 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     remove_content_of_error(cx, stanza);
     let mut decision = of_incoming(cx.session, stanza, cx.step);
     // The room of a sleeping device is no stranger, although no client is in it.
-    if decision.stopped_by().is_some_and(|rule| rule.contact == Some(false))
+    if stops_stranger(&decision)
         && let Some(traffic) = Traffic::of(stanza, cx.step.options)
         && sleep::is_of_room(cx.session, traffic.from)
     {
         decision = traffic.decide(cx.step.options);
     }
     decision.enforce(stanza, cx.step)
+}
+
+fn stops_stranger(decision: &Decision) -> bool {
+    decision.stopped_by().is_some_and(|rule| rule.contact == Some(false))
 }
 
 /// An error can answer the user's own message, so it passes the rules against strangers. Its other children do not.
@@ -41,8 +45,8 @@ fn remove_content_of_error(cx: &Cx<'_, '_>, stanza: &mut Stanza) {
     }
     let mut message = stanza.clone();
     message.kind = Kind::Message(MessageType::Chat);
-    let decision = Traffic::of(&message, cx.step.options).map(|it| cx.session.decide(it, cx.step));
-    if decision.is_some_and(|it| it.stopped_by().is_some_and(|rule| rule.contact == Some(false))) {
+    let traffic = Traffic::of(&message, cx.step.options).filter(|it| !sleep::is_of_room(cx.session, it.from));
+    if traffic.is_some_and(|it| stops_stranger(&cx.session.decide(it, cx.step))) {
         stanza.remove(Facts::BODY | Facts::SUBJECT | Facts::OTHER, |child| child.name() != "error");
     }
 }
