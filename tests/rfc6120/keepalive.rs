@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use muster::Command;
 use muster_tests::Stage;
 use muster_tests::stage::{Nodes, PASSWORD};
 
@@ -33,7 +34,10 @@ fn who_waits_for_a_server_that_is_behind_is_not_given_up() {
     stage.account("romeo@montague.lit");
 
     stage.scene("Most of the cluster is gone, so that nothing is handled, and then nothing read");
-    [1, 2].into_iter().for_each(|number| nodes.take(number).kill());
+    // If one ended after the other, the first could be removed, and this node would keep its majority.
+    let others = [1, 2].map(|number| nodes.take(number));
+    others.iter().for_each(|node| node.send(Command::Kill));
+    drop(others);
     for number in 0..WORDS {
         let me = juliet.account();
         juliet

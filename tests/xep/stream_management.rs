@@ -29,6 +29,12 @@ fn resume(player: &Player, id: &str, h: u32, answer: &str) {
     player.asks(&format!("<resume xmlns='urn:xmpp:sm:3' previd='{id}' h='{h}'/>"), answer);
 }
 
+/// Hears that `h` stanzas are acknowledged. While the store is slow, the server first acknowledges fewer.
+fn hears_ack(player: &Player, h: u32) {
+    let next = || player.hears("<a xmlns='urn:xmpp:sm:3' h='{any}'/>").attr("h")?.parse::<u32>().ok();
+    assert_eq!(std::iter::from_fn(next).find(|heard| *heard >= h), Some(h));
+}
+
 fn resumed(id: &str, h: u32) -> String {
     format!("<resumed xmlns='urn:xmpp:sm:3' previd='{id}' h='{h}'/>")
 }
@@ -42,7 +48,7 @@ on_every_stage! {
 
         stage.scene("Both speak; she hears one more than she acknowledges");
         juliet.says("<message to='{romeo}' type='chat'><body>Ay me!</body></message><r xmlns='urn:xmpp:sm:3'/>");
-        juliet.hears("<a xmlns='urn:xmpp:sm:3' h='1'/>");
+        hears_ack(&juliet, 1);
         romeo.hears("<message from='{juliet}' type='chat'><body>Ay me!</body></message>");
         for number in 1..=2 {
             romeo.says(&format!("<message to='{address}' type='chat'><body>{number}</body></message>"));
@@ -69,7 +75,7 @@ on_every_stage! {
         romeo.says(&format!("<message to='{address}' type='chat'><body>6</body></message>"));
         again.hears(&format!("<message from='{{romeo}}' to='{address}' type='chat'><body>6</body></message>"));
         again.says("<message to='{romeo}' type='chat'><body>I hear thee</body></message><r xmlns='urn:xmpp:sm:3'/>");
-        again.hears("<a xmlns='urn:xmpp:sm:3' h='2'/>");
+        hears_ack(&again, 2);
         romeo.hears(&format!("<message from='{address}' type='chat'><body>I hear thee</body></message>"));
     }
 
@@ -78,11 +84,10 @@ on_every_stage! {
         let id = enable(&juliet);
         let address = juliet.jid().expect("she is bound").to_string();
         let body = "a".repeat(300 << 10);
-        juliet.says(&format!("<message to='romeo@montague.lit' type='chat' id='m1'><body>{body}</body></message><r xmlns='urn:xmpp:sm:3'/>"));
-        juliet.hears_all(&[
-            "<message from='romeo@montague.lit' type='error' id='m1'>{error modify policy-violation}</message>",
-            "<a xmlns='urn:xmpp:sm:3' h='1'/>",
-        ]);
+        juliet.says(&format!("<message to='romeo@montague.lit' type='chat' id='m1'><body>{body}</body></message>"));
+        juliet.hears("<message from='romeo@montague.lit' type='error' id='m1'>{error modify policy-violation}</message>");
+        juliet.says("<r xmlns='urn:xmpp:sm:3'/>");
+        hears_ack(&juliet, 1);
         juliet.vanishes();
         let again = come_back(stage, "juliet", "capulet.lit");
         resume(&again, &id, 1, &resumed(&id, 1));
@@ -159,7 +164,7 @@ on_every_stage! {
             ));
         }
         for number in 1..=40 {
-            juliet.hears(&format!("<a xmlns='urn:xmpp:sm:3' h='{number}'/>"));
+            hears_ack(&juliet, number);
         }
         juliet.says("<a xmlns='urn:xmpp:sm:3' h='0'/>");
         juliet.leaves();
