@@ -274,14 +274,16 @@ pub(crate) fn slot_of(address: &BareJid) -> u16 {
 /// Snapshots that are sent at once.
 pub(crate) const IN_FLIGHT_MAX: usize = 64;
 
+type EntityName = (KindId, BareJid);
+
 /// The entities of this node that have no replica.
 pub struct ReplicaRepair {
     /// The number of copies that a committed change needs, including the owner's: one or two.
     pub copies_min: u8,
-    /// The number of entities without a replica, by slot.
-    pub(crate) missing: Mutex<HashMap<(Role, u16), usize>>,
+    /// The entities without a replica, by slot.
+    pub(crate) missing: Mutex<HashMap<(Role, u16), Vec<EntityName>>>,
     pub(crate) in_flight: AtomicUsize,
-    pub(crate) waiting: Mutex<VecDeque<(KindId, BareJid)>>,
+    pub(crate) waiting: Mutex<VecDeque<EntityName>>,
 }
 
 impl ReplicaRepair {

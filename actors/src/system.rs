@@ -548,6 +548,7 @@ impl System {
         };
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
+            waiting_logins: number(self.context.overload.login_admission.waiting()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),

@@ -12,6 +12,9 @@ use crate::{Fitness, Incarnation, Member, NodeId};
 pub struct Load {
     /// Client connections.
     pub connections: u64,
+    /// The connections among them that wait for their turn to log in.
+    #[serde(default)]
+    pub waiting_logins: u64,
     /// Client sessions of the accounts that it owns.
     pub sessions: u64,
     /// Rooms it owns.

@@ -125,7 +125,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let may_wait = nobody_waits && self.replica.is_behind(&self.context, M::ROLE, self.slot);
         if may_wait && !self.context.repair.has_room() {
-            self.replica.mark_missing(&self.context, M::ROLE, self.slot);
+            self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);
             return self.context.queue_snapshot(M::ID, self.address.clone());
         }
         self.replica.refresh(&self.context, self.slot, state);

@@ -167,7 +167,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Requests the missing copies. Returns whether the links have taken all requests.
     pub(super) fn request_copies(&mut self) -> bool {
         let Some(dead_owner) = self.journal.copies.as_ref().map(|it| it.owner) else { return false };
-        self.replica.mark_missing(&self.context, M::ROLE, self.slot);
+        self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);
         self.missing_copies().all(|socket| {
             let request =
                 NodeMessage::RequestCopy { kind: M::ID, address: self.address.clone(), socket, dead_owner };

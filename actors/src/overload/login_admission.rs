@@ -2,6 +2,9 @@
 //! logins of clients that have not authenticated yet; each group in the order of arrival. So a large number of logins
 //! proceeds at the speed of the store and the owners, and does not delay clients that are logged in.
 //!
+//! When authentications have waited long, the newest goes first (adaptive LIFO). In the order of arrival, the node would work
+//! only for clients that are about to give up, and no login would complete.
+//!
 //! Domains take turns, and that order applies within each domain.
 //! A login holds a permit only while the server works on it, not while it waits for the client.
 
@@ -20,7 +23,9 @@ use crate::overload::fair_queue::FairQueue;
 
 /// The maximum time for which a login holds a permit, because a dead owner does not answer.
 const HOLD_MAX: Duration = Duration::from_secs(2);
-/// The maximum number of waiting logins of one domain, and half of that for all domains. Further clients are told to try again later.
+/// When the oldest authentication of a domain has waited for this time, the newest goes first.
+const ORDERED_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The maximum number of waiting authentications of one domain, and half of all places. Further clients are told to try again later.
 pub const WAITING_MAX: usize = 10_000;
 
 /// The kind of a client's request, the most urgent first.
@@ -37,8 +42,8 @@ pub enum LoginPriority {
 /// The permits for logins, and the queue of waiting clients.
 pub struct LoginAdmission {
     at_once_max: usize,
-    /// The places in the queue, by the hash of the domain.
-    places: KeyedSemaphore<u64>,
+    /// The places in the queue, by the hash of the domain and by whether the client has authenticated.
+    places: KeyedSemaphore<(u64, bool)>,
     state: Mutex<State>,
     waiting: AtomicUsize,
 }
@@ -53,8 +58,11 @@ struct State {
     turns: FairQueue<u64>,
 }
 
-/// The channel for the permit of a login, and its place in the queue.
-type WaitingLogin = (oneshot::Sender<LoginPermit>, Permit<u64>);
+struct WaitingLogin {
+    sender: oneshot::Sender<LoginPermit>,
+    since: Instant,
+    _place: Permit<(u64, bool)>,
+}
 
 /// The permit for one login. Dropping it releases it.
 pub struct LoginPermit(Arc<LoginAdmission>, u64);
@@ -84,11 +92,13 @@ impl LoginAdmission {
             return AdmissionResult::Now(LoginPermit(self.clone(), state.grant()));
         }
         let domain = hash64(domain.as_bytes());
-        let Some(place) = self.places.try_acquire(domain) else { return AdmissionResult::Full };
+        let Some(_place) = self.places.try_acquire((domain, want != LoginPriority::Authenticate)) else {
+            return AdmissionResult::Full;
+        };
         let (sender, receiver) = oneshot::channel();
         state.last += 1;
         let position = (domain, want as u8, state.last);
-        state.waiting.insert(position, (sender, place));
+        state.waiting.insert(position, WaitingLogin { sender, since: Instant::now(), _place });
         state.turns.push(Some(domain), domain);
         self.count(&state);
         AdmissionResult::Later(receiver)
@@ -132,8 +142,14 @@ impl LoginAdmission {
 impl State {
     /// Removes the most urgent login of the domain that has its turn.
     fn pop(&mut self) -> Option<oneshot::Sender<LoginPermit>> {
-        let position = *self.waiting.range((self.turns.pop()?, 0, 0)..).next()?.0;
-        self.waiting.remove(&position).map(|(sender, _)| sender)
+        let domain = self.turns.pop()?;
+        let mut queue = self.waiting.range((domain, 0, 0)..=(domain, u8::MAX, u64::MAX));
+        let (first, oldest) = queue.next()?;
+        let is_late = first.1 == LoginPriority::Authenticate as u8
+            && oldest.since.elapsed() >= ORDERED_WAIT_MAX
+            && !oldest.sender.is_closed();
+        let position = *queue.next_back().filter(|_| is_late).map_or(first, |(newest, _)| newest);
+        self.waiting.remove(&position).map(|login| login.sender)
     }
 
     fn grant(&mut self) -> u64 {
@@ -237,10 +253,26 @@ mod tests {
             wait(&login_admission, LoginPriority::Authenticate),
             wait(&login_admission, LoginPriority::Authenticate),
         ];
+        assert!(matches!(login_admission.acquire("a", LoginPriority::Authenticate), AdmissionResult::Full));
+        let resumption = wait(&login_admission, LoginPriority::Resume);
         assert!(matches!(login_admission.acquire("a", LoginPriority::Resume), AdmissionResult::Full));
-        drop(waiting);
+        drop((waiting, resumption));
         drop(inside);
         drop(now(&login_admission, LoginPriority::Resume));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_long_wait_the_newest_authentication_goes_first() {
+        use LoginPriority::{Authenticate, Resume};
+        let login_admission = LoginAdmission::new(1, 10);
+        let inside = now(&login_admission, Authenticate);
+        let mut waiting = Vec::from([Authenticate, Resume, Resume].map(|want| wait(&login_admission, want)));
+        tokio::time::advance(ORDERED_WAIT_MAX).await;
+        waiting.extend([Authenticate; 2].map(|want| wait(&login_admission, want)));
+        drop(inside);
+        for next in [1, 2, 4, 3, 0] {
+            drop(waiting[next].try_recv().expect("it is its turn"));
+        }
     }
 
     #[test]

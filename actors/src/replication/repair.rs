@@ -6,25 +6,26 @@ use std::sync::atomic::Ordering;
 
 use jid::BareJid;
 use muster_cluster::Role;
-use muster_cluster::map::HashSet;
 
 use crate::call::Call;
 use crate::context::NodeContext;
-use crate::kinds::KindId;
+use crate::kinds::{EntityKind, KindId};
 use crate::replicas::IN_FLIGHT_MAX;
 
-/// Counts an entity without a replica until it is dropped.
+/// Lists an entity without a replica until it is dropped.
 pub struct MissingReplica {
     context: Arc<NodeContext>,
     slot: (Role, u16),
+    entity: (KindId, BareJid),
     in_flight: bool,
 }
 
 impl MissingReplica {
     /// An entity of this slot has no replica.
-    pub fn new(context: &Arc<NodeContext>, role: Role, slot: u16) -> Self {
-        *context.repair.missing.lock().entry((role, slot)).or_default() += 1;
-        Self { context: context.clone(), slot: (role, slot), in_flight: false }
+    pub fn new<M: EntityKind>(context: &Arc<NodeContext>, slot: u16, address: &BareJid) -> Self {
+        let (slot, entity) = ((M::ROLE, slot), (M::ID, address.clone()));
+        context.repair.missing.lock().entry(slot).or_default().push(entity.clone());
+        Self { context: context.clone(), slot, entity, in_flight: false }
     }
 
     /// Sets whether the snapshot was sent.
@@ -43,9 +44,11 @@ impl Drop for MissingReplica {
     fn drop(&mut self) {
         {
             let mut lacking = self.context.repair.missing.lock();
-            if let Some(count) = lacking.get_mut(&self.slot) {
-                *count -= 1;
-                if *count == 0 {
+            if let Some(entities) = lacking.get_mut(&self.slot)
+                && let Some(index) = entities.iter().position(|entity| *entity == self.entity)
+            {
+                entities.swap_remove(index);
+                if entities.is_empty() {
                     lacking.remove(&self.slot);
                 }
             }
@@ -72,10 +75,8 @@ impl NodeContext {
         if !stuck || !self.repair.waiting.lock().is_empty() {
             return;
         }
-        let slots: HashSet<(Role, u16)> = self.repair.missing.lock().keys().copied().collect();
-        if !slots.is_empty() {
-            self.replicate_to_new_backups(|role, slot| slots.contains(&(role, slot)));
-        }
+        let missing: Vec<_> = self.repair.missing.lock().values().flatten().cloned().collect();
+        missing.into_iter().for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
     }
 
     /// Lets waiting entities send their snapshots, up to the limit.

@@ -46,7 +46,7 @@ pub struct ReplicaSender<C> {
     /// The number of the last change in the last snapshot.
     snapshot_lsn: Lsn,
     /// The replica was lost and not replaced yet.
-    missing: Option<MissingReplica>,
+    missing: Option<Box<MissingReplica>>,
     /// The snapshot for the backup is being encoded.
     encoding: Option<Box<Encoding>>,
     failure: Option<Box<ReplicaFailure>>,
@@ -177,7 +177,7 @@ impl<C: Serialize> ReplicaSender<C> {
             }
             (Some(backup), at) => {
                 if at.is_some() {
-                    self.mark_missing(context, M::ROLE, slot);
+                    self.mark_missing::<M>(context, slot, state.0);
                 }
                 self.send_snapshot(context, slot, backup, state, committed);
             }
@@ -260,14 +260,14 @@ impl<C: Serialize> ReplicaSender<C> {
         let body = (state.0, changes, delta);
         if let Some(encoding) = &mut self.encoding {
             if !encoding.hold(context.encode(at, message, &body)) {
-                self.fail(context, M::ROLE, slot, committed);
+                self.fail::<M>(context, slot, state.0, committed);
             }
             return;
         }
         match context.send_with(at, message, &body) {
             Ok(()) => {}
             Err(Condition::FeatureNotImplemented) => self.send_snapshot(context, slot, at, state, committed),
-            Err(_) => self.fail(context, M::ROLE, slot, committed),
+            Err(_) => self.fail::<M>(context, slot, state.0, committed),
         }
     }
 
@@ -281,7 +281,7 @@ impl<C: Serialize> ReplicaSender<C> {
         match self.replica_holder(context, M::ROLE, slot) {
             Some(backup) if self.holder == Some(backup) => {}
             Some(backup) => {
-                self.mark_missing(context, M::ROLE, slot);
+                self.mark_missing::<M>(context, slot, state.0);
                 self.send_snapshot(context, slot, backup, state, self.log.committed());
             }
             None => self.drop_backup(context, self.log.committed()),
@@ -295,8 +295,8 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// Marks the entity as lacking a replica, until it has one or needs none.
-    pub fn mark_missing(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16) {
-        self.missing.get_or_insert_with(|| MissingReplica::new(context, role, slot));
+    pub fn mark_missing<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, address: &BareJid) {
+        self.missing.get_or_insert_with(|| Box::new(MissingReplica::new::<M>(context, slot, address)));
     }
 
     fn send_snapshot<M: EntityKind<Change = C>>(
@@ -323,7 +323,7 @@ impl<C: Serialize> ReplicaSender<C> {
         let (lsn, began) = (self.log.appended(), Instant::now());
         let paused_until = self.failure.as_ref().and_then(|failure| failure.paused_until);
         if paused_until.is_some_and(|until| until > began) {
-            return self.fail(context, M::ROLE, slot, committed);
+            return self.fail::<M>(context, slot, state.0, committed);
         }
         let snapshot = NodeMessage::Snapshot {
             epoch: context.membership.epoch(),
@@ -335,7 +335,7 @@ impl<C: Serialize> ReplicaSender<C> {
         if in_background {
             begun = Some(Box::new(Encoding::begin(context, backup, snapshot, state)));
         } else if context.send_with(backup, snapshot, &state).is_err() {
-            return self.pause(context, M::ROLE, slot, began, committed);
+            return self.pause::<M>(context, slot, state.0, began, committed);
         }
         if self.holder.is_none() {
             self.log.add_backup(committed);
@@ -374,22 +374,35 @@ impl<C: Serialize> ReplicaSender<C> {
             Err(Condition::FeatureNotImplemented) => {
                 self.send_snapshot_with(context, slot, at, state, committed, false);
             }
-            Err(_) => self.pause(context, M::ROLE, slot, began, committed),
+            Err(_) => self.pause::<M>(context, slot, state.0, began, committed),
         }
     }
 
     /// A snapshot could not be sent. The next one waits.
-    fn pause(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16, began: Instant, committed: Lsn) {
+    fn pause<M: EntityKind>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: u16,
+        address: &BareJid,
+        began: Instant,
+        committed: Lsn,
+    ) {
         crate::metrics::muster_replicas_failed_total().increment(1);
         self.failure.get_or_insert_default().paused_until =
             Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
-        self.fail(context, role, slot, committed);
+        self.fail::<M>(context, slot, address, committed);
     }
 
     /// The slot's backup cannot be reached.
-    fn fail(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16, committed: Lsn) {
+    fn fail<M: EntityKind>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: u16,
+        address: &BareJid,
+        committed: Lsn,
+    ) {
         self.drop_backup(context, committed);
-        self.mark_missing(context, role, slot);
+        self.mark_missing::<M>(context, slot, address);
     }
 
     /// Only one copy is left. All changes are committed, unless two copies are required.
@@ -451,7 +464,7 @@ impl<C: Serialize> ReplicaSender<C> {
             ReplicaError::Changes if lsn <= self.snapshot_lsn && !self.is_complete => {}
             ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, state),
             // The node could not decode another snapshot either. The repair tries again from time to time.
-            ReplicaError::Unreadable => self.fail(context, M::ROLE, slot, self.log.committed()),
+            ReplicaError::Unreadable => self.fail::<M>(context, slot, state.0, self.log.committed()),
         }
     }
 
@@ -467,7 +480,7 @@ impl<C: Serialize> ReplicaSender<C> {
             .filter(|_| context.membership.owns(M::ROLE, Slot(slot)))
         {
             Some(backup) => {
-                self.mark_missing(context, M::ROLE, slot);
+                self.mark_missing::<M>(context, slot, state.0);
                 self.send_snapshot(context, slot, backup, state, self.log.committed());
             }
             None => self.drop_backup(context, self.log.committed()),

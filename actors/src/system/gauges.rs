@@ -49,6 +49,6 @@ pub(super) fn set(context: &NodeContext, load: Load) {
     muster_under_replicated_slots().set(load.lacking as f64);
     muster_slots_arriving().set(context.handovers.arriving_count() as f64);
     muster_slots_leaving().set(context.handovers.leaving_count() as f64);
-    muster_logins_waiting().set(context.overload.login_admission.waiting() as f64);
+    muster_logins_waiting().set(load.waiting_logins as f64);
     muster_epoch().set(context.membership.epoch() as f64);
 }

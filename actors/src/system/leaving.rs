@@ -110,13 +110,15 @@ impl System {
         Ok(())
     }
 
-    /// The connections of all other nodes, by gossip. Draining nodes count too, so simultaneous drains slow each other down.
+    /// The connections of all other nodes by gossip, without waiting logins. Draining nodes count too, so simultaneous drains slow
+    /// each other down.
     /// `None`: no node could take a client.
     fn connections_of_peers(&self) -> Option<usize> {
         let status = self.cluster.status();
         let peers =
             status.members.iter().filter(|it| it.member.node != status.me && it.member.state != State::Down);
-        let sum: u64 = peers.filter_map(|it| Some(it.gossip.as_ref()?.load.connections)).sum();
+        let loads = peers.filter_map(|it| Some(it.gossip.as_ref()?.load));
+        let sum: u64 = loads.map(|load| load.connections.saturating_sub(load.waiting_logins)).sum();
         usize::try_from(sum).ok().filter(|_| !self.is_last())
     }
 
