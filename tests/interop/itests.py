@@ -12,7 +12,7 @@ from importlib import import_module
 from pathlib import Path
 
 HERE = Path(__file__).parent
-TRIES = 3
+TRIES = 5
 
 
 def listed(file):
