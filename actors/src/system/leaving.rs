@@ -74,7 +74,7 @@ impl System {
             if is_cancelled() {
                 return 0;
             }
-            let batch = queue.next_batch(|| sockets.numbers(), self.connections_of_peers());
+            let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.connections_of_peers());
             batch.into_iter().for_each(|number| sockets.close(number, &why));
             sockets.count()
         };
@@ -184,7 +184,7 @@ impl System {
     }
 }
 
-/// The connections that a drain has still to close. A client that closes slowly delays no other client.
+/// The connections that a drain has still to close.
 #[derive(Default)]
 struct CloseQueue {
     numbers: Vec<u64>,
@@ -194,13 +194,21 @@ struct CloseQueue {
 }
 
 impl CloseQueue {
-    /// The connections to close in this step. `open` lists all connections, and `of_peers` counts those of the other nodes.
-    fn next_batch(&mut self, open: impl FnOnce() -> Vec<u64>, of_peers: Option<usize>) -> Vec<u64> {
+    /// The connections to close in this step. `open` lists all connections, `own` counts them, and `of_peers` counts those of the
+    /// other nodes.
+    fn next_batch(
+        &mut self,
+        open: impl FnOnce() -> Vec<u64>,
+        own: usize,
+        of_peers: Option<usize>,
+    ) -> Vec<u64> {
         if self.numbers.is_empty() {
             self.numbers = open();
             self.per_step = self.numbers.len().div_ceil(CLOSE_STEPS_MAX).max(CLOSED_PER_STEP_MIN);
         }
-        let absent = of_peers.map_or(0, |count| self.absent.update(count)).min(self.closed);
+        // A busy node closes late. Those clients cannot have returned, however long the drain has waited for them.
+        let closing = own.saturating_sub(self.numbers.len());
+        let absent = of_peers.map_or(0, |count| self.absent.update(count).max(closing)).min(self.closed);
         let count =
             ABSENT_MAX.saturating_sub(absent).clamp(SLOWEST_PER_STEP, self.per_step).min(self.numbers.len());
         self.closed += count;
@@ -280,7 +288,8 @@ mod tests {
     #[test]
     fn a_drain_closes_each_of_many_connections_once_although_none_has_ended() {
         let (mut queue, open) = (CloseQueue::default(), || (0..200_000).collect::<Vec<u64>>());
-        let mut closed: Vec<u64> = (0..CLOSE_STEPS_MAX).flat_map(|_| queue.next_batch(open, None)).collect();
+        let mut closed: Vec<u64> =
+            (0..CLOSE_STEPS_MAX).flat_map(|_| queue.next_batch(open, 200_000, None)).collect();
         closed.sort_unstable();
         assert!(closed == open());
     }
@@ -294,7 +303,7 @@ mod tests {
             if steps % 10 == 0 {
                 reported = of_peers;
             }
-            let batch = queue.next_batch(|| (0..connections).collect(), Some(reported));
+            let batch = queue.next_batch(|| (0..connections).collect(), queue.numbers.len(), Some(reported));
             waiting += batch.iter().filter(|number| *number % 100 < percent).count();
             wait_max = wait_max.max(waiting / resumed_per_step);
             let resumed = waiting.min(resumed_per_step);
@@ -310,6 +319,13 @@ mod tests {
             assert!(steps <= 200_000 / 15 && wait_max <= 700, "{percent}: {steps}, {wait_max}");
         }
         assert_eq!(drain(200_000, 100, 1_000).0, CLOSE_STEPS_MAX);
+    }
+
+    #[test]
+    fn a_drain_slows_down_while_its_node_has_not_closed_the_connections() {
+        let (mut queue, steps) = (CloseQueue::default(), 10 * WAIT_STEPS_MAX);
+        let batch = |_| queue.next_batch(|| (0..200_000).collect(), 200_000, Some(0)).len();
+        assert!((0..steps).map(batch).sum::<usize>() <= ABSENT_MAX + steps * SLOWEST_PER_STEP);
     }
 
     #[test]
