@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{Body, BodyError, Role};
+use muster_cluster::{Body, BodyError, Role, hash64};
+use muster_proto::component::Component;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::options::Options;
+use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Session, Unloaded};
 use muster_proto::stanza::Stanza;
@@ -90,15 +92,36 @@ pub struct EntityRegistry {
     is_check_requested: AtomicBool,
 }
 
+/// An entity in memory.
+struct RunningEntity {
+    mailbox: Recipient<Call>,
+    slot: u16,
+    /// A Bloom filter of the nodes on which the entity has or had connections: see [`node_bit`].
+    socket_nodes: u64,
+}
+
+impl RunningEntity {
+    fn send(&mut self, call: Call, bound: usize) -> Result<(), Undelivered> {
+        if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call {
+            self.socket_nodes |= node_bit(socket.node);
+        }
+        self.mailbox.send(call, bound).map_err(Undelivered::Full)
+    }
+}
+
+fn node_bit(node: u64) -> u64 {
+    1 << (hash64(&node.to_le_bytes()) % 64)
+}
+
 struct Shard {
     executor: Executor,
-    actors: Mutex<HashMap<BareJid, Recipient<Call>>>,
+    actors: Mutex<HashMap<BareJid, RunningEntity>>,
     /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is locked after `actors`.
     sleeping: Mutex<BTreeMap<u16, HashMap<BareJid, SleepingAccount>>>,
 }
 
 impl Shard {
-    fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, Recipient<Call>>> {
+    fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, RunningEntity>> {
         self.actors.lock()
     }
 
@@ -165,8 +188,8 @@ impl EntityRegistry {
             (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
-        match actors.get(address) {
-            Some(mailbox) if mailbox.connected() => mailbox.send(call, bound).map_err(Undelivered::Full),
+        match actors.get_mut(address) {
+            Some(entity) if entity.mailbox.connected() => entity.send(call, bound),
             _ => {
                 // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
                 if let Call::Input(Input::Stanza(stanza), _) = &call
@@ -177,14 +200,21 @@ impl EntityRegistry {
                 {
                     return Err(Undelivered::Skipped(answer, delivery));
                 }
-                let mailbox = (self.start)(&shard.executor, address.clone(), slot, None);
-                let sent = mailbox.send(call, bound).map_err(Undelivered::Full);
-                if actors.insert(address.clone(), mailbox).is_none() {
+                let mut entity = self.start(slot, address, None);
+                let sent = entity.send(call, bound);
+                if actors.insert(address.clone(), entity).is_none() {
                     self.count.fetch_add(1, Ordering::Relaxed);
                 }
                 sent
             }
         }
+    }
+
+    fn start(&self, slot: u16, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
+        let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
+        let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
+        let mailbox = (self.start)(&self.shard(slot).executor, address.clone(), slot, snapshot);
+        RunningEntity { mailbox, slot, socket_nodes }
     }
 
     /// Whether the entity at this address is in memory, or is being loaded.
@@ -194,8 +224,8 @@ impl EntityRegistry {
 
     /// Calls the entity at this address if it is running.
     pub fn call_if_running(&self, slot: u16, address: &BareJid, call: Call) {
-        if let Some(mailbox) = self.shard(slot).actors().get(address) {
-            drop(mailbox.send(call, usize::MAX));
+        if let Some(entity) = self.shard(slot).actors().get_mut(address) {
+            drop(entity.send(call, usize::MAX));
         }
     }
 
@@ -204,10 +234,9 @@ impl EntityRegistry {
         snapshot.journal.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        if !actors.get(address).is_some_and(Recipient::connected) {
+        if !actors.get(address).is_some_and(|it| it.mailbox.connected()) {
             self.forget_sleeping(slot, address);
-            let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
-            if actors.insert(address.clone(), mailbox).is_none() {
+            if actors.insert(address.clone(), self.start(slot, address, Some(snapshot))).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -218,10 +247,9 @@ impl EntityRegistry {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         self.forget_sleeping(slot, address);
-        let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
-        match actors.insert(address.clone(), mailbox) {
+        match actors.insert(address.clone(), self.start(slot, address, Some(snapshot))) {
             // The received machine is newer than one that was loaded from the store.
-            Some(old) => drop(old.send(Call::Discard, usize::MAX)),
+            Some(old) => drop(old.mailbox.send(Call::Discard, usize::MAX)),
             None => drop(self.count.fetch_add(1, Ordering::Relaxed)),
         }
     }
@@ -229,7 +257,7 @@ impl EntityRegistry {
     /// Removes an entity, if it is still the one at its address.
     pub fn retire<A: actix::Actor>(&self, slot: u16, address: &BareJid, mailbox: &Mailbox<A>) {
         let mut actors = self.shard(slot).actors();
-        if actors.get(address).is_some_and(|there| there.is(mailbox)) {
+        if actors.get(address).is_some_and(|there| there.mailbox.is(mailbox)) {
             actors.remove(address);
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
@@ -243,7 +271,7 @@ impl EntityRegistry {
         account: impl FnOnce() -> Option<SleepingAccount>,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
-        if !actors.get(address).is_none_or(Recipient::is_empty) {
+        if !actors.get(address).is_none_or(|it| it.mailbox.is_empty()) {
             return false;
         }
         if actors.remove(address).is_some() {
@@ -314,10 +342,41 @@ impl EntityRegistry {
     /// Calls every entity for which the function returns a call.
     pub fn call_each(&self, mut call: impl FnMut(&BareJid) -> Option<Call>) {
         for shard in &self.shards {
-            for (address, mailbox) in shard.actors().iter() {
+            for (address, entity) in shard.actors().iter_mut() {
                 if let Some(call) = call(address) {
-                    drop(mailbox.send(call, usize::MAX));
+                    drop(entity.send(call, usize::MAX));
                 }
+            }
+        }
+    }
+
+    /// As [`Self::call_each`] for some slots, one after the other. So the first slot of a handover does not wait for the last.
+    pub(crate) fn call_in_slots(
+        &self,
+        is_selected: impl Fn((Role, u16)) -> bool,
+        mut call: impl FnMut((Role, u16), &BareJid) -> Option<Call>,
+    ) {
+        for shard in &self.shards {
+            let mut actors = shard.actors();
+            let mut selected: Vec<_> =
+                actors.iter_mut().filter(|(_, it)| is_selected((self.kind.role, it.slot))).collect();
+            selected.sort_unstable_by_key(|(_, entity)| entity.slot);
+            for (address, entity) in selected {
+                if let Some(call) = call((self.kind.role, entity.slot), address) {
+                    drop(entity.send(call, usize::MAX));
+                }
+            }
+        }
+    }
+
+    /// Tells the entities that can have connections on a dead node. So a death costs the other users nothing.
+    pub(crate) fn report_death(&self, node: u64) {
+        // The partitions of an external domain share their connections without a login.
+        let tells_all = [RemoteDomain::ID, Component::ID].contains(&self.kind.id);
+        let bit = node_bit(node);
+        for shard in &self.shards {
+            for entity in shard.actors().values_mut().filter(|it| tells_all || it.socket_nodes & bit != 0) {
+                drop(entity.send(Call::Input(Input::NodeLost(node), DeliveryContext::default()), usize::MAX));
             }
         }
     }
@@ -325,7 +384,7 @@ impl EntityRegistry {
     /// Ends all entities, after the node was removed from the cluster.
     pub fn discard_all(&self) {
         for shard in &self.shards {
-            for (_, mailbox) in shard.actors().drain() {
+            for (_, RunningEntity { mailbox, .. }) in shard.actors().drain() {
                 self.count.fetch_sub(1, Ordering::Relaxed);
                 drop(mailbox.send(Call::Discard, usize::MAX));
             }

@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -36,8 +36,8 @@ struct Shard {
     queued: Mutex<Vec<QueuedChanges>>,
     /// Locked while queued changes are applied, which keeps their order.
     applying: Mutex<()>,
-    /// Whether some replicas may be stale. If not, no search is needed.
-    some_stale: AtomicBool,
+    /// No replica has been stale for longer. So no search is needed until this one expires. It is locked after `machines`.
+    stale_since: Mutex<Option<Instant>>,
     /// The time of the last change of each replica that will be compressed, or the time at which its journal can shrink.
     to_compress: Mutex<HashMap<BareJid, Instant>>,
 }
@@ -45,6 +45,7 @@ struct Shard {
 pub(crate) struct Replica {
     /// The incarnation of the owner.
     pub(crate) owner: u64,
+    pub(crate) slot: u16,
     /// The epoch of the view in which the snapshot was made.
     epoch: u64,
     /// The number of the last applied change.
@@ -127,10 +128,13 @@ impl Replicas {
         if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
             return None;
         }
+        let slot = slot_of(&address);
         if snapshot.machine.is_candidate() {
-            self.shard(slot_of(&address)).compress_later(&address);
+            self.shard(slot).compress_later(&address);
         }
-        Some(old_holders(machines.insert(address, Replica { owner, epoch, lsn, snapshot, stale: None })))
+        Some(old_holders(
+            machines.insert(address, Replica { owner, slot, epoch, lsn, snapshot, stale: None }),
+        ))
     }
 
     /// The entity itself is on this node now. Returns the nodes that keep older replicas.
@@ -204,40 +208,30 @@ impl Replicas {
     pub(crate) fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
         let mut taken = Vec::new();
         for shard in &self.shards {
-            taken.extend(
-                shard.machines().extract_if(|address, replica| wanted(replica.owner, slot_of(address))),
-            );
+            taken.extend(shard.machines().extract_if(|_, replica| wanted(replica.owner, replica.slot)));
         }
         taken
     }
 
     /// Marks replicas as stale, selected by owner and slot.
     pub fn mark_stale(&self, is_stale: impl Fn(u64, u16) -> bool) {
+        let now = Instant::now();
         for shard in &self.shards {
-            let mut some = false;
             let mut machines = shard.machines();
-            for (address, replica) in machines.iter_mut() {
-                match is_stale(replica.owner, slot_of(address)) {
-                    true => drop(replica.stale.get_or_insert_with(Instant::now)),
-                    false => replica.stale = None,
-                }
-                some |= replica.stale.is_some();
+            for replica in machines.values_mut() {
+                replica.stale = is_stale(replica.owner, replica.slot).then(|| replica.stale.unwrap_or(now));
             }
-            shard.some_stale.store(some, Ordering::Relaxed);
+            *shard.stale_since.lock() = machines.values().filter_map(|it| it.stale).min();
         }
     }
 
     /// Drops replicas that have been stale for that time.
     pub fn drop_stale(&self, after: Duration) {
-        for shard in self.shards.iter().filter(|shard| shard.some_stale.load(Ordering::Relaxed)) {
-            let mut some = false;
+        let is_expired = |stale: Option<Instant>| stale.is_some_and(|since| since.elapsed() > after);
+        for shard in self.shards.iter().filter(|shard| is_expired(*shard.stale_since.lock())) {
             let mut machines = shard.machines();
-            machines.retain(|_, replica| {
-                let stays = replica.stale.is_none_or(|since| since.elapsed() <= after);
-                some |= stays && replica.stale.is_some();
-                stays
-            });
-            shard.some_stale.store(some, Ordering::Relaxed);
+            machines.retain(|_, replica| !is_expired(replica.stale));
+            *shard.stale_since.lock() = machines.values().filter_map(|it| it.stale).min();
         }
     }
 
@@ -274,7 +268,7 @@ pub(crate) fn slot_of(address: &BareJid) -> u16 {
 /// Snapshots that are sent at once.
 pub(crate) const IN_FLIGHT_MAX: usize = 64;
 
-type EntityName = (KindId, BareJid);
+pub(crate) type EntityName = (KindId, BareJid);
 
 /// The entities of this node that have no replica.
 pub struct ReplicaRepair {

@@ -26,6 +26,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
+use actix_rt::task::JoinHandle;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
     Cluster, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
@@ -506,13 +507,16 @@ impl System {
 
     async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
-        let mut before = 0;
+        let (mut before, mut announcing) = (0, None);
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
             self.stop_outdated_site();
             self.context.check_slot_timeouts();
-            if let Some(announcement) = self.context.announce_handover_end() {
-                actix_rt::spawn(muster_cluster::critical::task("handover-end", announcement));
+            // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
+            if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
+                let announcement = self.context.announce_handover_end();
+                announcing = announcement
+                    .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }
             self.context.drop_unclaimed_replicas();
             let time = self.context.store_outage.journal_time(self.context.now());

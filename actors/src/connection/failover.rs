@@ -14,7 +14,7 @@ use super::registry::SocketRegistry;
 /// The death of the owner of some slots. Both lists have an entry for each slot, or none before the first failover.
 #[derive(Default)]
 pub struct Failover {
-    lost: Vec<bool>,
+    pub(super) lost: Vec<bool>,
     /// The number of failovers of the slot up to this one, modulo 256.
     counts: Vec<u8>,
     /// The routing table has the new owners.
@@ -24,25 +24,27 @@ pub struct Failover {
 impl Failover {
     /// The following failover.
     pub(super) fn next(&self, lost: Vec<bool>) -> Self {
-        let count = |(slot, is_lost): (usize, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
-        Self { counts: lost.iter().enumerate().map(count).collect(), lost, is_finished: false.into() }
+        let count = |(slot, is_lost): (u16, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
+        Self { counts: (0..).zip(&lost).map(count).collect(), lost, is_finished: false.into() }
     }
 
-    fn count(&self, slot: usize) -> u8 {
-        self.counts.get(slot).copied().unwrap_or_default()
+    fn count(&self, slot: u16) -> u8 {
+        self.counts.get(usize::from(slot)).copied().unwrap_or_default()
     }
 }
 
 impl Socket {
-    fn slot(&self) -> Option<usize> {
-        Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()).0.into())
+    fn slot(&self) -> Option<u16> {
+        Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()).0)
     }
 
-    /// Ignores the failovers that have finished before the request for a session.
-    pub(super) fn skip_failovers(&mut self) {
-        let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
-        let Some(slot) = self.slot().filter(|_| !last.lost.is_empty()) else { return };
-        let is_running = last.lost[slot] && !last.is_finished.load(Ordering::Acquire);
+    /// Registers for the failovers of the session's slot. Ignores those that have finished before the request for the session.
+    pub(super) fn follow_failovers(&mut self) {
+        let (registry, Some(slot)) = (SocketRegistry::of(&self.context), self.slot()) else { return };
+        registry.set_slot(self.id.number, slot);
+        let last = registry.last_failover(self.id.number);
+        let is_running =
+            last.lost.get(usize::from(slot)) == Some(&true) && !last.is_finished.load(Ordering::Acquire);
         self.failovers = last.count(slot).wrapping_sub(is_running.into());
     }
 

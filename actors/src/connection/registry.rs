@@ -70,10 +70,17 @@ fn check_interval(limits: &Limits) -> Duration {
     (idle_time_max / u32::try_from(BUCKETS).unwrap_or(u32::MAX)).max(Duration::from_millis(1))
 }
 
+/// The actor of a connection.
+struct OpenSocket {
+    mailbox: Mailbox<Socket>,
+    /// The slot of the entity that the connection has asked for a session.
+    slot: Option<u16>,
+}
+
 /// The connections of one actor thread.
 struct SocketShard {
     executor: Executor,
-    sockets: Mutex<HashMap<u64, Mailbox<Socket>>>,
+    sockets: Mutex<HashMap<u64, OpenSocket>>,
     /// It is locked before `sockets`.
     copies: Mutex<HashMap<u64, Box<KeptCopy>>>,
     /// It is locked before all others.
@@ -93,7 +100,7 @@ impl Drop for CopyGuard {
 }
 
 impl SocketShard {
-    fn sockets(&self) -> MutexGuard<'_, HashMap<u64, Mailbox<Socket>>> {
+    fn sockets(&self) -> MutexGuard<'_, HashMap<u64, OpenSocket>> {
         self.sockets.lock()
     }
 }
@@ -145,7 +152,7 @@ impl SocketRegistry {
             schedule.next += every;
             schedule.bucket = (schedule.bucket + 1) % BUCKETS;
             for shard in &self.shards {
-                for (_, mailbox) in
+                for (_, OpenSocket { mailbox, .. }) in
                     shard.sockets().iter().filter(|(number, _)| *number % BUCKETS == schedule.bucket)
                 {
                     drop(mailbox.send(SocketCall::CheckIdle, usize::MAX));
@@ -163,7 +170,7 @@ impl SocketRegistry {
         let id = SocketId { node: context.membership.me(), number };
         let context = context.clone();
         let mailbox = Mailbox::start(&shard.executor, move |_| Socket::new(context, id, connection));
-        sockets.insert(number, mailbox);
+        sockets.insert(number, OpenSocket { mailbox, slot: None });
         registry.count.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -198,11 +205,18 @@ impl SocketRegistry {
         self.shard(number).last_failover.lock()
     }
 
-    /// Sends a message to all connections.
-    pub fn broadcast(&self, mut call: impl FnMut() -> SocketCall) {
+    /// From now on, the connection with this number is told of the failovers of that slot.
+    pub(super) fn set_slot(&self, number: u64, slot: u16) {
+        self.shard(number).sockets().entry(number).and_modify(|socket| socket.slot = Some(slot));
+    }
+
+    /// Sends a message to the connections for whose slot the function returns one, unless `waiting_max` messages wait.
+    pub(super) fn broadcast(&self, waiting_max: usize, call: impl Fn(Option<u16>) -> Option<SocketCall>) {
         for shard in &self.shards {
-            for mailbox in shard.sockets().values() {
-                drop(mailbox.send(call(), usize::MAX));
+            for OpenSocket { mailbox, slot } in shard.sockets().values() {
+                if let Some(call) = call(*slot) {
+                    drop(mailbox.send(call, waiting_max));
+                }
             }
         }
     }
@@ -219,18 +233,14 @@ impl SocketRegistry {
 
     /// Closes the connection with this number, unless it has ended.
     pub fn close(&self, number: u64, why: &StreamError) {
-        if let Some(mailbox) = self.shard(number).sockets().get(&number) {
+        if let Some(OpenSocket { mailbox, .. }) = self.shard(number).sockets().get(&number) {
             drop(mailbox.send(SocketCall::End(why.clone()), usize::MAX));
         }
     }
 
     /// Closes the connections whose mailboxes have fewer than `waiting_max` messages.
     pub fn close_all(&self, why: &StreamError, waiting_max: usize) {
-        for shard in &self.shards {
-            for mailbox in shard.sockets().values() {
-                drop(mailbox.send(SocketCall::End(why.clone()), waiting_max));
-            }
-        }
+        self.broadcast(waiting_max, |_| Some(SocketCall::End(why.clone())));
     }
 
     /// The number of connections.
@@ -245,7 +255,7 @@ impl SocketRegistry {
 
 impl Sockets for SocketRegistry {
     fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
-        let sent = match self.shard(socket.number).sockets().get(&socket.number) {
+        let sent = match self.shard(socket.number).sockets().get(&socket.number).map(|it| &it.mailbox) {
             // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
             Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
                 drop(
@@ -306,7 +316,8 @@ impl Sockets for SocketRegistry {
     fn finish_failover(&self) {
         let failover = self.last_failover(0).clone();
         failover.is_finished.store(true, Ordering::Release);
-        self.broadcast(|| SocketCall::Failover(failover.clone(), self.open_failovers.subscribe()));
+        let call = || SocketCall::Failover(failover.clone(), self.open_failovers.subscribe());
+        self.broadcast(usize::MAX, |slot| failover.lost[usize::from(slot?)].then(call));
     }
 
     fn failovers_handled(&self) -> BoxFuture<'_, ()> {

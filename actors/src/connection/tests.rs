@@ -97,7 +97,7 @@ pub(crate) async fn hears(client: &mut TcpStream, what: &str) -> String {
 
 /// Runs the idle check of all sockets, and waits for its end.
 async fn look(context: &Arc<NodeContext>) {
-    SocketRegistry::of(context).broadcast(|| SocketCall::CheckIdle);
+    SocketRegistry::of(context).broadcast(usize::MAX, |_| Some(SocketCall::CheckIdle));
     for executor in &context.executors {
         executor.barrier().await;
     }

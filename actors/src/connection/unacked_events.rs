@@ -148,7 +148,7 @@ impl Socket {
             self.partition =
                 dialled.unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options));
         }
-        self.skip_failovers();
+        self.follow_failovers();
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);

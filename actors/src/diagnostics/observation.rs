@@ -26,7 +26,7 @@ use crate::clock::now;
 /// A connection of an entity.
 pub struct Peer<'a> {
     sid: u64,
-    socket: SocketId,
+    pub(crate) socket: SocketId,
     /// `None`: another server or a component.
     client: Option<&'a FullJid>,
     queue: Option<&'a SmQueue>,

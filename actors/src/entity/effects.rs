@@ -12,9 +12,10 @@ use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, Sta
 use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Facts, Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
+use tokio::time::Instant;
 
 use super::client_requests::has_continuation;
-use super::socket_copies::REQUEST_RETRY;
+use super::socket_copies::{REQUEST_RETRY, REQUEST_RETRY_MAX};
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
@@ -348,14 +349,17 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Starts a machine that comes from another owner. The start waits for a lease, and for the copies of its connections.
-    pub(super) fn take_over(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn take_over(&mut self, since: Instant, ctx: &mut Context<Self>) {
         self.try_take_over(ctx);
         if !matches!(self.state, State::Inherited(..)) {
             return;
         }
         let is_requested = !self.context.is_fenced() && self.request_copies();
-        later(ctx, if is_requested { REQUEST_RETRY } else { RELEASE_RETRY }, |owner: &mut Self, ctx| {
-            owner.take_over(ctx);
+        // At a fixed interval, the attempts of many entities would delay the answers more and more.
+        let (min, max) =
+            if is_requested { (REQUEST_RETRY, REQUEST_RETRY_MAX) } else { (RELEASE_RETRY, REQUEST_RETRY) };
+        later(ctx, (since.elapsed() / 2).clamp(min, max), move |owner: &mut Self, ctx| {
+            owner.take_over(since, ctx);
             owner.after_step(ctx);
         });
     }

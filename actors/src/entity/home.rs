@@ -90,7 +90,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Ok(machine) = machine.downcast() else { return self.load(ctx) };
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
         self.state = State::Inherited(machine, envelopes);
-        self.take_over(ctx);
+        self.take_over(tokio::time::Instant::now(), ctx);
         self.after_step(ctx);
     }
 

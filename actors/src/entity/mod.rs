@@ -291,7 +291,7 @@ impl<M: EntityKind> EntityActor<M> {
             },
             Call::InputSafe(sid) => self.on_input_safe(sid, ctx),
             Call::EffectsSafe(number) => self.on_effects_safe(number, ctx),
-            Call::Resume => self.take_over(ctx),
+            Call::Resume => self.take_over(Instant::now(), ctx),
             Call::SocketCopy(..) => {}
             Call::Leave(_) if matches!(self.state, State::Gone) => {
                 self.report_left();
@@ -541,8 +541,6 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }
-            // A compressed machine has no connection on any node.
-            State::Compressed(..) if matches!(envelope.body, Call::Input(Input::NodeLost(_), _)) => return,
             State::Compressed(..) => self.decompress(),
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }

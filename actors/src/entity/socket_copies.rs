@@ -21,6 +21,8 @@ use crate::replication::unsent::DEFERRED_BYTES_MAX;
 
 /// After this time a new owner requests a missing copy again, unless its node has died.
 pub(super) const REQUEST_RETRY: Duration = Duration::from_millis(500);
+/// That time grows up to this limit.
+pub(super) const REQUEST_RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// The key that records the delivery of an input to one session.
 fn key_for_session(input: IdempotencyKey, sid: u64) -> IdempotencyKey {

@@ -10,6 +10,8 @@ use muster_cluster::map::HashSet;
 use muster_cluster::{Member, Slot, State, View, hash64};
 use muster_proto::machine::{Input, LostAddresses};
 
+use crate::call::Call;
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::message::{LostState, NodeMessage};
 use crate::metrics::count_dropped;
@@ -114,7 +116,9 @@ impl NodeContext {
             let (role, slot) = context.slot_of(address);
             slots.contains(&(role, slot.0)) && !survivors.contains(&hash_of(address))
         });
-        self.send_to_all_entities(&Input::AddressesLost(is_lost));
+        let call =
+            |_: &_| Some(Call::Input(Input::AddressesLost(is_lost.clone()), DeliveryContext::default()));
+        self.kinds.iter().for_each(|registry| registry.call_each(call));
     }
 }
 

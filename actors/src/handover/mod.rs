@@ -18,11 +18,9 @@ use std::sync::atomic::Ordering;
 
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View};
-use muster_proto::machine::Input;
 use tokio::time::Instant;
 
 use crate::call::Call;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::message::{LostState, NodeMessage};
 use crate::moving_slots::SlotKey;
@@ -162,30 +160,20 @@ impl NodeContext {
         };
         if self.handovers.leaving.redirect(dead, owner, self.on_departure()) {
             for registry in self.kinds.iter() {
-                registry.call_each(|address| {
-                    owner(&(registry.kind.role, Slot::of(address.as_str().as_bytes()).0)).map(Call::Leave)
-                });
+                registry.call_in_slots(|it| owner(&it).is_some(), |it, _| owner(&it).map(Call::Leave));
             }
         }
     }
 
     fn tell_to_leave(&self, leaving: &HashMap<SlotKey, u64>) {
         for registry in self.kinds.iter() {
-            registry.call_each(|address| {
-                let slot_key = (registry.kind.role, Slot::of(address.as_str().as_bytes()).0);
-                leaving.get(&slot_key)?;
-                self.handovers
-                    .leaving
-                    .add_entity(slot_key, &(registry.kind.id, address.clone()))
-                    .map(Call::Leave)
-            });
-        }
-    }
-
-    /// Sends an input to every entity on this node.
-    fn send_to_all_entities(&self, input: &Input) {
-        for registry in self.kinds.iter() {
-            registry.call_each(|_| Some(Call::Input(input.clone(), DeliveryContext::default())));
+            registry.call_in_slots(
+                |slot_key| leaving.contains_key(&slot_key),
+                |slot_key, address| {
+                    let entity = (registry.kind.id, address.clone());
+                    self.handovers.leaving.add_entity(slot_key, &entity).map(Call::Leave)
+                },
+            );
         }
     }
 
@@ -193,7 +181,7 @@ impl NodeContext {
         self.recover_orphans(&diff.dead);
         for node in &diff.dead {
             tracing::debug!(incarnation = node, "a node is gone; the sessions of its connections were told");
-            self.send_to_all_entities(&Input::NodeLost(*node));
+            self.kinds.iter().for_each(|registry| registry.report_death(*node));
         }
         if is_failover {
             self.sockets.finish_failover();

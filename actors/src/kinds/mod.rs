@@ -140,7 +140,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         None
     }
 
-    /// The connections of the entity, for traces.
+    /// The connections of the entity.
     fn peers(&self) -> Vec<Peer<'_>> {
         Vec::new()
     }

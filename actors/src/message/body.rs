@@ -48,6 +48,11 @@ pub trait AnyMachine: Any + Send {
         journal: &DeliveryJournal,
     ) -> bool;
 
+    /// The incarnations of the nodes that have the machine's connections. A compressed machine has none.
+    fn socket_nodes(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
     /// See [`compressed::is_candidate`].
     fn is_candidate(&self) -> bool {
         false
@@ -74,6 +79,10 @@ impl<M: EntityKind> AnyMachine for M {
     ) -> bool {
         let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
         cluster.send_with(Incarnation(to), message, &(address, self, journal)).is_ok()
+    }
+
+    fn socket_nodes(&self) -> Vec<u64> {
+        self.peers().iter().map(|peer| peer.socket.node).collect()
     }
 
     fn is_candidate(&self) -> bool {

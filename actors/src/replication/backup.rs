@@ -20,7 +20,7 @@ impl NodeContext {
         for registry in self.kinds.iter() {
             for (address, replica) in registry.replicas.take(|of, slot| wanted(registry.kind.role, of, slot))
             {
-                registry.inherit(slot_of(&address), &address, replica.snapshot);
+                registry.inherit(replica.slot, &address, replica.snapshot);
                 promoted.push((registry.kind.id, address));
             }
         }
@@ -95,8 +95,7 @@ impl NodeContext {
     /// Sends snapshots of all entities whose slot has another backup now.
     pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, u16) -> bool) {
         for registry in self.kinds.iter() {
-            registry
-                .call_each(|address| moved(registry.kind.role, slot_of(address)).then_some(Call::Replicate));
+            registry.call_in_slots(|(role, slot)| moved(role, slot), |_, _| Some(Call::Replicate));
         }
     }
 }

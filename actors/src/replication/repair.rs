@@ -10,13 +10,13 @@ use muster_cluster::Role;
 use crate::call::Call;
 use crate::context::NodeContext;
 use crate::kinds::{EntityKind, KindId};
-use crate::replicas::IN_FLIGHT_MAX;
+use crate::replicas::{EntityName, IN_FLIGHT_MAX, slot_of};
 
 /// Lists an entity without a replica until it is dropped.
 pub struct MissingReplica {
     context: Arc<NodeContext>,
     slot: (Role, u16),
-    entity: (KindId, BareJid),
+    entity: EntityName,
     in_flight: bool,
 }
 
@@ -55,7 +55,7 @@ impl Drop for MissingReplica {
         }
         if self.in_flight {
             self.set_in_flight(false);
-            self.context.send_queued_snapshots();
+            self.context.send_queued_snapshots(1);
         }
     }
 }
@@ -68,9 +68,7 @@ impl NodeContext {
 
     /// Sends missing snapshots. Called repeatedly.
     pub fn send_missing_snapshots(self: &Arc<Self>) {
-        if self.repair.has_room() {
-            self.send_queued_snapshots();
-        }
+        self.send_queued_snapshots(IN_FLIGHT_MAX);
         let stuck = self.repair.in_flight.load(Ordering::Acquire) == 0;
         if !stuck || !self.repair.waiting.lock().is_empty() {
             return;
@@ -79,14 +77,21 @@ impl NodeContext {
         missing.into_iter().for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
     }
 
-    /// Lets waiting entities send their snapshots, up to the limit.
-    pub fn send_queued_snapshots(&self) {
+    /// Lets at most so many waiting entities send their snapshots, if there is room.
+    ///
+    /// An entity takes its room only when it runs. So a finished snapshot calls only one: more would find no room and wait again.
+    fn send_queued_snapshots(&self, count_max: usize) {
         let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
-        let next: Vec<_> = {
-            let mut waiting = self.repair.waiting.lock();
-            let count = room.min(waiting.len());
-            waiting.drain(..count).collect()
+        // A change sends the snapshot without waiting.
+        let is_missing = |entity: &EntityName| {
+            let slot = self.kinds.get(entity.0).map(|it| (it.kind.role, slot_of(&entity.1)));
+            slot.is_some_and(|slot| {
+                self.repair.missing.lock().get(&slot).is_some_and(|all| all.contains(entity))
+            })
         };
-        next.into_iter().for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
+        let waiting = std::iter::from_fn(|| self.repair.waiting.lock().pop_front());
+        for (kind, address) in waiting.filter(is_missing).take(room.min(count_max)) {
+            self.call_if_running(kind, &address, Call::Replicate);
+        }
     }
 }
