@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -145,6 +145,7 @@ impl<'a> MembershipDriver<'a> {
             events: sender,
             receivers: resources.receivers.clone(),
             expected_lanes: Arc::default(),
+            handshakes: Arc::new(Semaphore::new(link::HANDSHAKES_AT_ONCE)),
             log_throttle: resources.log_throttle.clone(),
             environment: resources.environment.clone(),
         });
@@ -441,9 +442,9 @@ impl<'a> MembershipDriver<'a> {
     /// Translates an event of a link into an input of [`Membership`].
     fn translate(&self, event: Event) -> Option<Input> {
         match event {
-            Event::Up(peer) => {
+            Event::Up(peer, epoch) => {
                 let view = self.membership.view();
-                if view.epoch > 0 {
+                if view.epoch > epoch {
                     self.send_control(peer, &Control::View { bytes: view.to_bytes() });
                 }
                 Some(Input::Up(peer))

@@ -102,7 +102,12 @@ impl Gossip {
         Ok(Gossip { handle, fanout: transport.fanout })
     }
 
-    /// Contacts the node at that address now.
+    /// Adapts the number of exchanges to a cluster with so many members.
+    pub(crate) fn set_members(&self, members: usize) {
+        self.fanout.lock().members = members;
+    }
+
+    /// Contacts the node at that address now, unless a large cluster skips the exchange.
     pub(crate) fn contact(&self, address: SocketAddr) {
         // This fails only after gossip has ended.
         let _ = self.handle.gossip(address);
@@ -137,7 +142,6 @@ impl Gossip {
             .with_chitchat(|chitchat| {
                 let mut facts = NodeReports::default();
                 let alive: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
-                self.fanout.lock().live = alive.iter().map(|id| id.gossip_advertise_addr).collect();
                 for (id, state) in chitchat.node_states() {
                     let Ok(node) = NodeId::new(&id.node_id) else { continue };
                     let incarnation = Incarnation(id.generation_id);

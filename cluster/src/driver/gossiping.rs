@@ -20,6 +20,8 @@ use crate::{GossipReport, Member, State, metrics};
 const GOSSIP_EVERY: Duration = Duration::from_millis(250);
 /// Silent nodes are contacted at this interval.
 const CONTACT_EVERY: Duration = Duration::from_secs(1);
+/// At most so many are chosen each time. An overloaded node hears few members, and must not get more work for that.
+const CONTACTS_MAX: usize = 12;
 
 /// Gossips until the incarnation ends.
 pub(super) fn gossip(
@@ -70,6 +72,7 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
         let load = *shared.load.lock();
         let missing = shared.missing.load(Ordering::Relaxed);
         let fitness = shared.meter.lock().fitness;
+        gossip.set_members(context.remotes.load().len() + 1);
         gossip.publish(known, load, missing, shared.is_register_up.load(Ordering::Relaxed), fitness).await;
         handle_received(gossip.reports().await, known, shared, context);
     }
@@ -85,7 +88,9 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
             facts.get(&member.node).is_some_and(|f| f.alive && f.incarnation == member.incarnation)
         };
         let others = table.view().members.iter().filter(|m| m.state != State::Down && m.node != me.node);
-        others.filter(|m| !is_heard(m)).filter_map(|m| m.gossip).for_each(&greet);
+        let mut silent: Vec<_> = others.filter(|m| !is_heard(m)).filter_map(|m| m.gossip).collect();
+        silent.sort_by_cached_key(|_| crate::simulation::random());
+        silent.into_iter().take(CONTACTS_MAX).for_each(&greet);
     }
 }
 

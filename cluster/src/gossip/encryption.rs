@@ -188,7 +188,7 @@ impl Transport for EncryptedSocket {
 impl Socket for EncryptedSocket {
     /// Never fails. A datagram that cannot be sent is lost, as UDP permits.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        if matches!(message, ChitchatMessage::Syn { .. }) && !self.fanout.lock().admits(to) {
+        if matches!(message, ChitchatMessage::Syn { .. }) && !self.fanout.lock().admits() {
             return Ok(());
         }
         let mut plain = Vec::new();

@@ -168,7 +168,8 @@ async fn serve(
     match lane {
         Ok(lane) => {
             context.report(Event::Epoch(hello.epoch));
-            connection::run(context, &remote, control_stream, lane, hello.received, turn).await;
+            connection::run(context, &remote, control_stream, lane, (hello.received, hello.epoch), turn)
+                .await;
         }
         Err(error) => tracing::debug!(peer = %hello.node, %error, "no lane came after the welcome"),
     }

@@ -69,7 +69,7 @@ pub(super) async fn run(
     remote: &Arc<Remote>,
     control_stream: BufferedStream,
     lane: BufferedStream,
-    peer_received: u64,
+    (peer_received, peer_epoch): (u64, u64),
     turn: OwnedMutexGuard<()>,
 ) {
     let mut reset = pin!(remote.reset.notified());
@@ -83,7 +83,7 @@ pub(super) async fn run(
     let known = Control::Known { epoch: context.epoch.load(Ordering::Relaxed) };
     remote.known_epoch.store(0, Ordering::Relaxed);
     remote.control_outbox.push_control(&codec::control(&known).expect("a number fits into a frame"));
-    let guard = LinkGuard::begin(context, remote);
+    let guard = LinkGuard::begin(context, remote, peer_epoch);
     heartbeat::begin(context, remote);
 
     let mut lane = context.receivers.lanes.start(context, remote, lane, turn);
@@ -118,10 +118,10 @@ struct LinkGuard<'a> {
 }
 
 impl<'a> LinkGuard<'a> {
-    fn begin(context: &'a LinkContext, remote: &'a Remote) -> LinkGuard<'a> {
+    fn begin(context: &'a LinkContext, remote: &'a Remote, peer_epoch: u64) -> LinkGuard<'a> {
         remote.up.send_replace(true);
         metrics::muster_link_up().increment(1);
-        context.report(Event::Up(remote.peer.incarnation));
+        context.report(Event::Up(remote.peer.incarnation, peer_epoch));
         LinkGuard { context, remote }
     }
 }

@@ -1,12 +1,14 @@
 //! Keeps the link with one incarnation. The node with the lower name dials. If the link is missing, the other node
 //! probes: it connects briefly. A probe makes the first node dial, and shows whether a process listens there.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::connection::{self, BufferedStream};
@@ -26,6 +28,12 @@ const NON_MEMBER_PAUSE: Duration = Duration::from_millis(160);
 /// How long the other node waits before its first probe. Each attempt costs a TLS handshake; if fifty nodes start
 /// together, useless attempts would dominate.
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
+/// A node begins the handshakes of so many links at once. More would delay the pings of the same thread, and break further links.
+pub(crate) const HANDSHAKES_AT_ONCE: usize = 4;
+/// The time for which a link waits for one of these permits. The peer's time limit runs meanwhile.
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The time for which a link keeps its permit.
+const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 /// Largest answer to a hello, in bytes.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 4096;
 
@@ -73,14 +81,33 @@ async fn attempt(context: &LinkContext, remote: &Arc<Remote>, dials: bool) -> Re
     // A probe must not wait for the link that it requests.
     let turn = if dials { Some(remote.link_lock.clone().lock_owned().await) } else { None };
     let opened = open(context, remote).await?;
-    let handshake = timeout(context.limits.handshake_time_max, send_hello(context, remote, opened));
-    let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
-    let Some(turn) = turn else { return Err(LinkError::UnexpectedFrame) };
-    context.report(Event::Epoch(welcome.epoch));
-    let lane = timeout(context.limits.handshake_time_max, open_lane(context, remote, &mut control_stream));
-    let lane = lane.await.map_err(|_| LinkError::Timeout)??;
-    connection::run(context, remote, control_stream, lane, welcome.received, turn).await;
+    let handshakes = async {
+        let handshake = timeout(context.limits.handshake_time_max, send_hello(context, remote, opened));
+        let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
+        let Some(turn) = turn else { return Err(LinkError::UnexpectedFrame) };
+        context.report(Event::Epoch(welcome.epoch));
+        let lane =
+            timeout(context.limits.handshake_time_max, open_lane(context, remote, &mut control_stream));
+        let lane = lane.await.map_err(|_| LinkError::Timeout)??;
+        Ok((control_stream, lane, welcome, turn))
+    };
+    let (control_stream, lane, welcome, turn) = with_permit(&context.handshakes, handshakes).await?;
+    connection::run(context, remote, control_stream, lane, (welcome.received, welcome.epoch), turn).await;
     Ok(())
+}
+
+/// Runs the handshakes of a link when a permit is free. A peer that does not answer loses its permit, and its handshakes continue.
+async fn with_permit<T>(
+    permits: &Semaphore,
+    handshakes: impl Future<Output = Result<T, LinkError>>,
+) -> Result<T, LinkError> {
+    let permit = timeout(PERMIT_WAIT_MAX, permits.acquire()).await.map_err(|_| LinkError::Timeout)?;
+    let mut handshakes = pin!(handshakes);
+    if let Ok(result) = timeout(PERMIT_HOLD_MAX, &mut handshakes).await {
+        return result;
+    }
+    drop(permit);
+    handshakes.await
 }
 
 /// A connection on which no byte was exchanged yet.
@@ -159,5 +186,25 @@ async fn send_hello(
         }
         Control::Refuse(refusal) => Err(LinkError::RefusedByPeer(refusal)),
         _ => Err(LinkError::UnexpectedFrame),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn handshakes_take_turns_and_a_silent_peer_loses_its_permit() {
+        let (permits, began) = (Semaphore::new(1), Instant::now());
+        let taking = |millis| {
+            with_permit(&permits, async move {
+                sleep(Duration::from_millis(millis)).await;
+                Ok(began.elapsed().as_millis())
+            })
+        };
+        let ends = tokio::try_join!(taking(100), taking(4_000), taking(100));
+        assert_eq!(ends.unwrap(), (100, 4_100, 1_200));
     }
 }

@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tokio::sync::{Mutex, Notify, Semaphore, mpsc, watch};
 
 pub(crate) use accept::{listen, listen_simulated};
-pub(crate) use dial::maintain;
+pub(crate) use dial::{HANDSHAKES_AT_ONCE, maintain};
 pub use draft::{Draft, DraftLink};
 pub(crate) use heartbeat::{LARGE_CLUSTER_PEERS, send_pings};
 pub(crate) use lane::{ExpectedLanes, Lanes};
@@ -66,8 +66,8 @@ pub(crate) struct Receivers {
 /// Events that links report.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The link was established.
-    Up(Incarnation),
+    /// The link was established. The peer knew the view of that epoch.
+    Up(Incarnation, u64),
     /// The link broke.
     Lost(Incarnation),
     /// No process listens there, or another incarnation does.
@@ -103,6 +103,8 @@ pub(crate) struct LinkContext {
     pub(crate) receivers: Receivers,
     /// Lanes that peers will open.
     pub(crate) expected_lanes: Arc<ExpectedLanes>,
+    /// The permits for the handshakes that this node begins.
+    pub(crate) handshakes: Arc<Semaphore>,
     /// Limits log lines about refused connections.
     pub(crate) log_throttle: Arc<LogThrottle>,
     /// The network of a simulation.

@@ -11,6 +11,9 @@ use crate::{Incarnation, Member, State, View};
 /// Interval between two requests for votes on a suspect. A vote is valid a few times as long.
 const VOTE_REQUEST_EVERY: Duration = Duration::from_millis(200);
 const VOTE_VALID_FOR: Duration = Duration::from_secs(1);
+/// Only so many voters ask at once. Each further group of this size waits longer by [`VOTE_VALID_FOR`], before and between its requests.
+/// Otherwise the votes would grow with the square of the number of nodes, and all nodes would write the same view.
+const VOTERS_PER_GROUP: usize = 5;
 /// If gossip considers a peer alive, its silent link may take this time to be replaced.
 const REDIAL_TIME_MAX: Duration = Duration::from_secs(1);
 /// A peer that other nodes hear and that has been silent to this node for so long counts as a missing link in gossip.
@@ -292,7 +295,10 @@ impl Suspicion {
             } else {
                 verdict.needs_key |= is_tie;
             }
-            self.request_votes(suspect, now, out);
+            // Only the holder of the key can decide a tie.
+            let earlier = view.voters().map(|m| m.incarnation).take_while(|voter| *voter != me && !has_key);
+            let group = earlier.filter(|voter| self.is_heard(*voter, now)).count() / VOTERS_PER_GROUP;
+            self.request_votes(suspect, VOTE_VALID_FOR * group as u32, now, out);
         }
         if !lost.is_empty() && !self.waits_for_more_votes(view, me, &lost, has_key, now) {
             verdict.next = Some(view.with_down(|member| lost.contains(&member)));
@@ -300,12 +306,14 @@ impl Suspicion {
         verdict
     }
 
-    fn request_votes(&mut self, suspect: Incarnation, now: Duration, out: &mut Vec<Effect>) {
+    fn request_votes(&mut self, suspect: Incarnation, delay: Duration, now: Duration, out: &mut Vec<Effect>) {
         let state = self.peers.get_mut(&suspect).expect("suspects are contacts");
-        if state.asked.is_none_or(|at| now.saturating_sub(at) >= VOTE_REQUEST_EVERY) {
-            if state.asked.is_none() {
-                crate::metrics::muster_cluster_suspicions_total().increment(1);
-            }
+        let wait = if state.asked.is_some() { delay.max(VOTE_REQUEST_EVERY) } else { delay };
+        let since = *state.asked.get_or_insert_with(|| {
+            crate::metrics::muster_cluster_suspicions_total().increment(1);
+            now
+        });
+        if now.saturating_sub(since) >= wait {
             state.asked = Some(now);
             out.push(Effect::RequestVotes { suspect });
         }
