@@ -206,7 +206,7 @@ PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
 long-bench-million: $(if $(MUSTER),,build) generator needs-postgres ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
-	MUSTER_LIMITS__IDLE_SECONDS_MAX=3600 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 MUSTER_ARCHIVE__DEFAULT=never \
+	MUSTER_LIMITS__IDLE_SECONDS_MAX=7200 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 MUSTER_ARCHIVE__DEFAULT=never \
 	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),1000)
 
 .PHONY: long-bench-phones

@@ -27,8 +27,10 @@ const RESERVED_DESCRIPTORS: usize = 896;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
-/// The idle time before the first TCP keep-alive probe.
-const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(120);
+/// The shortest idle time before the first TCP keep-alive probe.
+const KEEP_ALIVE_IDLE_MIN: Duration = Duration::from_secs(120);
+/// The longest such time. Linux accepts about nine hours.
+const KEEP_ALIVE_IDLE_MAX: Duration = Duration::from_secs(8 * 3600);
 /// The interval between two keep-alive probes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum jitter of both keep-alive times, in seconds. The port of the peer determines the jitter.
@@ -120,6 +122,9 @@ pub trait AdmissionPolicy: 'static {
     /// Counts an admitted connection against the rate limit of the node. Returns its delay.
     fn node_delay(&self) -> Duration;
 
+    /// The silence after which the server pings a client.
+    fn idle_time_max(&self) -> Duration;
+
     /// Takes over a connection.
     fn accept(&self, socket: TcpStream, permit: Self::Permit);
 }
@@ -149,7 +154,7 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: &TcpListener, admission: A
             Ok((socket, peer)) => {
                 let Some((permit, wait)) = admission.admit(peer) else { continue };
                 // If the connection is closed already, the next read notices it.
-                let _ = keep_alive(&socket, peer);
+                let _ = keep_alive(&socket, peer, admission.idle_time_max());
                 if !wait.is_zero() {
                     if delayed.len() < DELAYED_MAX {
                         let admission = admission.clone();
@@ -199,14 +204,15 @@ async fn wait_for_node(admission: &impl AdmissionPolicy) {
     }
 }
 
-/// Turns on TCP keep-alive, which detects vanished peers within three to five and a half minutes. It does not wake this
-/// process, and does not use a phone's radio while other data is sent.
+/// Turns on TCP keep-alive, which detects vanished peers within three to five and a half minutes by default.
+/// A probe wakes the radio of an idle phone, so probes become rarer with the server's pings.
 ///
 /// The kernel coalesces distant timers, and would probe thousands of clients at the same moment. That overflows the packet queue,
 /// and the dropped probes would be repeated together. So each connection has its own interval.
-fn keep_alive(socket: &TcpStream, peer: SocketAddr) -> rustix::io::Result<()> {
+fn keep_alive(socket: &TcpStream, peer: SocketAddr, idle_time_max: Duration) -> rustix::io::Result<()> {
     let jitter = keep_alive_jitter(peer);
-    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE + jitter)?;
+    let idle = (idle_time_max / 5 * 2).clamp(KEEP_ALIVE_IDLE_MIN, KEEP_ALIVE_IDLE_MAX);
+    sockopt::set_tcp_keepidle(socket, idle + jitter)?;
     sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_INTERVAL + jitter)?;
     sockopt::set_tcp_keepcnt(socket, KEEP_ALIVE_COUNT)?;
     sockopt::set_socket_keepalive(socket, true)
@@ -254,6 +260,10 @@ mod tests {
             Duration::ZERO
         }
 
+        fn idle_time_max(&self) -> Duration {
+            Duration::from_secs(1_000)
+        }
+
         fn accept(&self, socket: TcpStream, (): ()) {
             self.accepted.send(socket).unwrap();
         }
@@ -280,7 +290,7 @@ mod tests {
             assert_eq!(sockopt::socket_send_buffer_size(&socket).unwrap(), 2 * SEND_BUFFER_BYTES);
             let spread_of = |port| keep_alive_jitter(SocketAddr::from(([192, 0, 2, 1], port)));
             let own = spread_of(client.local_addr().unwrap().port());
-            assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEP_ALIVE_IDLE + own);
+            assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), Duration::from_secs(400) + own);
             assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEP_ALIVE_INTERVAL + own);
             assert_ne!(spread_of(50_000), spread_of(50_001), "not all at once");
         };

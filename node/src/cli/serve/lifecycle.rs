@@ -356,6 +356,10 @@ impl listen::AdmissionPolicy for Acceptor {
         if self.listener.rate_limited { self.system.accept_delay() } else { Duration::ZERO }
     }
 
+    fn idle_time_max(&self) -> Duration {
+        Duration::from_secs(self.system.options().limits.idle_seconds_max)
+    }
+
     fn accept(&self, socket: TcpStream, permit: Admission) {
         self.system.accept(socket, permit, &self.listener);
     }
