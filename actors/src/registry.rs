@@ -508,3 +508,38 @@ pub(crate) struct SessionCount {
     pub(crate) sessions: u32,
     pub(crate) sleeping_devices: u32,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::connection::tests::client;
+    use crate::testing;
+
+    #[actix::test]
+    async fn a_death_wakes_only_the_accounts_with_connections_on_that_node() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        let (_client, registry) = (client(&context).await, context.kinds.of::<Session>());
+        for (node, is_told) in [(8, false), (context.membership.me(), true)] {
+            registry.report_death(node);
+            assert_eq!(registry.shards[0].actors().values().any(|it| !it.mailbox.is_empty()), is_told);
+        }
+    }
+
+    #[actix::test]
+    async fn entities_are_called_in_the_order_of_their_slots() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        let (registry, mut called) = (context.kinds.of::<Session>(), Vec::new());
+        for slot in 0..20 {
+            let address = BareJid::new(&format!("u{slot}@capulet.lit")).unwrap();
+            assert!(registry.call(slot, &address, Call::Replicate, None, || true).is_ok());
+        }
+        registry.call_in_slots(
+            |(_, slot)| slot >= 5,
+            |(_, slot), _| {
+                called.push(slot);
+                None
+            },
+        );
+        assert_eq!(called, Vec::from_iter(5..20));
+    }
+}

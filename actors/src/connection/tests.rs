@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix::Context;
 use actix::dev::ContextFut;
+use futures_util::FutureExt;
 use muster_cluster::State::{Down, Joining, Up};
 use muster_proto::accounts::stored::look_up;
 use muster_proto::hooks::Features;
@@ -183,6 +184,17 @@ async fn a_new_stanza_does_not_overtake_those_that_a_dead_owner_has_lost() {
     send_numbers(&context, &mut client, 2..20, "").await;
     context.sockets.finish_failover();
     assert_eq!(numbers_until(&mut client, 19).await, Vec::from_iter(0..20));
+}
+
+#[actix::test]
+async fn a_failover_wakes_only_the_sockets_of_its_slots() {
+    let (context, _client) = client_in_cluster(false).await;
+    let romeo = muster_cluster::Slot::of(b"romeo@capulet.lit").0;
+    for is_lost in [false, true] {
+        context.sockets.begin_failover((0..SLOTS).map(|slot| (slot == romeo) == is_lost).collect());
+        context.sockets.finish_failover();
+        assert_eq!(context.sockets.failovers_handled().now_or_never().is_none(), is_lost);
+    }
 }
 
 #[actix::test]

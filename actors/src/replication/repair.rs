@@ -95,3 +95,27 @@ impl NodeContext {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::hooks::Features;
+    use muster_proto::session::Session;
+
+    use super::*;
+
+    #[actix::test]
+    async fn each_finished_snapshot_calls_one_entity_that_still_lacks_its_replica() {
+        let context = crate::testing::context(Features::new(vec![]), Default::default()).await;
+        let missing = |number| {
+            let address = BareJid::new(&format!("u{number}@capulet.lit")).unwrap();
+            MissingReplica::new::<Session>(&context, slot_of(&address), &address)
+        };
+        let mut waiting: Vec<_> = (0..110).map(missing).collect();
+        let mut sent = waiting.split_off(100);
+        sent.iter_mut().for_each(|it| it.set_in_flight(true));
+        waiting.iter().for_each(|it| context.queue_snapshot(Session::ID, it.entity.1.clone()));
+        waiting.drain(..5);
+        drop(sent);
+        assert_eq!(context.repair.waiting.lock().len(), 100 - 5 - 10);
+    }
+}

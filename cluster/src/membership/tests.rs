@@ -40,6 +40,39 @@ fn a_dead_process_is_down_within_half_a_second() {
     assert_eq!(world.acting(), [1, 3]);
 }
 
+fn fourteen() -> World {
+    of(&"a b c d e f g h i j k l m n".split(' ').zip(1..).collect::<Vec<_>>())
+}
+
+#[test]
+fn only_five_of_many_nodes_ask_for_votes() {
+    let mut world = fourteen();
+    world.kill(2);
+    world.run(Duration::from_millis(500));
+    assert_eq!((world.state(2), world.askers), (Some(State::Down), BTreeSet::from([1, 3, 4, 5, 6])));
+}
+
+#[test]
+fn further_nodes_ask_for_votes_if_the_first_five_still_hear_the_suspect() {
+    let mut world = fourteen();
+    // The suspect cannot leave by itself.
+    world.nodes.get_mut(&14).unwrap().desired_state = DesiredState::Joining;
+    (6..14).for_each(|node| world.cut(node, 14, Cut::Silent));
+    world.run(Duration::from_secs(6));
+    assert_eq!(world.acting(), Vec::from_iter(1..14));
+}
+
+#[test]
+fn one_half_of_many_nodes_removes_the_other() {
+    for seed in 0..4 {
+        let mut world = fourteen();
+        world.slow(seed);
+        (1..8).for_each(|left| (8..15).for_each(|right| world.cut(left, right, Cut::Silent)));
+        world.run(Duration::from_secs(10));
+        assert_eq!((world.acting().len(), world.ousted.len()), (7, 7), "{seed}");
+    }
+}
+
 #[test]
 fn one_of_two_nodes_without_a_link_leaves_until_the_link_is_restored() {
     let mut world = three();

@@ -42,6 +42,8 @@ pub(super) struct World {
     /// Draws how long they take.
     pub(super) slow: Option<StdRng>,
     pub(super) ousted: BTreeSet<u64>,
+    /// The nodes that have asked for votes.
+    pub(super) askers: BTreeSet<u64>,
     /// Inputs to deliver, in order.
     queue: VecDeque<(u64, Input)>,
 }
@@ -82,6 +84,7 @@ impl World {
             calls: Vec::new(),
             slow: None,
             ousted: BTreeSet::new(),
+            askers: BTreeSet::new(),
             queue: VecDeque::new(),
         }
     }
@@ -275,6 +278,7 @@ impl World {
                 self.tell(by, || Input::EpochKnown(Incarnation(by), epoch));
             }
             Effect::RequestVotes { suspect } => {
+                self.askers.insert(by);
                 self.tell(by, || Input::VoteRequested { by: Incarnation(by), suspect })
             }
             Effect::Vote { to, epoch, suspect, agree } => {
