@@ -48,6 +48,10 @@ impl<T> FairQueue<T> {
         if let Some(sender) = sender.filter(|sender| self.last.get(sender) == Some(&round)) {
             self.last.remove(&sender);
         }
+        // An emptied map keeps a node for eleven items, which is more than a compressed room needs.
+        if self.is_empty() {
+            *self = Self::default();
+        }
         Some(item)
     }
 }
@@ -65,5 +69,14 @@ mod tests {
         let order: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
         assert_eq!(order, ["a1", "b1", "a2", "b2", "a3", "-", "c1", "b3"]);
         assert!(queue.last.is_empty());
+    }
+
+    #[test]
+    fn a_new_queue_replaces_an_emptied_one() {
+        let mut queue = FairQueue::default();
+        queue.push(Some(1), "a");
+        queue.push(Some(2), "b");
+        assert_eq!((queue.pop(), queue.last.len()), (Some("a"), 1));
+        assert_eq!((queue.pop(), queue.round, queue.number), (Some("b"), 0, 0));
     }
 }

@@ -91,6 +91,8 @@ struct AddressConnections {
 struct Attempts {
     /// The remaining attempts of each address and account.
     left: HashMap<AttemptKey, TokenBucket>,
+    /// The time of the last attempt to log in.
+    last_at: Duration,
     known: KnownAddresses,
 }
 
@@ -258,6 +260,7 @@ impl RateLimits {
     ) -> Result<Duration, TooManyFailures> {
         let mut attempts = self.attempts.lock();
         attempts.make_room(now);
+        attempts.last_at = now;
         let attempt_keys = attempts.attempt_keys(source.into(), account);
         let mut longest = Duration::ZERO;
         for attempt_key in &attempt_keys {
@@ -280,13 +283,17 @@ impl RateLimits {
         Ok(longest)
     }
 
-    /// The attempt was successful or not a guess: subtracts it again.
+    /// The attempt was successful or not a guess: subtracts it again, and removes the counters without failures.
     pub fn refund(&self, source: impl Into<LoginSource>, account: Option<&BareJid>) {
         let mut attempts = self.attempts.lock();
+        let last_at = attempts.last_at;
         for attempt_key in attempts.attempt_keys(source.into(), account) {
             let rate = self.rate(&attempt_key);
             if let Some(left) = attempts.left.get_mut(&attempt_key) {
                 left.refund(1, &rate);
+                if left.is_full(last_at) {
+                    attempts.left.remove(&attempt_key);
+                }
             }
         }
     }
@@ -359,6 +366,16 @@ mod tests {
     fn judged(limits: &RateLimits, address: IpAddr, account: &BareJid, attempts: usize) -> usize {
         let at_once = |_: &usize| limits.attempt_at(address, Some(account), NOW) == Ok(Duration::ZERO);
         (0..attempts).filter(at_once).count()
+    }
+
+    #[test]
+    fn a_successful_login_leaves_only_the_counters_of_earlier_failures() {
+        for (failures, counters) in [(0, 0), (1, 3)] {
+            let (limits, juliet) = (RateLimits::new(Limits::default(), 1), account("juliet"));
+            assert_eq!(judged(&limits, HOME, &juliet, failures + 1), failures + 1);
+            limits.succeeded(HOME, &juliet);
+            assert_eq!(limits.attempts.lock().left.len(), counters);
+        }
     }
 
     #[test]
