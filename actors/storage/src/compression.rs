@@ -1,6 +1,6 @@
 //! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
-//! A compressed entry is [`ZSTANDARD`] or [`PACKED`], its tag in four bytes, and the message in that format. A [`SHORT`] entry has no tag.
+//! A compressed entry is [`PACKED`] and the message in that format, or [`ZSTANDARD`], its tag in four bytes, and a frame.
 //! Other entries are XML, which begins with `<`. All kinds can be in one archive, and every node reads them, whatever its own setting is.
 
 use std::cell::RefCell;
@@ -20,13 +20,11 @@ use super::{Batch, Pending, Storage, packing};
 pub(super) const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
 /// The first byte of an entry with a frame of Zstandard.
 const ZSTANDARD: u8 = 1;
-/// The first byte of an entry in the format of [`packing`].
-const PACKED: u8 = 2;
-/// As [`PACKED`], without the tag. Unpacking such a message for its tag takes little time.
-const SHORT: u8 = 3;
-/// A message that is packed into so few bytes is [`SHORT`], and Zstandard is not tried.
+/// The first byte of an entry in the format of [`packing`]. Unpacking it for its tag takes little time.
+const PACKED: u8 = 4;
+/// Zstandard is not tried for a message that is packed into so few bytes.
 const SHORT_BYTES_MAX: usize = 128;
-/// The bytes before the message.
+/// The bytes before the frame.
 const HEADER_BYTES: usize = 5;
 /// The largest entry in bytes. Stanzas are much smaller.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -61,11 +59,11 @@ impl CompressedArchives {
 /// The tag of an entry, compressed or not.
 pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
     match entry {
-        [ZSTANDARD | PACKED, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
+        [ZSTANDARD, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
             Some(u32::from_be_bytes([*a, *b, *c, *d]))
         }
         // The tag does not depend on the id.
-        [SHORT, packed @ ..] if log.collection == collection::ARCHIVE => {
+        [PACKED, packed @ ..] if log.collection == collection::ARCHIVE => {
             log.tag(&packing::unpack(&log.owner, 0, packed)?)
         }
         _ => log.tag(entry),
@@ -73,31 +71,27 @@ pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
 }
 
 fn is_compressed(entry: &[u8]) -> bool {
-    matches!(entry, [ZSTANDARD | PACKED | SHORT, ..])
+    matches!(entry, [ZSTANDARD | PACKED, ..])
 }
 
 /// The entry in the shorter format.
 fn compress(log: &Key, id: u64, xml: &[u8]) -> io::Result<Vec<u8>> {
-    let packed = match packing::pack(&log.owner, id, xml) {
-        Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok([&[SHORT], &packed[..]].concat()),
+    let packed = match packing::pack(&log.owner, id, xml).map(|packed| [&[PACKED], &packed[..]].concat()) {
+        Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok(packed),
         packed => packed,
     };
-    let tag = log.tag(xml).unwrap_or_default().to_be_bytes();
-    let entry = |format: u8, message: &[u8]| [&[format][..], &tag[..], message].concat();
     let frame = compress_frame(xml)?;
     Ok(match packed {
-        Some(packed) if packed.len() < frame.len() => entry(PACKED, &packed),
-        _ => entry(ZSTANDARD, &frame),
+        Some(packed) if packed.len() < HEADER_BYTES + frame.len() => packed,
+        _ => [&[ZSTANDARD][..], &log.tag(xml).unwrap_or_default().to_be_bytes(), &frame].concat(),
     })
 }
 
 fn decompress(owner: &str, id: u64, entry: &[u8]) -> io::Result<Vec<u8>> {
-    let start = if entry[0] == SHORT { 1 } else { HEADER_BYTES };
-    let frame = entry.get(start..).ok_or(io::ErrorKind::InvalidData)?;
-    if entry[0] != ZSTANDARD {
-        return packing::unpack(owner, id, frame).ok_or_else(|| io::ErrorKind::InvalidData.into());
+    match entry {
+        [PACKED, packed @ ..] => Ok(packing::unpack(owner, id, packed).ok_or(io::ErrorKind::InvalidData)?),
+        _ => decompress_frame(entry.get(HEADER_BYTES..).ok_or(io::ErrorKind::InvalidData)?),
     }
-    decompress_frame(frame)
 }
 
 /// Compresses bytes into one frame of Zstandard, with the dictionary for XMPP.
@@ -236,7 +230,7 @@ mod tests {
             }
             let all = || Page { limit: 9, ..Page::default() };
             let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else { panic!() };
-            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, SHORT));
+            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, PACKED));
             assert_eq!(tag(&log(), &stored[1].1), log().tag(XML));
             assert!(stored[1].1.len() < XML.len() / 2, "{}", stored[1].1.len());
             let store = CompressedArchives::new(memory, false);
@@ -253,7 +247,7 @@ mod tests {
         let log = Key::new(collection::ARCHIVE, "romeo@x");
         let store = CompressedArchives::new(Arc::new(Memory::default()), false);
         contract::run(async {
-            for (repeats, format) in [(1, SHORT), (20, ZSTANDARD), (100, ZSTANDARD)] {
+            for (repeats, format) in [(1, PACKED), (20, ZSTANDARD), (100, ZSTANDARD)] {
                 let entry = compress(&log, 1, &XML.repeat(repeats)).unwrap();
                 assert_eq!(entry[0], format);
                 store

@@ -9,8 +9,8 @@ use super::server::Server;
 use super::session::{PostgresSession, Value, run};
 use super::{citus, search};
 
-/// The version of the tables.
-const VERSION: i64 = 3;
+/// The version of the tables, and of the formats of archived messages.
+const VERSION: i64 = 4;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;

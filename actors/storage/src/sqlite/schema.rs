@@ -17,8 +17,8 @@ pub(super) const LOCK_TIME_MAX: Duration = Duration::from_secs(5);
 /// Marks the file as Muster's ("Must").
 const APPLICATION_ID: i32 = 0x4d75_7374;
 
-/// The version of the tables.
-const VERSION: u32 = 2;
+/// The version of the tables, and of the formats of archived messages.
+const VERSION: u32 = 3;
 
 /// The condition of `entries_by_tag` must be part of the queries that use it.
 const TABLES: &str = "

@@ -8,11 +8,12 @@ use super::{config, connect, number, open, start_server};
 use crate::CompressedArchives;
 use crate::contract::{self, StoreUnderTest};
 
-/// The limit for the six rows of a message, with their line pointers and their share of the indexes.
+/// The limit for the six rows of a message, with their share of the indexes and of the free space in pages.
 const BYTES_MAX: u64 = 1_800;
-const PAIRS: u64 = 10;
-/// Each pair has one message a minute.
-const MINUTES: u64 = 150;
+const SENDERS: u64 = 10;
+/// Each sender has one message a minute, each time to another contact. So no messages share a key in the index of tags.
+/// An archive must outgrow its first page of the primary key, whose free space would count otherwise.
+const MINUTES: u64 = 200;
 /// A time in 2020. That year has one table, so empty pages count little.
 const FIRST_ID: u64 = 1_600_000_000_000_000;
 
@@ -21,8 +22,9 @@ fn random_base64(bytes: usize) -> String {
 }
 
 /// An encrypted message, its receipt and its marker, in the archives of both accounts.
-fn message(pair: u64, id: u64) -> Vec<Write> {
-    let [a, b] = [100, 150].map(|first| format!("a-{}@localhost", first + pair));
+fn message(sender: u64, minute: u64) -> Vec<Write> {
+    let id = FIRST_ID + minute * 60_000_000;
+    let [a, b] = [sender, SENDERS + (sender + minute) % SENDERS].map(|n| format!("a-{}@localhost", 100 + n));
     let keys = [0, 1, 2].map(|device| format!("<key rid='{device}'>{}</key>", random_base64(98))).concat();
     let (iv, payload) = (random_base64(12), random_base64(60));
     let chat = format!(
@@ -54,12 +56,11 @@ fn a_chat_message_with_receipt_and_marker_stays_small() {
     contract::run(async {
         let config = crate::Config { indexes_archives: false, timeout_ms: 60_000, ..config(&server) };
         let store = StoreUnderTest(Arc::new(CompressedArchives::new(open(&config).await, true)));
-        for id in (0..MINUTES).map(|minute| FIRST_ID + minute * 60_000_000) {
-            store.write(Vec::from_iter((0..PAIRS).flat_map(|pair| message(pair, id)))).await;
+        for minute in 0..MINUTES {
+            store.write(Vec::from_iter((0..SENDERS).flat_map(|sender| message(sender, minute)))).await;
         }
-        let size =
-            "SELECT sum(pg_column_size(archives.*) + 4) + pg_indexes_size('archives_2020') FROM archives";
-        let bytes = number(&connect(&server).await, size).await.unsigned_abs() / (PAIRS * MINUTES);
+        let size = "SELECT pg_relation_size('archives_2020') + pg_indexes_size('archives_2020')";
+        let bytes = number(&connect(&server).await, size).await.unsigned_abs() / (SENDERS * MINUTES);
         println!("{bytes} bytes are stored for a chat message");
         assert!(bytes <= BYTES_MAX);
     });
