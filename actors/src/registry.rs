@@ -7,11 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Body, BodyError, Role, hash64};
-use muster_proto::component::Component;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::options::Options;
-use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Session, Unloaded};
 use muster_proto::stanza::Stanza;
@@ -106,6 +104,17 @@ impl RunningEntity {
             self.socket_nodes |= node_bit(socket.node);
         }
         self.mailbox.send(call, bound).map_err(Undelivered::Full)
+    }
+}
+
+fn call_all<'a>(
+    entities: impl Iterator<Item = (&'a BareJid, &'a mut RunningEntity)>,
+    mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>,
+) {
+    for (address, entity) in entities {
+        if let Some(call) = call(address, entity) {
+            drop(entity.send(call, usize::MAX));
+        }
     }
 }
 
@@ -341,12 +350,18 @@ impl EntityRegistry {
 
     /// Calls every entity for which the function returns a call.
     pub fn call_each(&self, mut call: impl FnMut(&BareJid) -> Option<Call>) {
+        self.call_matching(|address, _| call(address));
+    }
+
+    /// Tells the entities that can have connections on a dead node.
+    pub(crate) fn report_death(&self, node: u64) {
+        let (bit, call) = (node_bit(node), || Call::Input(Input::NodeLost(node), DeliveryContext::default()));
+        self.call_matching(|_, it| (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call));
+    }
+
+    fn call_matching(&self, mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>) {
         for shard in &self.shards {
-            for (address, entity) in shard.actors().iter_mut() {
-                if let Some(call) = call(address) {
-                    drop(entity.send(call, usize::MAX));
-                }
-            }
+            call_all(shard.actors().iter_mut(), &mut call);
         }
     }
 
@@ -361,23 +376,7 @@ impl EntityRegistry {
             let mut selected: Vec<_> =
                 actors.iter_mut().filter(|(_, it)| is_selected((self.kind.role, it.slot))).collect();
             selected.sort_unstable_by_key(|(_, entity)| entity.slot);
-            for (address, entity) in selected {
-                if let Some(call) = call((self.kind.role, entity.slot), address) {
-                    drop(entity.send(call, usize::MAX));
-                }
-            }
-        }
-    }
-
-    /// Tells the entities that can have connections on a dead node. So a death costs the other users nothing.
-    pub(crate) fn report_death(&self, node: u64) {
-        // The partitions of an external domain share their connections without a login.
-        let tells_all = [RemoteDomain::ID, Component::ID].contains(&self.kind.id);
-        let bit = node_bit(node);
-        for shard in &self.shards {
-            for entity in shard.actors().values_mut().filter(|it| tells_all || it.socket_nodes & bit != 0) {
-                drop(entity.send(Call::Input(Input::NodeLost(node), DeliveryContext::default()), usize::MAX));
-            }
+            call_all(selected.into_iter(), |address, it| call((self.kind.role, it.slot), address));
         }
     }
 
@@ -428,6 +427,7 @@ pub struct KindInfo {
     pub(crate) name: &'static str,
     pub(crate) role: Role,
     pub(crate) fans_out: bool,
+    shares_connections: bool,
     entity_for: fn(&Jid, Option<&Stanza>, &Options) -> Option<BareJid>,
     pub(crate) apply: Apply,
     pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
@@ -441,6 +441,7 @@ impl KindInfo {
             name: M::NAME,
             role: M::ROLE,
             fans_out: M::FANS_OUT,
+            shares_connections: M::SHARES_CONNECTIONS,
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;

@@ -541,6 +541,8 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }
+            // A compressed machine has no connection on any node.
+            State::Compressed(..) if matches!(envelope.body, Call::Input(Input::NodeLost(_), _)) => return,
             State::Compressed(..) => self.decompress(),
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }

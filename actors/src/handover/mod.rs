@@ -182,6 +182,7 @@ impl NodeContext {
         for node in &diff.dead {
             tracing::debug!(incarnation = node, "a node is gone; the sessions of its connections were told");
             self.kinds.iter().for_each(|registry| registry.report_death(*node));
+            self.requests.report_death(*node);
         }
         if is_failover {
             self.sockets.finish_failover();

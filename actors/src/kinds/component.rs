@@ -14,6 +14,7 @@ use crate::diagnostics::Peer;
 impl EntityKind for Component {
     const ID: KindId = KindId(3);
     const NAME: &'static str = "component";
+    const SHARES_CONNECTIONS: bool = true;
 
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         options.component(to.domain().as_str()).map(|_| partition::entity_for(to, stanza, options))

@@ -50,6 +50,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     const IS_ACCOUNT: bool = false;
     /// Whether one input can cause many messages. Such an entity postpones its inputs while links are loaded.
     const FANS_OUT: bool = false;
+    /// Whether the entity learns of connections without a login, as the partitions of an external domain do.
+    const SHARES_CONNECTIONS: bool = false;
     /// Whether the home registry has a record for each entity. A site loads such an entity only if it is the home.
     const HAS_HOME: bool = false;
     /// Whether a stanza can create the entity, as for a room. The entity then claims its name, and keeps its state in a move.

@@ -14,6 +14,7 @@ use crate::diagnostics::Peer;
 impl EntityKind for RemoteDomain {
     const ID: KindId = KindId(2);
     const NAME: &'static str = "remote_domain";
+    const SHARES_CONNECTIONS: bool = true;
 
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         (options.remote(to.domain().as_str()) == Some(RemoteKind::Server))

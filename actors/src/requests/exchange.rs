@@ -18,7 +18,8 @@ use crate::metrics::count_dropped;
 
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;
-pub(super) type PendingTable = Arc<Mutex<HashMap<u64, oneshot::Sender<Response>>>>;
+/// The requests by id. Each names the asked node, unless any node can answer.
+pub(super) type PendingTable = Arc<Mutex<HashMap<u64, (Option<u64>, oneshot::Sender<Response>)>>>;
 
 /// A request or a response on a link. The asking node chooses the id at random.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,7 +76,7 @@ impl Requests {
         node: u64,
         request: &R,
     ) -> impl Future<Output = Result<R::Response, RequestError>> + use<R> {
-        let pending = self.expect_response();
+        let pending = self.expect_response(Some(node));
         let sent = self.send(node, Some(pending.id), request);
         async move {
             sent?;
@@ -115,7 +116,7 @@ impl Requests {
         node: u64,
         time_max: Duration,
     ) -> impl Future<Output = Result<(), RequestError>> + use<> {
-        let pending = self.expect_response();
+        let pending = self.expect_response(Some(node));
         let sent = self.links().and_then(|links| links.deliver(node, RequestMessage::Barrier(pending.id)));
         async move {
             sent?;
@@ -133,11 +134,16 @@ impl Requests {
     }
 
     /// Reserves an id. It is unpredictable, so that no client can forge the response to a stanza.
-    pub(crate) fn expect_response(&self) -> PendingRequest {
+    pub(crate) fn expect_response(&self, from: Option<u64>) -> PendingRequest {
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
-        self.pending.lock().insert(id, sender);
+        self.pending.lock().insert(id, (from, sender));
         PendingRequest { table: self.pending.clone(), id, response }
+    }
+
+    /// Ends the requests to a node that has left the view, with [`RequestError::Timeout`].
+    pub(crate) fn report_death(&self, node: u64) {
+        self.pending.lock().retain(|_, (asked, _)| *asked != Some(node));
     }
 
     /// Handles a message of a node.
@@ -189,6 +195,6 @@ impl Requests {
     /// Passes a response to the task that waits for it, if that task still waits.
     fn complete(&self, id: u64, response: Response) {
         let waiting = self.pending.lock().remove(&id);
-        drop(waiting.map(|waiting| waiting.send(response)));
+        drop(waiting.map(|(_, waiting)| waiting.send(response)));
     }
 }

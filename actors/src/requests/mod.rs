@@ -61,7 +61,7 @@ pub enum RequestError {
     /// The request was not sent.
     #[error("the node cannot be reached now")]
     Unreachable,
-    /// No response came in time. The request may have taken effect.
+    /// No response came in time, or before the end of the node. The request may have taken effect.
     #[error("no answer came in time; please try again")]
     Timeout,
     /// Too many requests wait at the node, or too many entries wait for another site.

@@ -75,6 +75,17 @@ fn each_failure_has_its_own_error() {
 }
 
 #[test]
+fn a_request_ends_with_the_asked_node() {
+    with_node(async |requests, me, _| {
+        for (dead, expected) in [(me + 1, Ok(1)), (me, Err(RequestError::Timeout))] {
+            let response = requests.ask(me, &Add(1));
+            requests.report_death(dead);
+            assert_eq!(response.await, expected);
+        }
+    });
+}
+
+#[test]
 fn a_request_without_senders_is_unknown_to_other_sites() {
     with_node(async |requests, _, sum| {
         requests.register::<Endless>(&sum);

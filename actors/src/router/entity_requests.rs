@@ -67,7 +67,7 @@ impl NodeContext {
         self: &Arc<Self>,
         request: Stanza,
     ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
-        let pending = self.requests.expect_response();
+        let pending = self.requests.expect_response(None);
         let from = self.options.domains.first().and_then(|domain| {
             Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.membership.me(), pending.id))
                 .ok()

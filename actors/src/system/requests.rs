@@ -35,7 +35,7 @@ impl System {
     /// It is not known whether the message was accepted.
     pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, RequestError> {
         let context = self.context();
-        let mut pending = context.requests.expect_response();
+        let mut pending = context.requests.expect_response(None);
         message.trace = Trace(pending.id);
         let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
         until_safe(|completion| context.route(message, DeliveryContext::new(completion, key))).await?;
