@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -14,6 +15,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
 from pathlib import Path
@@ -25,18 +27,32 @@ IS_ROOT = os.geteuid() == 0
 # An HTTP client that ignores the proxies of the environment.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PROCESSES = []
-# The system gives these ports to no other socket. Concurrent tests begin at different ones.
-PORTS = iter(range(27_000 + os.getpid() % 47 * 100, 32_768))
+
+
+def reserve_ports():
+    """Yields free ports. As in node/dev/src/ports.rs, a UDP socket on the first port of a block reserves that block."""
+    blocks = range(27_008, 32_768, 32)
+    with contextlib.ExitStack() as locks:
+        for first in random.SystemRandom().sample(blocks, len(blocks)):
+            with contextlib.suppress(OSError):
+                locks.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind(('127.0.0.1', first))
+                yield from filter(is_free, range(first + 1, first + blocks.step))
+
+
+def is_free(port):
+    with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+        tcp.bind(('', port))
+        udp.bind(('', port))
+        return True
+
+
+PORTS, PORTS_LOCK = reserve_ports(), threading.Lock()
 
 
 def free_port():
-    """A port that is free for TCP and UDP."""
-    while True:
-        port = next(PORTS)
-        with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            tcp.bind(('', port))
-            udp.bind(('', port))
-            return port
+    """A port that is free for TCP and UDP. No other test gets it while this process runs."""
+    with PORTS_LOCK:
+        return next(PORTS)
 
 
 def listens(port):

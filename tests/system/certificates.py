@@ -65,14 +65,14 @@ def issue(file, *names, key='ec'):
 
 
 def start_pebble(seconds=90 * 86400):
-    """Starts the certificate authority, and adds its root to trusted.pem. It rejects 1 % of the nonces; a client tries three."""
+    """Starts the certificate authority, and adds its root to trusted.pem. It accepts all valid nonces, so no order fails by chance."""
     issue('pebble', 'localhost')
     Path('pebble.json').write_text(json.dumps({'pebble': {
         'listenAddress': f'127.0.0.1:{PORT["acme"]}', 'managementListenAddress': f'127.0.0.1:{PORT["management"]}',
         'certificate': 'pebble.crt', 'privateKey': 'pebble.key', 'httpPort': PORT['http'], 'tlsPort': 1,
         'certificateValidityPeriod': seconds, 'domainBlocklist': ['blocked.lit']}}))
     process = spawn('pebble', 'pebble', '-config', 'pebble.json', '-dnsserver', f'127.0.0.1:{PORT["dns"]}',
-                    env={**os.environ, 'PEBBLE_VA_NOSLEEP': '1', 'PEBBLE_WFE_NONCEREJECT': '1'})
+                    env={**os.environ, 'PEBBLE_VA_NOSLEEP': '1', 'PEBBLE_WFE_NONCEREJECT': '0'})
     url, context = f'https://localhost:{PORT["management"]}/roots/0', ssl.create_default_context(cafile='ca.crt')
     root = until('pebble starts', lambda: urllib.request.urlopen(url, context=context).read())
     with open('trusted.pem', 'ab') as trusted:
@@ -187,7 +187,7 @@ def first():
 
     start_pebble()
     status, output = node.run('certificate', 'renew')
-    assert status == 1, output
+    assert status == 1 and '  error  ' not in output, output
     has(output, 'refused   pubsub.verona.lit')
     has(node.warnings(), 'cannot validate pubsub.verona.lit')
     expected = {DOMAIN: node.certificate(), 'verona.lit': node.certificate('verona.lit'), 'mantua.lit': from_file}

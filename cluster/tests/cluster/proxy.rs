@@ -33,8 +33,7 @@ impl Proxy {
     pub(crate) async fn before(config: &mut Config) -> Proxy {
         let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let network = config.network.as_mut().unwrap();
-        // A free port that the node then binds.
-        let back = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let back = muster_kit::free_address();
         network.link.bind = back;
         network.link.advertise = Some(front.local_addr().unwrap());
         let switch = Arc::<Switch>::default();

@@ -119,7 +119,8 @@ impl Postgres {
     /// Starts the server unless it runs, and waits until it accepts queries.
     pub fn start(&mut self) -> Result<()> {
         self.run()?;
-        retry(START_TIME_MAX, || self.execute("pg_isready", &["-d", &self.url()])).map(drop)
+        let ready = retry(START_TIME_MAX, || self.execute("pg_isready", &["-d", &self.url()]));
+        ready.map(drop).with_context(|| format!("PostgreSQL accepts no queries: {}", self.output()))
     }
 
     /// The content of the log.

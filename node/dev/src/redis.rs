@@ -15,8 +15,6 @@ use crate::up::files::write_secret;
 
 /// The settings of every server that holds data.
 const PERSISTENCE: &str = "appendonly yes\nappendfsync everysec\nsave \"\"\nmaxmemory-policy noeviction\n";
-/// The highest port. A member of a Redis Cluster also uses its port + 10,000.
-const PORT_MAX: u16 = 55_535;
 
 /// A server and its files. Dropping it kills the process of [`Redis::start`].
 pub struct Redis {
@@ -34,10 +32,7 @@ impl Redis {
     pub fn at(directory: &Path, settings: &str) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
-        let (mut address, is_sentinel) = (free_address()?, settings.contains("sentinel monitor"));
-        while address.port() > PORT_MAX {
-            address = free_address()?;
-        }
+        let (address, is_sentinel) = (free_address()?, settings.contains("sentinel monitor"));
         let persistence = if is_sentinel { "" } else { PERSISTENCE };
         let text = format!("bind 127.0.0.1\nport {}\n{persistence}{settings}\n", address.port());
         write_secret(&directory.join("redis.conf"), text.as_bytes())?;

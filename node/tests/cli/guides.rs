@@ -10,8 +10,8 @@ use muster::config::Kind;
 use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
 use muster_dev::slapd::{self, Ports, Slapd};
+use muster_kit::WAIT_TIME_MAX;
 use muster_kit::client::Client;
-use muster_kit::{WAIT_TIME_MAX, non_ephemeral_port};
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use rustix::process::Signal;
 
@@ -128,7 +128,7 @@ impl Machine {
 }
 
 fn install() -> Machine {
-    let ports = init::PORTS.map(|name| format!("--{name}-port={}", non_ephemeral_port())).join(" ");
+    let ports = init::PORTS.map(|name| format!("--{name}-port={}", free_port())).join(" ");
     let mut first =
         Machine::new(format!("--dir=. --listen=127.0.0.1 --certificate=tls.crt --key=tls.key {ports}"));
     let signed = rcgen::generate_simple_self_signed([DOMAIN.to_owned(), format!("*.{DOMAIN}")]).unwrap();
@@ -159,11 +159,8 @@ fn move_to_postgres(first: &mut Machine, postgres: &Postgres) {
     let old = file.split("\n\n").find(|table| table.starts_with("[storage]")).unwrap();
     let new = blocks(section, "toml")[0].replace("10.0.0.9", &postgres.address.to_string());
     first.scene.file("muster.toml", &file.replace(old, &new));
-    first.options = format!(
-        "--advertise=127.0.0.1 --link-port={} --gossip-port={}",
-        non_ephemeral_port(),
-        non_ephemeral_port()
-    );
+    first.options =
+        format!("--advertise=127.0.0.1 --link-port={} --gossip-port={}", free_port(), free_port());
     first.run(restore);
 }
 
@@ -173,7 +170,7 @@ fn add_machine(first: &mut Machine, name: &str) -> Machine {
         vec![format!("--dir=. --name={name} --set=upload.directory={}", text(&config.upload.directory))];
     options.extend(
         (0..config.listeners.len())
-            .map(|at| format!("--set=listener.{at}.address=127.0.0.1:{}", non_ephemeral_port())),
+            .map(|at| format!("--set=listener.{at}.address=127.0.0.1:{}", free_port())),
     );
     let mut machine = Machine::new(options.join(" "));
     machine.run(&steps[1].replace("TOKEN", first.run(steps[0]).trim()));

@@ -24,8 +24,7 @@ pub(super) fn init_with_files(scene: &Scene) -> (String, u16) {
     let certificate = scene.file("tls.crt", &signed.cert.pem());
     let key = scene.file("tls.key", &signed.signing_key.serialize_pem());
     std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
-    let sockets = PORTS.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    let ports = sockets.each_ref().map(|socket| socket.local_addr().unwrap().port());
+    let ports = PORTS.map(|_| free_port());
     let options: Vec<_> =
         PORTS.iter().zip(ports).map(|(name, port)| format!("--{name}-port={port}")).collect();
     let mut arguments = vec!["--domain", "Capulet.lit", "--listen", "127.0.0.1", "--turn"];

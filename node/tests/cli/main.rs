@@ -203,7 +203,8 @@ fn a_cluster_whose_ports_are_in_use_is_told_free_ones() {
         command.args(["up", "--prepare", "--nodes", "2", "--port", &port.to_string(), "--dir"]);
         command.arg(folder.path()).output().unwrap()
     };
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    // Neither the kernel nor another test takes these ports, so the suggested ones stay free.
+    let taken = (61_000..62_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
     let port = taken.local_addr().unwrap().port();
     let refused = up(port);
     let words = String::from_utf8(refused.stderr).unwrap();

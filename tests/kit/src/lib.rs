@@ -42,13 +42,6 @@ pub fn free_address() -> SocketAddr {
     muster_dev::free_address().expect("a free port")
 }
 
-/// A free port above Linux's ephemeral range. So no outgoing connection takes it while its server restarts.
-pub fn non_ephemeral_port() -> u16 {
-    static PORTS: std::sync::Mutex<std::ops::Range<u16>> = std::sync::Mutex::new(61_000..u16::MAX);
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    PORTS.lock().expect("no panic").find(is_free).expect("a free port")
-}
-
 /// The port of a [`free_address`].
 pub fn free_port() -> u16 {
     free_address().port()

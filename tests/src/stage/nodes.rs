@@ -3,7 +3,7 @@
 //! Scenes share them: they are started when the first scene needs them and end with the process.
 
 use std::collections::{BTreeMap, HashSet};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -87,9 +87,7 @@ impl Nodes {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = std::env::temp_dir().join(format!("{FOLDER}{}-{number}", std::process::id()));
         std::fs::create_dir_all(&folder).expect("a folder for the nodes");
-        let reserved: Vec<_> =
-            (0..most).map(|_| UdpSocket::bind("127.0.0.1:0").expect("a free port")).collect();
-        let gossip = reserved.iter().map(|socket| socket.local_addr().expect("bound")).collect();
+        let gossip = (0..most).map(|_| muster_kit::free_address()).collect();
         let authority = Authority::new();
         authority.write(&folder, most);
         let nodes = std::iter::repeat_with(|| None).take(most).collect();

@@ -19,7 +19,11 @@ pub(super) fn external(config: &TestbedConfig) -> anyhow::Result<Table> {
     );
     let url =
         std::env::var("STORE_URL").map_err(|_| anyhow::anyhow!("set STORE_URL to an empty database"))?;
-    Ok(storage_at(url))
+    let mut storage = storage_at(url);
+    if let Some(file) = std::env::var_os("STORE_PASSWORD_FILE").filter(|it| !it.is_empty()) {
+        storage.insert("password_file".into(), std::path::absolute(file)?.display().to_string().into());
+    }
+    Ok(storage)
 }
 
 fn storage_at(url: String) -> Table {

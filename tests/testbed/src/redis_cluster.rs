@@ -22,7 +22,7 @@ impl RedisCluster {
     pub(super) fn start(directory: &Path) -> anyhow::Result<Self> {
         let mut servers: Vec<Redis> = Vec::new();
         for number in 0..2 * PAIRS {
-            // The default port of the cluster bus is 10,000 higher than that for clients, so it may not exist.
+            // The default port of the cluster bus is 10,000 higher than that for clients, and is not reserved.
             let bus = muster_dev::free_address()?.port();
             let settings = format!("{SETTINGS}cluster-port {bus}\n");
             let server = Redis::start(directory, &format!("redis-{number}"), &settings)?;

@@ -36,7 +36,7 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
     contract::run(async {
         let written: Vec<_> = (0..700).map(|n| store.write(append(&format!("{}@x", n % 7), n))).collect();
         let (outcomes, ()) = tokio::join!(join_all(written), async {
-            let until = Instant::now() + Duration::from_secs(10);
+            let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
             while store.is_reachable() {
                 assert!(Instant::now() < until, "the disk does not fill");
                 tokio::time::sleep(Duration::from_millis(10)).await;

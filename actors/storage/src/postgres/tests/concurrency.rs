@@ -14,7 +14,7 @@ use crate::{Batch, BatchId, Config, Retry, RetryingStorage, Storage, slots};
 
 /// Waits until so many connections wait for a lock.
 async fn until_blocked(client: &Client, connections: i64) {
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
     while number(client, "SELECT count(*) FROM pg_locks WHERE NOT granted").await != connections {
         assert!(Instant::now() < until, "the writers do not reach the lock");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -47,7 +47,7 @@ fn put(owner: &str, value: &str) -> Batch {
 }
 
 async fn until_reachable(store: &Arc<dyn Backend>) {
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
     while !store.is_reachable() {
         assert!(Instant::now() < until, "the store is not found again");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -184,7 +184,7 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
         primary.stop(Signal::QUIT).unwrap();
         standby.promote().unwrap();
         until_reachable(&store).await;
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while store.write(put("a@x", "2")).await != Ok(()) {
             assert!(Instant::now() < until, "the new primary is not found");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -204,7 +204,7 @@ fn a_silent_server_does_not_hide_the_primary() {
             primary.address.port()
         );
         let store = open(&Config { url, timeout_ms: 500, ..Config::default() }).await;
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while store.write(put("a@x", "1")).await != Ok(()) {
             assert!(Instant::now() < until, "the primary is not found");
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use muster_kit::wait_until;
+use muster_kit::{free_port, wait_until};
 use muster_store::{StoreError, Write};
 use redis::Value;
 
@@ -21,16 +21,26 @@ const SETTINGS: [&str; 4] = [
     "repl-diskless-sync-delay 0",
 ];
 
+/// Starts a server, and introduces it to the others.
+fn start_member(others: &[Fixture]) -> Fixture {
+    let bus = free_port().to_string();
+    let server = Fixture::start(&[&SETTINGS.join("\n"), &format!("cluster-port {bus}")]);
+    for other in others {
+        other
+            .command(&["CLUSTER", "MEET", "127.0.0.1", &server.redis.address.port().to_string(), &bus])
+            .unwrap();
+    }
+    server
+}
+
 fn start() -> Vec<Fixture> {
-    let servers: Vec<_> = (0..3).map(|_| Fixture::start(&SETTINGS)).collect();
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        servers.push(start_member(&servers));
+    }
     for (server, (first, last)) in servers.iter().zip([("0", "5460"), ("5461", "10922"), ("10923", "16383")])
     {
         server.command(&["CLUSTER", "ADDSLOTSRANGE", first, last]).unwrap();
-    }
-    for other in &servers[1..] {
-        servers[0]
-            .command(&["CLUSTER", "MEET", "127.0.0.1", &other.redis.address.port().to_string()])
-            .unwrap();
     }
     let whole = |server: &Fixture| match server.command(&["CLUSTER", "INFO"]) {
         Ok(Value::BulkString(text)) => {
@@ -95,7 +105,7 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
         assert!(!store.is_reachable());
 
         servers[2].resume();
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         for n in 0..60 {
             while store.write(put(&format!("{n}@x"), "3")).await.is_err() {
                 assert!(Instant::now() < until, "it does not come back");
@@ -136,10 +146,7 @@ fn text(server: &Fixture, words: &[&str]) -> String {
 
 /// Starts a replica of the first server, which then gets no further writes.
 fn detached_replica(servers: &[Fixture]) -> Fixture {
-    let replica = Fixture::start(&SETTINGS);
-    for server in servers {
-        replica.command(&["CLUSTER", "MEET", "127.0.0.1", &server.redis.address.port().to_string()]).unwrap();
-    }
+    let replica = start_member(servers);
     let master = text(&servers[0], &["CLUSTER", "MYID"]);
     wait_until(|| replica.command(&["CLUSTER", "REPLICATE", &master]).is_ok());
     wait_until(|| {
@@ -205,7 +212,7 @@ fn a_store_finds_the_cluster_again_after_all_servers_were_down() {
                 .await;
         let write =
             || join_all((0..100).map(|n| store.write(put(&format!("{n}@x"), "1"))).collect::<Vec<_>>());
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         for is_up in [true, false, true] {
             while write().await.iter().any(|outcome| outcome.is_ok() != is_up) {
                 assert!(Instant::now() < until, "the store does not follow the cluster");

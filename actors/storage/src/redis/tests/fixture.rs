@@ -1,10 +1,9 @@
 //! Real Redis servers, started by the test on free loopback ports, and ended with it.
 
 use std::process::Command;
-use std::time::Duration;
 
 use muster_dev::redis::Redis;
-use muster_kit::eventually;
+use muster_kit::{WAIT_TIME_MAX, eventually};
 use redis::Value;
 
 /// A Redis server of this test, with a client for commands.
@@ -34,7 +33,7 @@ impl Server {
     /// Runs one command on a connection of its own.
     pub(crate) fn command(&self, words: &[&str]) -> redis::RedisResult<Value> {
         let client = redis::Client::open(format!("redis://{}", self.address()))?;
-        let mut connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
+        let mut connection = client.get_connection_with_timeout(WAIT_TIME_MAX)?;
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
         command.query(&mut connection)

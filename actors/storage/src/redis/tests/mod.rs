@@ -102,7 +102,7 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
         assert_eq!(store.waiting(), 0);
 
         server.resume();
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while !store.is_reachable() {
             assert!(Instant::now() < until, "it is not found again");
             tokio::time::sleep(Duration::from_millis(20)).await;

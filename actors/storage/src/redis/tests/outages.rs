@@ -141,7 +141,7 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
         assert_eq!(store.write(put("quiet@x", "1")).await, Ok(()));
         server.redis.kill();
         server.resume();
-        let until = Instant::now() + Duration::from_secs(10);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         let key = format!("m:{{{}}}:test-document:quiet@x", slots::slot(&document("quiet@x")));
         while server.command(&["GET", &key]).unwrap() == ::redis::Value::Nil {
             assert!(Instant::now() < until, "it is not written again");

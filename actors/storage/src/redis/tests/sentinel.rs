@@ -86,7 +86,7 @@ fn a_replaced_master_is_left_and_its_writes_are_replayed() {
         signal(&master, "-STOP");
         let mut written = 0;
         let write = store.write(put(&format!("{written}@x"), "1"));
-        let until = Instant::now() + Duration::from_secs(30);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while !is_master(&replica) {
             assert!(Instant::now() < until, "the replica does not take over");
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -127,7 +127,7 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
         careful.write(put("a@x", "1")).await.unwrap();
         let store = open(&Config { replicas_min: 0, ..config }).await;
         master.redis.kill();
-        let until = Instant::now() + Duration::from_secs(30);
+        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while store.write(put("a@x", "2")).await.is_err() {
             assert!(Instant::now() < until, "the replica does not take over");
             tokio::time::sleep(Duration::from_millis(100)).await;
