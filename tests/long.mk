@@ -207,11 +207,11 @@ PHONE_USERS := --phones --postgres --security starttls
 .PHONY: long-bench-million
 long-bench-million: $(if $(MUSTER),,build) generator needs-postgres ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
 	MUSTER_LIMITS__IDLE_SECONDS_MAX=7200 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 MUSTER_ARCHIVE__DEFAULT=never \
-	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),1000)
+	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),300)
 
 .PHONY: long-bench-phones
 long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added
-	$(LOAD_RUN) $(PHONE_USERS) --sessions $(or $(N),40000) --sleepers $(or $(SLEEPERS),500000) --rate $(or $(RATE),167)
+	$(LOAD_RUN) $(PHONE_USERS) --sessions $(or $(N),40000) --sleepers $(or $(SLEEPERS),500000) --rate $(or $(RATE),100)
 
 .PHONY: long-bench-threads
 long-bench-threads: $(if $(MUSTER),,build) generator needs-postgres ## NODES=3 with 16 worker threads each; no thread may use over 15 % of its node's CPU time

@@ -16,8 +16,7 @@ use crate::entity::EntityActor;
 use crate::executor::Executor;
 use crate::kinds::EntityKind;
 use crate::mailbox::Recipient;
-use crate::message::body::EntitySnapshot;
-use crate::registry::{EntityRegistry, KindInfo, Kinds};
+use crate::registry::{EntityRegistry, InitialState, KindInfo, Kinds};
 
 /// The kinds that every node has. The router asks them in this order.
 fn built_in() -> Vec<KindSpec> {
@@ -32,7 +31,7 @@ fn built_in() -> Vec<KindSpec> {
     ]
 }
 
-type Start = fn(&Executor, Arc<NodeContext>, BareJid, u16, Option<EntitySnapshot>) -> Recipient<Call>;
+type Start = fn(&Executor, Arc<NodeContext>, BareJid, u16, InitialState) -> Recipient<Call>;
 
 /// An [`EntityKind`] without its type, and the function that starts its actors.
 #[derive(Clone, Copy, Debug)]
@@ -45,9 +44,9 @@ impl KindSpec {
     }
 
     fn registry(self, context: Weak<NodeContext>, executors: &[Executor]) -> EntityRegistry {
-        let start = move |executor: &Executor, address, slot, snapshot| {
+        let start = move |executor: &Executor, address, slot, initial| {
             let context = context.upgrade().expect("a caller reaches a registry through its context");
-            (self.1)(executor, context, address, slot, snapshot)
+            (self.1)(executor, context, address, slot, initial)
         };
         EntityRegistry::new(self.0, Box::new(start), executors)
     }

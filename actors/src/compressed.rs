@@ -4,6 +4,8 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use muster_cluster::{from_bytes, to_bytes};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::kinds::EntityKind;
 use crate::storage::{compress_frame, decompress_frame};
@@ -15,7 +17,7 @@ const BYTES_MAX: usize = 256 * 1024;
 /// The same limit in [records](EntityKind::records).
 const RECORDS_MAX: usize = 500;
 
-/// The replicated state of a machine.
+/// The replicated state of a machine, or its journal.
 pub struct Compressed<M>(Box<[u8]>, PhantomData<fn() -> M>);
 
 /// Whether this machine is compressed when it becomes quiet.
@@ -23,7 +25,7 @@ pub fn is_candidate<M: EntityKind>(machine: &M) -> bool {
     machine.is_compressible() && machine.records() <= RECORDS_MAX
 }
 
-impl<M: EntityKind> Compressed<M> {
+impl<M: Serialize + DeserializeOwned> Compressed<M> {
     /// `None`: the snapshot is too large, or could not be read again.
     pub fn new(machine: &M) -> Option<Self> {
         let bytes = to_bytes(machine).filter(|it| it.len() <= BYTES_MAX && from_bytes::<M>(it).is_some())?;

@@ -1,7 +1,8 @@
 //! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot are in the same
 //! shard.
 
-use std::collections::BTreeMap;
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use jid::{BareJid, Jid};
@@ -12,8 +13,10 @@ use muster_proto::machine::{Input, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Session, Unloaded};
+use muster_proto::sorted_map::SortedMap;
 use muster_proto::stanza::Stanza;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
@@ -40,10 +43,30 @@ pub const MUST_DELIVER_MAX: usize = 32_768;
 /// Extra capacity during and after an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
-/// Starts the actor for an address and its slot, from a snapshot or from the store.
-type Start = Box<dyn Fn(&Executor, BareJid, u16, Option<EntitySnapshot>) -> Recipient<Call> + Send + Sync>;
+/// Starts the actor for an address and its slot.
+type Start = Box<dyn Fn(&Executor, BareJid, u16, InitialState) -> Recipient<Call> + Send + Sync>;
 /// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
 type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
+
+/// The state with which an actor starts.
+pub enum InitialState {
+    /// The actor loads it.
+    Stored,
+    /// It comes from another owner.
+    Snapshot(EntitySnapshot),
+    /// [`PassiveEntity::state`].
+    Passive(Box<dyn Any + Send>),
+}
+
+/// A quiet entity without an actor. It keeps its replica, and gets all calls of a running entity.
+pub struct PassiveEntity {
+    /// The compressed state for its next actor.
+    pub state: Box<dyn Any + Send>,
+    /// Tells which stanzas a sleeping account does not need.
+    pub summary: Option<Box<dyn Summary>>,
+    /// At this time it gets an actor without a call.
+    pub due: Option<Instant>,
+}
 
 /// A sleeping account whose compressed state is larger is loaded from the store.
 const SLEEPING_BYTES_MAX: usize = 16 * 1024;
@@ -92,29 +115,24 @@ pub struct EntityRegistry {
 
 /// An entity in memory.
 struct RunningEntity {
-    mailbox: Recipient<Call>,
+    activity: Activity,
     slot: u16,
     /// A Bloom filter of the nodes on which the entity has or had connections: see [`node_bit`].
     socket_nodes: u64,
 }
 
-impl RunningEntity {
-    fn send(&mut self, call: Call, bound: usize) -> Result<(), Undelivered> {
-        if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call {
-            self.socket_nodes |= node_bit(socket.node);
-        }
-        self.mailbox.send(call, bound).map_err(Undelivered::Full)
-    }
+enum Activity {
+    Actor(Recipient<Call>),
+    Passive(Box<PassiveEntity>),
 }
 
-fn call_all<'a>(
-    entities: impl Iterator<Item = (&'a BareJid, &'a mut RunningEntity)>,
-    mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>,
-) {
-    for (address, entity) in entities {
-        if let Some(call) = call(address, entity) {
-            drop(entity.send(call, usize::MAX));
-        }
+impl RunningEntity {
+    fn mailbox(&self) -> Option<&Recipient<Call>> {
+        if let Activity::Actor(mailbox) = &self.activity { Some(mailbox) } else { None }
+    }
+
+    fn is_alive(&self) -> bool {
+        self.mailbox().is_none_or(Recipient::connected)
     }
 }
 
@@ -126,7 +144,9 @@ struct Shard {
     executor: Executor,
     actors: Mutex<HashMap<BareJid, RunningEntity>>,
     /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is locked after `actors`.
-    sleeping: Mutex<BTreeMap<u16, HashMap<BareJid, SleepingAccount>>>,
+    sleeping: Mutex<BTreeMap<u16, SortedMap<BareJid, SleepingAccount>>>,
+    /// Each [`PassiveEntity::due`]. It is locked after `actors`.
+    timers: Mutex<BTreeSet<(Instant, BareJid)>>,
 }
 
 impl Shard {
@@ -134,14 +154,26 @@ impl Shard {
         self.actors.lock()
     }
 
-    /// Decides for a stanza to an account that is not in memory.
-    fn decide(&self, slot: u16, address: &BareJid, stanza: &Stanza, options: &Options) -> Unloaded {
-        let sleeping = self.sleeping.lock();
-        let account = sleeping.get(&slot).and_then(|all| all.get(address));
-        if account.is_some_and(|it| it.summary.ignores(stanza)) && !options.may_be_elsewhere(address) {
-            return Unloaded::Skip(None);
+    /// Decides for a stanza to an account, which can have this entity. `None`: the entity gets the stanza.
+    fn decide(
+        &self,
+        (slot, address): (u16, &BareJid),
+        entity: Option<&RunningEntity>,
+        stanza: &Stanza,
+        options: &Options,
+    ) -> Option<Unloaded> {
+        let skip = |summary: &dyn Summary| {
+            (summary.ignores(stanza) && !options.may_be_elsewhere(address)).then_some(Unloaded::Skip(None))
+        };
+        match entity.map(|it| &it.activity) {
+            Some(Activity::Actor(_)) => None,
+            Some(Activity::Passive(passive)) => skip(passive.summary.as_deref()?),
+            None => {
+                let skipped =
+                    self.sleeping.lock().get(&slot).and_then(|all| skip(&*all.get(address)?.summary));
+                skipped.or_else(|| Some(Unloaded::decide(stanza, options)))
+            }
         }
-        Unloaded::decide(stanza, options)
     }
 }
 
@@ -152,6 +184,7 @@ impl EntityRegistry {
             executor: executor.clone(),
             actors: Mutex::default(),
             sleeping: Mutex::default(),
+            timers: Mutex::default(),
         };
         Self {
             kind,
@@ -197,33 +230,100 @@ impl EntityRegistry {
             (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
-        match actors.get_mut(address) {
-            Some(entity) if entity.mailbox.connected() => entity.send(call, bound),
-            _ => {
-                // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
-                if let Call::Input(Input::Stanza(stanza), _) = &call
-                    && let Some((options, _)) = checks
-                    && self.kind.id == Session::ID
-                    && let Unloaded::Skip(answer) = shard.decide(slot, address, stanza, options)
-                    && let Call::Input(_, delivery) = call
-                {
-                    return Err(Undelivered::Skipped(answer, delivery));
+        let entity = actors.get_mut(address).filter(|it| it.is_alive());
+        // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
+        if let Call::Input(Input::Stanza(stanza), _) = &call
+            && let Some((options, _)) = checks
+            && self.kind.id == Session::ID
+            && let Some(Unloaded::Skip(answer)) =
+                shard.decide((slot, address), entity.as_deref(), stanza, options)
+            && let Call::Input(_, delivery) = call
+        {
+            return Err(Undelivered::Skipped(answer, delivery));
+        }
+        if let Some(entity) = entity {
+            return self.send(address, entity, call, bound);
+        }
+        let mut entity = self.start(slot, address, None);
+        let sent = self.send(address, &mut entity, call, bound);
+        if actors.insert(address.clone(), entity).is_none() {
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+        sent
+    }
+
+    fn send(
+        &self,
+        address: &BareJid,
+        entity: &mut RunningEntity,
+        call: Call,
+        bound: usize,
+    ) -> Result<(), Undelivered> {
+        if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call {
+            entity.socket_nodes |= node_bit(socket.node);
+        }
+        self.activate(address, entity).send(call, bound).map_err(Undelivered::Full)
+    }
+
+    /// The mailbox of an entity. A passive entity gets a new actor.
+    fn activate<'a>(&self, address: &BareJid, entity: &'a mut RunningEntity) -> &'a Recipient<Call> {
+        if let Activity::Passive(passive) = &mut entity.activity {
+            let shard = self.shard(entity.slot);
+            if let Some(due) = passive.due {
+                shard.timers.lock().remove(&(due, address.clone()));
+            }
+            let state = InitialState::Passive(std::mem::replace(&mut passive.state, Box::new(())));
+            entity.activity =
+                Activity::Actor((self.start)(&shard.executor, address.clone(), entity.slot, state));
+        }
+        entity.mailbox().expect("the entity has an actor now")
+    }
+
+    /// Starts the actors of the passive entities that are due. Called periodically.
+    pub(crate) fn activate_due(&self) {
+        let now = Instant::now();
+        for shard in &self.shards {
+            let next = || {
+                let mut timers = shard.timers.lock();
+                if timers.first()?.0 <= now { timers.pop_first() } else { None }
+            };
+            while let Some((_, address)) = next() {
+                if let Some(entity) = shard.actors().get_mut(&address) {
+                    self.activate(&address, entity);
                 }
-                let mut entity = self.start(slot, address, None);
-                let sent = entity.send(call, bound);
-                if actors.insert(address.clone(), entity).is_none() {
-                    self.count.fetch_add(1, Ordering::Relaxed);
-                }
-                sent
             }
         }
+    }
+
+    /// Replaces the actor with the result of `passive`, unless a call waits. `passive` is evaluated under the lock of the shard.
+    pub fn passivate_if_quiet<A: actix::Actor>(
+        &self,
+        slot: u16,
+        address: &BareJid,
+        mailbox: &Mailbox<A>,
+        passive: impl FnOnce() -> Option<PassiveEntity>,
+    ) {
+        let shard = self.shard(slot);
+        if let Some(entity) = shard.actors().get_mut(address)
+            && entity.mailbox().is_some_and(|it| it.is(mailbox) && it.is_empty())
+            && let Some(passive) = passive()
+        {
+            shard.timers.lock().extend(passive.due.map(|due| (due, address.clone())));
+            *entity = RunningEntity { activity: Activity::Passive(Box::new(passive)), slot, socket_nodes: 0 };
+        }
+    }
+
+    /// Whether the entity at this address is in memory, and is not passive.
+    pub fn has_actor(&self, slot: u16, address: &BareJid) -> bool {
+        self.shard(slot).actors().get(address).is_some_and(|it| it.mailbox().is_some())
     }
 
     fn start(&self, slot: u16, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
         let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
         let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
-        let mailbox = (self.start)(&self.shard(slot).executor, address.clone(), slot, snapshot);
-        RunningEntity { mailbox, slot, socket_nodes }
+        let initial = snapshot.map_or(InitialState::Stored, InitialState::Snapshot);
+        let mailbox = (self.start)(&self.shard(slot).executor, address.clone(), slot, initial);
+        RunningEntity { activity: Activity::Actor(mailbox), slot, socket_nodes }
     }
 
     /// Whether the entity at this address is in memory, or is being loaded.
@@ -234,7 +334,7 @@ impl EntityRegistry {
     /// Calls the entity at this address if it is running.
     pub fn call_if_running(&self, slot: u16, address: &BareJid, call: Call) {
         if let Some(entity) = self.shard(slot).actors().get_mut(address) {
-            drop(entity.send(call, usize::MAX));
+            drop(self.send(address, entity, call, usize::MAX));
         }
     }
 
@@ -243,7 +343,7 @@ impl EntityRegistry {
         snapshot.journal.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        if !actors.get(address).is_some_and(|it| it.mailbox.connected()) {
+        if !actors.get(address).is_some_and(RunningEntity::is_alive) {
             self.forget_sleeping(slot, address);
             if actors.insert(address.clone(), self.start(slot, address, Some(snapshot))).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
@@ -258,7 +358,7 @@ impl EntityRegistry {
         self.forget_sleeping(slot, address);
         match actors.insert(address.clone(), self.start(slot, address, Some(snapshot))) {
             // The received machine is newer than one that was loaded from the store.
-            Some(old) => drop(old.mailbox.send(Call::Discard, usize::MAX)),
+            Some(mut old) => drop(self.send(address, &mut old, Call::Discard, usize::MAX)),
             None => drop(self.count.fetch_add(1, Ordering::Relaxed)),
         }
     }
@@ -266,7 +366,7 @@ impl EntityRegistry {
     /// Removes an entity, if it is still the one at its address.
     pub fn retire<A: actix::Actor>(&self, slot: u16, address: &BareJid, mailbox: &Mailbox<A>) {
         let mut actors = self.shard(slot).actors();
-        if actors.get(address).is_some_and(|there| there.mailbox.is(mailbox)) {
+        if actors.get(address).and_then(RunningEntity::mailbox).is_some_and(|it| it.is(mailbox)) {
             actors.remove(address);
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
@@ -280,7 +380,7 @@ impl EntityRegistry {
         account: impl FnOnce() -> Option<SleepingAccount>,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
-        if !actors.get(address).is_none_or(|it| it.mailbox.is_empty()) {
+        if !actors.get(address).is_none_or(|it| it.mailbox().is_some_and(Recipient::is_empty)) {
             return false;
         }
         if actors.remove(address).is_some() {
@@ -297,7 +397,7 @@ impl EntityRegistry {
     /// Removes a sleeping account, and returns its state.
     pub(crate) fn take_sleeping(&self, slot: u16, address: &BareJid) -> Option<Compressed<Session>> {
         let account = self.shard(slot).sleeping.lock().get_mut(&slot)?.remove(address)?;
-        self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
+        self.uncount(&account);
         account.machine
     }
 
@@ -310,27 +410,24 @@ impl EntityRegistry {
     pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(u16) -> bool) {
         for shard in &self.shards {
             let lost: Vec<_> = shard.sleeping.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
-            self.uncount(lost.into_iter().flat_map(|(_, all)| all.into_values()));
+            for (_, mut all) in lost {
+                all.extract_if(|_| true).for_each(|account| self.uncount(&account));
+            }
         }
     }
 
     /// Removes these sleeping accounts, and requests the check that loads them.
     pub(crate) fn reload_sleeping(&self, is_selected: impl Fn(&BareJid) -> bool) {
         for shard in &self.shards {
-            for all in shard.sleeping.lock().values_mut() {
-                let before = all.len();
-                self.uncount(all.extract_if(|address, _| is_selected(address)).map(|(_, it)| it));
-                if all.len() < before {
-                    self.request_check();
-                }
+            for account in shard.sleeping.lock().values_mut().flat_map(|all| all.extract_if(&is_selected)) {
+                self.uncount(&account);
+                self.request_check();
             }
         }
     }
 
-    fn uncount(&self, accounts: impl Iterator<Item = SleepingAccount>) {
-        for SleepingAccount { summary, .. } in accounts {
-            self.sleeping_devices.fetch_sub(summary.devices(), Ordering::Relaxed);
-        }
+    fn uncount(&self, account: &SleepingAccount) {
+        self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
     }
 
     /// Makes the hourly check of this node's sleeping accounts due now.
@@ -361,7 +458,19 @@ impl EntityRegistry {
 
     fn call_matching(&self, mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>) {
         for shard in &self.shards {
-            call_all(shard.actors().iter_mut(), &mut call);
+            self.call_all(shard.actors().iter_mut(), &mut call);
+        }
+    }
+
+    fn call_all<'a>(
+        &self,
+        entities: impl Iterator<Item = (&'a BareJid, &'a mut RunningEntity)>,
+        mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>,
+    ) {
+        for (address, entity) in entities {
+            if let Some(call) = call(address, entity) {
+                drop(self.send(address, entity, call, usize::MAX));
+            }
         }
     }
 
@@ -376,16 +485,16 @@ impl EntityRegistry {
             let mut selected: Vec<_> =
                 actors.iter_mut().filter(|(_, it)| is_selected((self.kind.role, it.slot))).collect();
             selected.sort_unstable_by_key(|(_, entity)| entity.slot);
-            call_all(selected.into_iter(), |address, it| call((self.kind.role, it.slot), address));
+            self.call_all(selected.into_iter(), |address, it| call((self.kind.role, it.slot), address));
         }
     }
 
     /// Ends all entities, after the node was removed from the cluster.
     pub fn discard_all(&self) {
         for shard in &self.shards {
-            for (_, RunningEntity { mailbox, .. }) in shard.actors().drain() {
+            for (address, mut entity) in shard.actors().drain() {
                 self.count.fetch_sub(1, Ordering::Relaxed);
-                drop(mailbox.send(Call::Discard, usize::MAX));
+                drop(self.send(&address, &mut entity, Call::Discard, usize::MAX));
             }
         }
         self.forget_sleeping_in(|_| true);
@@ -522,7 +631,10 @@ mod tests {
         let (_client, registry) = (client(&context).await, context.kinds.of::<Session>());
         for (node, is_told) in [(8, false), (context.membership.me(), true)] {
             registry.report_death(node);
-            assert_eq!(registry.shards[0].actors().values().any(|it| !it.mailbox.is_empty()), is_told);
+            assert_eq!(
+                registry.shards[0].actors().values().any(|it| !it.mailbox().unwrap().is_empty()),
+                is_told
+            );
         }
     }
 

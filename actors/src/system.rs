@@ -521,6 +521,7 @@ impl System {
             self.context.drop_unclaimed_replicas();
             let time = self.context.store_outage.journal_time(self.context.now());
             for registry in self.context.kinds.iter() {
+                registry.activate_due();
                 registry
                     .replicas
                     .compress_quiet(&self.context.executors, time.with_fanout(registry.kind.fans_out));

@@ -41,7 +41,7 @@ pub mod secret;
 pub mod session;
 pub mod site;
 pub mod sm_queue;
-mod sorted_map;
+pub mod sorted_map;
 pub mod stream;
 pub mod stun_turn;
 #[doc(hidden)]

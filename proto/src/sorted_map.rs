@@ -1,4 +1,4 @@
-//! A map for data that each online account holds and rarely changes. A `BTreeMap` of the same entries needs up to twice the memory.
+//! A map for data that exists many times and rarely changes. A `BTreeMap` of the same entries needs up to twice the memory.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A vector that is sorted by key. An insertion or a removal takes linear time. It is serialised as a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SortedMap<K, V>(Vec<(K, V)>);
+pub struct SortedMap<K, V>(Vec<(K, V)>);
 
 impl<K: Ord, V> SortedMap<K, V> {
     pub(crate) fn len(&self) -> usize {
@@ -24,7 +24,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         &self.0[self.0.partition_point(|entry| Some(&entry.0) <= key)..]
     }
 
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    /// The value of a key.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -32,7 +33,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     /// Returns the replaced value.
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.index_of(&key) {
             Ok(index) => Some(std::mem::replace(&mut self.0[index].1, value)),
             Err(index) => {
@@ -45,8 +46,14 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+    /// Returns the removed value.
+    pub fn remove(&mut self, key: &K) -> Option<V> {
         self.index_of(key).ok().map(|index| self.0.remove(index).1)
+    }
+
+    /// Removes the values of the selected keys, while the result is iterated.
+    pub fn extract_if(&mut self, is_selected: impl Fn(&K) -> bool) -> impl Iterator<Item = V> {
+        self.0.extract_if(.., move |(key, _)| is_selected(key)).map(|(_, value)| value)
     }
 
     fn index_of(&self, key: &K) -> Result<usize, usize> {

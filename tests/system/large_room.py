@@ -3,6 +3,7 @@
 
 Usage: large_room.py MUSTER DIRECTORY NODES OCCUPANTS
 
+The same clients also fill rooms of 500. That figure separates the size of the room from the number of sessions.
 The clients connect to the nodes that do not own the room, with one process for each node. All nodes own sessions.
 The test fails if a client misses a message, gets one twice, gets an error or loses its connection.
 """
@@ -28,7 +29,7 @@ from pathlib import Path
 from limits import DIRECTORY, MUSTER, NODES, PORT, create, each, failures, join, log_in, muster, start, watch
 
 ROOM, SMALL, LARGE = 'hall@conference.localhost', 500, int(sys.argv[4])
-MESSAGES = 3
+MESSAGES = 10
 # The time for the delayed work of a message, such as acknowledgements.
 PAUSE_SECONDS = 3
 CONFIG = ['--config', DIRECTORY / 'node-0/muster.toml']
@@ -50,10 +51,34 @@ async def enter(node, numbers):
     clients.extend(await each(numbers, one, at_once=200))
 
 
-async def talk(is_speaker, texts, victim=None):
-    """Each client gets each text once. The speaker kills the process `victim` when the first message has returned."""
+def small_room(client):
+    """The small room of a client, and the client's number in it."""
+    room, number = divmod(int(client.name[1:7]), SMALL)
+    return f'small{room}@conference.localhost', number
+
+
+async def enter_small_rooms(creates):
+    async def one(client):
+        room, number = small_room(client)
+        await (client.ask(join(room, number), {'<subject': 1}) if number else create(client, room))
+    await each([it for it in clients if (small_room(it)[1] == 0) == creates], one)
+
+
+async def talk_in_small_rooms(text):
+    for client in clients:
+        room, number = small_room(client)
+        if number == 0:
+            client.send(f"<message to='{room}' type='groupchat'><body>{text}</body></message>")
+    await talk(False, [text])
+
+
+async def expect(texts):
     for client in clients:
         client.expect({f'{text}</body>': 1 for text in texts})
+
+
+async def talk(is_speaker, texts, victim=None):
+    """Each client gets each text once. The speaker kills the process `victim` when the first message has returned."""
     if is_speaker:
         clients[0].send(''.join(f"<message to='{ROOM}' type='groupchat'><body>{text}</body></message>" for text in texts))
     if is_speaker and victim:
@@ -94,16 +119,27 @@ def test():
             job.result()
 
     def say(*texts, victim=None):
+        on_all(expect, lambda _: (texts,))
         on_all(talk, lambda k: (k == 0, texts, victim))
 
-    pools[0].submit(run, enter, nodes[0], [0]).result()
-    for first, size in (1, SMALL), (SMALL, LARGE):
-        on_all(enter, lambda k: (nodes[k], range(first + k, size, len(nodes))))
+    def say_in_small_rooms(text):
+        on_all(expect, lambda _: ([text],))
+        on_all(talk_in_small_rooms, lambda _: (text,))
+
+    def report(title, size, say):
         say('welcome')
         *idle, idle_seconds = measure(lambda: on_all(asyncio.sleep, lambda _: (MESSAGES * PAUSE_SECONDS,)))
         *busy, seconds = measure(lambda: [say(f'm{k}') for k in range(MESSAGES)])
         cost = [(total - base * seconds / idle_seconds) / size / MESSAGES for total, base in zip(busy, idle)]
-        print('{} occupants, one delivery: {:.3f} frames, {:.0f} bytes, {:.0f} µs of CPU'.format(size, *cost), flush=True)
+        print('{}, one delivery: {:.3f} frames, {:.0f} bytes, {:.0f} µs of CPU'.format(title, *cost), flush=True)
+
+    pools[0].submit(run, enter, nodes[0], [0]).result()
+    for first, size in (1, SMALL), (SMALL, LARGE):
+        on_all(enter, lambda k: (nodes[k], range(first + k, size, len(nodes))))
+        report(f'{size} occupants', size, say)
+    for creates in True, False:
+        on_all(enter_small_rooms, lambda _: (creates,))
+    report(f'{LARGE // SMALL} rooms of {SMALL}', LARGE, say_in_small_rooms)
     began = time.monotonic()
     say('one', 'two', 'three', victim=pid(owner))
     print(f'node {owner} was killed; all occupants had three messages after {time.monotonic() - began - PAUSE_SECONDS:.0f} s', flush=True)

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use jid::BareJid;
+use muster_cluster::{from_bytes, to_bytes};
 use muster_proto::machine::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -138,32 +139,40 @@ pub struct LoginCopy {
 }
 
 /// The records of one account in a table.
-#[derive(Default)]
 struct AccountRecords {
-    records: Vec<LoginRecord>,
+    /// A list of [`LoginRecord`], oldest first. The encoding takes a third of its memory.
+    encoded: Box<[u8]>,
+    /// The first and the last [`LoginRecord::at`].
+    oldest: u64,
+    newest: u64,
     /// The records from this time on must be copied.
     uncopied_since: Option<u64>,
 }
 
 impl AccountRecords {
-    fn newest(&self) -> u64 {
-        self.records.iter().map(|record| record.at).max().unwrap_or_default()
+    /// `None`: the list is empty.
+    fn new(records: &[LoginRecord], uncopied_since: Option<u64>) -> Option<Self> {
+        let (oldest, newest) = (records.first()?.at, records.last()?.at);
+        Some(Self { encoded: to_bytes(&records)?.as_slice().into(), oldest, newest, uncopied_since })
     }
 
-    /// Removes the oldest records above the limits.
-    fn trim(&mut self) {
-        self.records.sort_by_key(|record| record.at);
-        for index in (0..self.records.len()).rev() {
-            let (record, newer) = (&self.records[index], &self.records[index + 1..]);
-            let is_neighbour = |other: &&LoginRecord| network(other.address) == network(record.address);
-            if newer.len() >= PER_ACCOUNT_MAX
-                || record.failure.is_some()
-                    && newer.iter().filter(is_neighbour).count() >= FAILURES_PER_ADDRESS_MAX
-            {
-                self.records.remove(index);
-            }
+    fn records(&self) -> Vec<LoginRecord> {
+        from_bytes(&self.encoded).expect("this process has encoded the records")
+    }
+}
+
+/// Sorts the records of one account, and removes the oldest ones above the limits.
+fn trim(records: &mut Vec<LoginRecord>) {
+    records.sort_by_key(|record| record.at);
+    for index in (0..records.len()).rev() {
+        let (record, newer) = (&records[index], &records[index + 1..]);
+        let is_neighbour = |other: &&LoginRecord| network(other.address) == network(record.address);
+        if newer.len() >= PER_ACCOUNT_MAX
+            || record.failure.is_some()
+                && newer.iter().filter(is_neighbour).count() >= FAILURES_PER_ADDRESS_MAX
+        {
+            records.remove(index);
         }
-        self.records.shrink_to_fit();
     }
 }
 
@@ -180,21 +189,24 @@ struct LoginTable {
 }
 
 impl LoginTable {
-    fn remove(&mut self, account: &str) -> Option<(Arc<str>, AccountRecords)> {
+    /// Returns the name, the records and [`AccountRecords::uncopied_since`].
+    fn remove(&mut self, account: &str) -> Option<(Arc<str>, Vec<LoginRecord>, Option<u64>)> {
         let (name, entry) = self.accounts.remove_entry(account)?;
-        self.by_age.remove(name.clone(), entry.newest(), entry.records.len());
-        self.len -= entry.records.len();
-        Some((name, entry))
+        let records = entry.records();
+        self.by_age.remove(name.clone(), entry.newest, records.len());
+        self.len -= records.len();
+        Some((name, records, entry.uncopied_since))
     }
 
     /// Changes the records of an account, and applies the limits. Returns the name of the account.
-    fn change(&mut self, account: &str, max: usize, change: impl FnOnce(&mut AccountRecords)) -> Arc<str> {
-        let (name, mut entry) = self.remove(account).unwrap_or_else(|| (account.into(), Default::default()));
-        change(&mut entry);
-        entry.trim();
-        if !entry.records.is_empty() {
-            self.len += entry.records.len();
-            self.by_age.insert(name.clone(), entry.newest(), entry.records.len());
+    fn change(&mut self, account: &str, max: usize, change: impl FnOnce(&mut Vec<LoginRecord>)) -> Arc<str> {
+        let (name, mut records, uncopied_since) =
+            self.remove(account).unwrap_or_else(|| (account.into(), Vec::new(), None));
+        change(&mut records);
+        trim(&mut records);
+        if let Some(entry) = AccountRecords::new(&records, uncopied_since) {
+            self.len += records.len();
+            self.by_age.insert(name.clone(), entry.newest, records.len());
             self.accounts.insert(name.clone(), entry);
         }
         while self.len > max
@@ -207,22 +219,21 @@ impl LoginTable {
 
     /// Adds an attempt. A record with the count 0 only names the resource of the last equal attempt.
     fn add(&mut self, account: &str, max: usize, new: LoginRecord) {
-        let mut is_queued = false;
-        let name = self.change(account, max, |entry| {
-            is_queued = entry.uncopied_since.is_some();
-            entry.uncopied_since = Some(entry.uncopied_since.map_or(new.at, |since| since.min(new.at)));
+        let at = new.at;
+        let name = self.change(account, max, |records| {
             let is_repeated =
                 |old: &&mut LoginRecord| old.at.abs_diff(new.at) < REPETITION_MILLIS && old.is_like(&new);
-            match entry.records.iter_mut().rfind(is_repeated) {
+            match records.iter_mut().rfind(is_repeated) {
                 Some(old) => {
                     (old.at, old.count) = (new.at, old.count.saturating_add(new.count));
                     old.resource = new.resource.or(old.resource.take());
                 }
-                None if new.count > 0 => entry.records.push(new),
+                None if new.count > 0 => records.push(new),
                 None => {}
             }
         });
-        if !is_queued {
+        let Some(AccountRecords { uncopied_since, .. }) = self.accounts.get_mut(account) else { return };
+        if uncopied_since.replace(uncopied_since.map_or(at, |since| since.min(at))).is_none() {
             self.uncopied.push_front(name);
             self.uncopied.truncate(max);
         }
@@ -236,7 +247,7 @@ impl LoginTable {
             if let Some(entry) = self.accounts.get_mut(&account)
                 && let Some(since) = entry.uncopied_since.take()
             {
-                let records: Vec<_> = entry.records.iter().filter(|it| it.at >= since).cloned().collect();
+                let records: Vec<_> = entry.records().into_iter().filter(|it| it.at >= since).collect();
                 count += records.len();
                 copies.push(LoginCopy { account: account.to_string(), category, records });
             }
@@ -301,7 +312,7 @@ impl LoginHistory {
     pub fn of(&self, account: &str) -> Vec<LoginRecord> {
         let (oldest, tables) = (self.oldest(crate::clock::now()), self.tables.lock());
         let entries = tables.iter().filter_map(|table| table.accounts.get(account));
-        entries.flat_map(|entry| &entry.records).filter(|record| record.at >= oldest).cloned().collect()
+        entries.flat_map(AccountRecords::records).filter(|record| record.at >= oldest).collect()
     }
 
     /// All records.
@@ -309,11 +320,7 @@ impl LoginHistory {
         let mut copies = Vec::new();
         for (category, table) in Category::ALL.into_iter().zip(self.tables.lock().iter()) {
             for (account, entry) in &table.accounts {
-                copies.push(LoginCopy {
-                    account: account.to_string(),
-                    category,
-                    records: entry.records.clone(),
-                });
+                copies.push(LoginCopy { account: account.to_string(), category, records: entry.records() });
             }
         }
         copies
@@ -322,8 +329,8 @@ impl LoginHistory {
     /// Adds records of another node, or of an earlier process.
     pub fn merge(&self, copies: Vec<LoginCopy>) {
         for LoginCopy { account, category, records } in copies.into_iter().filter(|_| self.is_on()) {
-            self.tables.lock()[category as usize].change(&account, category.records_max(), |entry| {
-                records.into_iter().for_each(|record| record.merge_into(&mut entry.records));
+            self.tables.lock()[category as usize].change(&account, category.records_max(), |known| {
+                records.into_iter().for_each(|record| record.merge_into(known));
             });
         }
     }
@@ -342,7 +349,7 @@ impl LoginHistory {
         for table in self.tables.lock().iter_mut() {
             table.accounts.values_mut().for_each(|entry| entry.uncopied_since = Some(0));
             let mut accounts =
-                Vec::from_iter(table.accounts.iter().map(|(name, it)| (it.newest(), name.clone())));
+                Vec::from_iter(table.accounts.iter().map(|(name, it)| (it.newest, name.clone())));
             accounts.sort_unstable();
             table.uncopied = accounts.into_iter().rev().map(|(_, account)| account).collect();
         }
@@ -352,12 +359,11 @@ impl LoginHistory {
     pub(super) fn expire(&self, now: Timestamp) {
         let oldest = self.oldest(now);
         for table in self.tables.lock().iter_mut() {
-            let has_old =
-                |(_, it): &(_, &AccountRecords)| it.records.first().is_some_and(|it| it.at < oldest);
+            let has_old = |(_, it): &(_, &AccountRecords)| it.oldest < oldest;
             let due: Vec<_> =
                 table.accounts.iter().filter(has_old).map(|(name, _)| Arc::clone(name)).collect();
             for account in due {
-                table.change(&account, usize::MAX, |entry| entry.records.retain(|it| it.at >= oldest));
+                table.change(&account, usize::MAX, |records| records.retain(|it| it.at >= oldest));
             }
         }
     }

@@ -18,15 +18,18 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn end_if_idle(&mut self, ctx: &mut Context<Self>) {
         if self.is_idle() && !self.lingering {
             self.lingering = true;
-            let until = self.dedup_until.map(|until| until.saturating_duration_since(Instant::now()));
-            ctx.run_later(until.unwrap_or_default().max(LINGER), |owner, ctx| {
+            ctx.run_later(self.linger_time(), |owner, ctx| {
                 owner.lingering = false;
-                owner.decompress();
                 if !owner.try_end(ctx) {
                     owner.after_step(ctx);
                 }
             });
         }
+    }
+
+    /// The time until the next attempt to end an idle entity.
+    pub(super) fn linger_time(&self) -> Duration {
+        self.dedup_until.map_or(LINGER, |until| until.saturating_duration_since(Instant::now()).max(LINGER))
     }
 
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
@@ -61,7 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether the entity can be removed from memory without a loss.
-    fn is_idle(&mut self) -> bool {
+    pub(super) fn is_idle(&mut self) -> bool {
         let State::Ready(machine) = &self.state else { return false };
         machine.is_idle() && self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear()
     }

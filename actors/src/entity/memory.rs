@@ -43,7 +43,7 @@ impl Drop for WaitingBatch {
 pub(crate) struct MemoryShare {
     total: Arc<DomainBytes>,
     bytes: u64,
-    is_timer_set: bool,
+    pub(super) is_timer_set: bool,
 }
 
 impl MemoryShare {

@@ -7,13 +7,13 @@ mod arrival;
 mod backpressure;
 mod client_inputs;
 mod client_requests;
-mod compression;
 mod effects;
 mod handover;
 mod home;
 mod idle;
 mod limits;
 pub mod memory;
+mod passivation;
 mod poison;
 mod queries;
 mod questions;
@@ -41,7 +41,6 @@ use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::completion::DeliveryContext;
-use crate::compressed::Compressed;
 use crate::context::NodeContext;
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
@@ -49,11 +48,11 @@ use crate::entity::unacked_inputs::UnackedInputs;
 use crate::executor::Executor;
 use crate::input;
 use crate::journal::{DeliveryJournal, SILENT_SECONDS};
-use crate::kinds::{EntityInput, EntityKind, RestoreTransient};
+use crate::kinds::{EntityInput, EntityKind};
 use crate::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::message::body::EntitySnapshot;
 use crate::overload::backpressure::ByteReservation;
-use crate::registry::{MUST_DELIVER_MAX, SessionCount};
+use crate::registry::{InitialState, MUST_DELIVER_MAX, SessionCount};
 use crate::replication::sender::ReplicaSender;
 use backpressure::PostponedInputs;
 
@@ -110,9 +109,7 @@ pub struct EntityActor<M: EntityKind> {
     /// The new owner of the slot, and when the move began.
     leaving: Option<Box<(u64, Instant)>>,
     lingering: bool,
-    compress_timer: compression::CompressTimer,
-    /// Whether the timer that shrinks the journal again runs.
-    is_shrink_timer_set: bool,
+    quiet_timer: passivation::QuietTimer,
     /// Whether the journal may have the key of an input that [outlasts sessions](input::outlasts_sessions).
     needs_keys: bool,
     /// Whether the timer that reports safe inputs runs.
@@ -145,54 +142,53 @@ enum State<M: EntityKind> {
     /// waiting calls. A receiver that got the later ones first would drop the earlier ones as repetitions.
     Inherited(Box<M>, VecDeque<Envelope<Call>>),
     Ready(Box<M>),
-    Compressed(Compressed<M>, RestoreTransient<M>),
     Gone,
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Starts an entity from a received machine, or from the store.
+    /// Starts the actor of an entity.
     pub fn start(
         executor: &Executor,
         context: Arc<NodeContext>,
         address: BareJid,
         slot: u16,
-        snapshot: Option<EntitySnapshot>,
+        initial: InitialState,
     ) -> Recipient<Call> {
-        Mailbox::start(executor, move |mailbox| Self::new(context, address, slot, mailbox, snapshot))
-            .recipient()
+        let actor = move |mailbox| {
+            let mut actor = Self::new(context, address, slot, mailbox);
+            match initial {
+                InitialState::Stored => {}
+                InitialState::Snapshot(snapshot) => actor.inherit(snapshot),
+                InitialState::Passive(state) => actor.activate(*of_kind(state)),
+            }
+            actor
+        };
+        Mailbox::start(executor, actor).recipient()
     }
 
-    fn new(
-        context: Arc<NodeContext>,
-        address: BareJid,
-        slot: u16,
-        mailbox: EntityMailbox<M>,
-        snapshot: Option<EntitySnapshot>,
-    ) -> Self {
-        let (state, journal, old_holders) = match snapshot {
-            Some(EntitySnapshot { machine, journal, old_holders }) => {
-                let machine = machine.decompressed().unwrap_or(machine);
-                let machine =
-                    (machine as Box<dyn Any>).downcast().expect("a registry has machines of one kind");
-                (State::Inherited(machine, VecDeque::new()), journal, old_holders)
-            }
-            None => (State::Loading(VecDeque::new()), DeliveryJournal::default(), vec![]),
-        };
-        let dedup_until = (!journal.is_empty()).then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
+    fn inherit(&mut self, EntitySnapshot { machine, journal, old_holders }: EntitySnapshot) {
+        let machine = machine.decompressed().unwrap_or(machine);
+        self.state = State::Inherited(of_kind(machine), VecDeque::new());
+        self.needs_keys = !journal.is_empty();
+        self.dedup_until = self.needs_keys.then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
+        (self.journal, self.replica) = (journal, ReplicaSender::new(old_holders));
+    }
+
+    fn new(context: Arc<NodeContext>, address: BareJid, slot: u16, mailbox: EntityMailbox<M>) -> Self {
         Self {
-            replica: ReplicaSender::new(old_holders),
+            replica: ReplicaSender::new(vec![]),
             name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
             memory: memory::MemoryShare::new(&context, &address),
             context,
             address,
             slot,
             mailbox,
-            state,
-            journal,
+            state: State::Loading(VecDeque::new()),
+            journal: DeliveryJournal::default(),
             unacked: UnackedInputs::default(),
             ack_requests: VecDeque::new(),
             is_ack_timer_set: false,
-            dedup_until,
+            dedup_until: None,
             resuming: Vec::new(),
             held: VecDeque::new(),
             open_requests: 0,
@@ -205,9 +201,8 @@ impl<M: EntityKind> EntityActor<M> {
             questions: None,
             leaving: None,
             lingering: false,
-            compress_timer: compression::CompressTimer::Off,
-            is_shrink_timer_set: false,
-            needs_keys: dedup_until.is_some(),
+            quiet_timer: passivation::QuietTimer::Off,
+            needs_keys: false,
             is_report_timer_set: false,
             is_blocked: false,
             timer: None,
@@ -285,7 +280,7 @@ impl<M: EntityKind> EntityActor<M> {
         match call {
             Call::Input(input, delivery) => match self.state {
                 State::Gone => self.context.clone().call(M::ID, &self.address, Call::Input(input, delivery)),
-                State::Loading(_) | State::Inherited(..) | State::Ready(_) | State::Compressed(..) => {
+                State::Loading(_) | State::Inherited(..) | State::Ready(_) => {
                     self.handle_input(input, delivery, ctx)
                 }
             },
@@ -452,8 +447,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
-        self.decompress();
-        self.compress_later(ctx);
+        self.passivate_later(ctx);
         self.count_sessions();
         self.measure_later(ctx);
         if let State::Ready(machine) = &mut self.state {
@@ -483,6 +477,10 @@ impl<M: EntityKind> EntityActor<M> {
     }
 }
 
+fn of_kind<T: Any>(state: Box<dyn Any>) -> Box<T> {
+    state.downcast().expect("a registry has entities of one kind")
+}
+
 /// After a refusal, an API client may send its message again with the same key.
 fn forget_refused<M: EntityKind>(
     journal: &mut DeliveryJournal,
@@ -510,8 +508,10 @@ impl<M: EntityKind> Actor for EntityActor<M> {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        if matches!(self.state, State::Loading(_)) {
-            self.begin_loading(ctx);
+        match self.state {
+            State::Loading(_) => self.begin_loading(ctx),
+            State::Ready(_) => self.after_step(ctx),
+            State::Inherited(..) | State::Gone => {}
         }
     }
 }
@@ -541,9 +541,6 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }
-            // A compressed machine has no connection on any node.
-            State::Compressed(..) if matches!(envelope.body, Call::Input(Input::NodeLost(_), _)) => return,
-            State::Compressed(..) => self.decompress(),
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }
         self.receive(envelope, ctx);
@@ -555,7 +552,6 @@ impl<M: EntityKind> Handler<DeferredCall<Self>> for EntityActor<M> {
     type Result = ();
 
     fn handle(&mut self, later: DeferredCall<Self>, ctx: &mut Context<Self>) {
-        self.decompress();
         later.run(self, ctx);
     }
 }

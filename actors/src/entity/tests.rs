@@ -5,7 +5,6 @@ mod loading;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
 use muster_proto::machine::{Input, SessionRequest, SocketId};
@@ -65,7 +64,7 @@ async fn stored<T>(context: &Arc<NodeContext>, select: impl Fn() -> Select<T>, i
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), inspect).await.expect("the store hears of it");
+    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, inspect).await.expect("the store hears of it");
 }
 
 #[test]
@@ -118,7 +117,7 @@ fn requests_that_wait_for_the_store_are_answered_in_their_order() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), all).await.expect("all are answered");
+        tokio::time::timeout(muster_kit::WAIT_TIME_MAX, all).await.expect("all are answered");
         assert_eq!(*heard.lock(), ids);
     });
 }
@@ -196,7 +195,7 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
                     tokio::task::yield_now().await;
                 }
             };
-            tokio::time::timeout(Duration::from_secs(10), reached).await.expect("the count changes");
+            tokio::time::timeout(muster_kit::WAIT_TIME_MAX, reached).await.expect("the count changes");
         };
         let clients = [testing::connection(&context), testing::connection(&context)];
         for number in [1, 2] {
@@ -267,7 +266,7 @@ fn a_connection_that_its_session_does_not_know_is_closed() {
         let romeo = "romeo@capulet.lit".parse().unwrap();
         context.call(Session::ID, &romeo, Call::Input(input, DeliveryContext::of_socket(socket, 1)));
         let mut written = String::new();
-        let end = tokio::time::timeout(Duration::from_secs(10), client.read_to_string(&mut written)).await;
+        let end = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read_to_string(&mut written)).await;
         end.expect("the connection is closed").unwrap();
         assert!(written.contains("system-shutdown"), "{written}");
     });
@@ -288,7 +287,7 @@ fn a_client_is_told_which_stanza_was_refused() {
     actix::System::new().block_on(async {
         let (_context, mut client) = refused("").await;
         let mut written = vec![0; 1_024];
-        let answer = tokio::time::timeout(Duration::from_secs(10), client.read(&mut written)).await;
+        let answer = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read(&mut written)).await;
         written.truncate(answer.expect("the client gets an answer").unwrap());
         let written = String::from_utf8(written).unwrap();
         assert!(written.contains("id='m1'") && written.contains("<resource-constraint"), "{written}");
@@ -301,7 +300,7 @@ fn a_refused_stanza_ends_the_connection_of_another_server() {
     actix::System::new().block_on(async {
         let (_context, mut client) = refused("from='benvolio@montague.lit/a'").await;
         let mut written = String::new();
-        let end = tokio::time::timeout(Duration::from_secs(10), client.read_to_string(&mut written)).await;
+        let end = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read_to_string(&mut written)).await;
         end.expect("the connection is closed").unwrap();
         assert!(written.contains("resource-constraint"), "{written}");
     });

@@ -28,7 +28,6 @@ impl<M: EntityKind> EntityActor<M> {
             let wait = Duration::from_millis(timer_due.0.saturating_sub(self.context.now().0)).max(WAIT_MIN);
             let timer = ctx.run_later(wait, |owner, ctx| {
                 owner.timer = None;
-                owner.decompress();
                 owner.on_timer(ctx);
                 owner.after_step(ctx);
             });

@@ -36,7 +36,7 @@ use crate::other_sites::SiteHandle;
 pub struct KindId(pub u8);
 
 /// Puts the state that is not replicated back into an decompressed machine.
-pub type RestoreTransient<M> = Box<dyn FnOnce(&mut M)>;
+pub type RestoreTransient<M> = Box<dyn FnOnce(&mut M) + Send>;
 
 /// A state machine that the cluster runs as an entity, with one owner and one replica.
 pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
@@ -69,7 +68,7 @@ async fn exchange(client: &mut TcpStream, text: &str, expected: &str) -> String 
     client.write_all(text.as_bytes()).await.unwrap();
     let mut read = String::new();
     while !read.ends_with(expected) {
-        let byte = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
+        let byte = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read_u8()).await;
         let Ok(Ok(byte)) = byte else { panic!("{expected} is missing in {read}") };
         read.push(byte.into());
     }

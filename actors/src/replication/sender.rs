@@ -122,6 +122,12 @@ impl<C: Serialize> ReplicaSender<C> {
         self.unsent.as_ref().map_or(0, |unsent| unsent.done.len())
     }
 
+    /// Whether no snapshot is due, and no timer must send a frame.
+    pub fn is_at_rest(&self) -> bool {
+        let has_frame = self.unsent_done() > 0 || self.has_batch() || self.is_stale();
+        self.missing.is_none() && self.encoding.is_none() && !has_frame
+    }
+
     /// Whether effects wait for changes that were not sent yet.
     pub fn has_batch(&self) -> bool {
         self.unsent.as_ref().is_some_and(|unsent| unsent.has_batch())

@@ -51,6 +51,11 @@ impl System {
         self.context.kinds.of::<Session>().is_running(crate::replicas::slot_of(account), account)
     }
 
+    /// Whether that entity has an actor.
+    pub fn has_actor(&self, account: &BareJid) -> bool {
+        self.context.kinds.of::<Session>().has_actor(crate::replicas::slot_of(account), account)
+    }
+
     /// Starts the task that checks the rooms and the deadlines of sleeping devices.
     pub fn check_sleeping_accounts(&self) {
         let (system, mut is_indexed) = (self.clone(), false);

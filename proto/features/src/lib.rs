@@ -7,6 +7,8 @@ mod core_specs;
 #[cfg(test)]
 mod testing;
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+
 use muster_proto::hooks::{Cx, Feature, Spec};
 use muster_proto::stanza::Stanza;
 
@@ -92,6 +94,11 @@ pub fn table() -> Vec<Spec> {
     let mut specs: Vec<_> = all().iter().map(|feature| feature.spec()).collect();
     specs.sort_by_key(|spec| spec.name);
     core_specs::CORE.into_iter().chain(specs).collect()
+}
+
+/// A hash for values in memory. Another build can give another result.
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// Whether the account itself sent the stanza.

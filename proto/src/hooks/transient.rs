@@ -23,6 +23,11 @@ impl Transient {
         self.0.iter_mut().find_map(|value| (&mut **value as &mut dyn Any).downcast_mut())
     }
 
+    /// As [`Self::existing`], for reading.
+    pub fn get<T: Any>(&self) -> Option<&T> {
+        self.0.iter().find_map(|value| (&**value as &dyn Any).downcast_ref())
+    }
+
     /// The value of this type. The first use creates the default.
     pub fn value<T: Any + Clone + Debug + Default + Send + Sync>(&mut self) -> &mut T {
         if self.existing::<T>().is_none() {

@@ -72,6 +72,11 @@ impl Session {
         &mut self.transient.features
     }
 
+    /// As [`Self::transient`], for reading.
+    pub fn transient_ref(&self) -> &Transient {
+        &self.transient.features
+    }
+
     /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot. `None`: probes wait for a group.
     pub fn take_transient(&mut self) -> Option<impl FnOnce(&mut Self) + use<>> {
         if self.transient.groups.next_timer().is_some() {

@@ -338,6 +338,9 @@ impl ClientArgs {
             std::fs::write(file, &text).with_context(|| format!("{} cannot be written", file.display()))?;
         }
         println!("{text}");
+        if report.failed > 0 {
+            bail!("{} clients failed: {}", report.failed, report.why.as_deref().unwrap_or("see the report"));
+        }
         Ok(())
     }
 }

@@ -28,13 +28,14 @@ fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     }
 }
 
-/// The aims for phone-like users. A missed aim is only printed. A room message reaches 40 devices.
-const AIMS: [(&str, &str, u64); 6] = [
+/// The aims for phone-like users. No baseline may miss them. A room message reaches 40 devices.
+const AIMS: [(&str, &str, u64); 7] = [
     ("10 nodes, login", "frames", 600),
     ("10 nodes, login", "link bytes", 250_000),
     ("10 nodes, presence", "frames", 100),
     ("10 nodes, chat message", "frames", 35),
     ("10 nodes, room message", "frames", 2 * 40),
+    ("3 nodes, online user", "heap bytes", 120 * 1024),
     ("3 nodes, sleeping phone", "heap bytes", 5 * 1024),
 ];
 
@@ -110,9 +111,8 @@ fn the_work_for_each_operation_matches_the_baseline() {
         }
     }
     for (case, name, aim) in AIMS {
-        if has_phones && baseline.get(case).is_some_and(|counts| counts[name] > aim) {
-            println!("{case}: {} {name} miss the aim of {aim}", baseline[case][name]);
-        }
+        let count = baseline[case][name];
+        assert!(count <= aim, "{case}: {count} {name} miss the aim of {aim}");
     }
     if std::env::var("COUNTS").is_ok_and(|mode| mode == "write") {
         std::fs::write(BASELINE, serde_json::to_string_pretty(&baseline).unwrap() + "\n").unwrap();

@@ -38,8 +38,9 @@ async fn refusing(writes: Vec<Write>, stanzas: &[&str]) -> Arc<NodeContext> {
     for stanza in stanzas {
         let before = count.load(Ordering::Relaxed);
         says(&context, &stanza.replacen(' ', " from='romeo@capulet.lit/a' ", 1));
-        let answer =
-            tokio::time::timeout(Duration::from_secs(10), heard.recv()).await.expect("Romeo gets an answer");
+        let answer = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, heard.recv())
+            .await
+            .expect("Romeo gets an answer");
         let answer = String::from_utf8(answer.unwrap()).unwrap();
         assert!(answer.contains("<internal-server-error"), "{answer}");
         assert!(count.load(Ordering::Relaxed) > before);

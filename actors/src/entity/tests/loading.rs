@@ -18,10 +18,11 @@ use muster_proto::store::{Query, Reply, Write};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 use super::says;
 use crate::call::Call;
-use crate::completion::{CompletionState, DeliveryContext};
+use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::connection::tests::{client, hears};
 use crate::context::NodeContext;
 use crate::handover::HandoverReport;
@@ -176,7 +177,7 @@ async fn until(is_reached: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), reached).await.expect("the state is reached");
+    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, reached).await.expect("the state is reached");
 }
 
 /// Sends the initial presence, and reads until each contact has answered.
@@ -280,6 +281,29 @@ fn presence_reaches_an_account_during_its_failover() {
         sessions.call_if_running(slot, &bare(JULIET), Call::Resume);
         node.until_presence_arrives().await;
     });
+}
+
+#[actix::test]
+async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
+    let (node, (slot, mut snapshot)) = (Node::start().await, juliet_from_another_node());
+    let (sessions, juliet) = (node.context.kinds.of::<Session>(), bare(JULIET));
+    snapshot.journal.record(IdempotencyKey::new(1, 1, 1), node.context.now());
+    sessions.inherit(slot, &juliet, snapshot);
+    sessions.call_if_running(slot, &juliet, Call::Resume);
+    tokio::time::pause();
+    for (number, received) in [(1, 0), (2, 1), (2, 1), (1, 1), (3, 2)] {
+        let presence = Stanza::presence(PresenceType::Available).with_from(bare(ROMEO)).with_to(bare(JULIET));
+        let key = Some(IdempotencyKey::new(1, 1, number));
+        node.context.route(presence, DeliveryContext::new(Completion::default(), key));
+        sleep(Duration::from_secs(20)).await;
+        sessions.activate_due();
+        assert!(sessions.is_running(slot, &juliet) && !sessions.has_actor(slot, &juliet));
+        assert_eq!(node.received.0.lock().len(), received);
+    }
+    sleep(Duration::from_secs(crate::journal::SILENT_SECONDS)).await;
+    sessions.activate_due();
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(node.accounts_in_memory(), 0);
 }
 
 #[test]

@@ -15,8 +15,12 @@ use super::server::Server;
 use super::session::{STARTED, run};
 use super::{errors, schema};
 
+/// The start of the reason that the error of `SHARDS` quotes.
+pub(super) const WORKER_UNAVAILABLE: &str = "a Citus worker is unavailable: ";
+
 /// The fields of each [`Shard`]. For an unreachable worker, the cast fails and quotes the reason.
-const SHARDS: &str = "SELECT shard.shardid, groupid, result::BIGINT, tables, names, nodename, nodeport
+const SHARDS: &str = "SELECT shard.shardid, groupid,
+    (CASE WHEN success THEN '' ELSE '$unavailable' END || result)::BIGINT, tables, names, nodename, nodeport
     FROM pg_dist_shard AS shard JOIN pg_dist_placement USING (shardid) JOIN pg_dist_node USING (groupid)
     JOIN run_command_on_all_nodes($$SELECT $started$$) USING (nodeid)
     JOIN (SELECT shardminvalue, array_agg(relname::TEXT) AS tables, array_agg(shard_name(logicalrelid, shardid)) AS names
@@ -81,7 +85,8 @@ impl Placement {
         if !is_distributed(client).await? {
             return Ok(None);
         }
-        let rows = run(client, &SHARDS.replace("$started", STARTED), &[]).await?;
+        let text = SHARDS.replace("$started", STARTED).replace("$unavailable", WORKER_UNAVAILABLE);
+        let rows = run(client, &text, &[]).await?;
         let shards = rows.iter().map(|row| {
             let names = row.get::<_, Vec<String>>(3).into_iter().zip(row.get::<_, Vec<String>>(4));
             let address = (row.get(5), u16::try_from(row.get::<_, i32>(6)).unwrap_or_default());

@@ -42,7 +42,11 @@ pub(super) fn is_login_refused(error: &Error) -> bool {
 /// The error with its cause, which the library's own text leaves out.
 pub(super) fn text(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
-        (Some(error), _) => error.message().to_owned(),
+        // The query of the shards reports an unavailable worker through a failed cast.
+        (Some(error), _) => match error.message().find(super::citus::WORKER_UNAVAILABLE) {
+            Some(start) => error.message()[start..].trim_end_matches('"').to_owned(),
+            None => error.message().to_owned(),
+        },
         (None, Some(cause)) => format!("{error}: {cause}"),
         (None, None) => error.to_string(),
     }

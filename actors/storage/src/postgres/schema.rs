@@ -70,12 +70,14 @@ async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
         client.batch_execute(&text).await?;
     }
     let found = version(client).await?;
-    // Citus does not support the triggers of the index.
-    if has_index && found == VERSION && !citus::is_distributed(client).await? {
-        search::create(client).await
-    } else {
-        Ok(())
+    let is_plain = found == VERSION && !citus::is_distributed(client).await?;
+    if is_plain && exists(client, "pg_dist_partition").await? {
+        tracing::warn!(
+            "the tables are older than the extension Citus, so no worker has data; restore a backup into an empty database"
+        );
     }
+    // Citus does not support the triggers of the index.
+    if has_index && is_plain { search::create(client).await } else { Ok(()) }
 }
 
 /// Creates missing tables, functions and partitions, and the full-text index if `has_index` is set.

@@ -76,7 +76,7 @@ pub(crate) async fn create(
 fn consistency(store: &storage::Config) -> String {
     let of = |store: &storage::Config| match store.kind {
         Kind::Sqlite => "one snapshot of SQLite",
-        Kind::Postgres => "one snapshot of PostgreSQL",
+        Kind::Postgres => "one snapshot of each PostgreSQL server",
         Kind::Redis | Kind::Memory => "Redis, key by key, without a snapshot",
     };
     match &store.archive {

@@ -182,6 +182,10 @@ impl Outcome {
 
     fn summary(&self) -> String {
         let mut text = String::new();
+        if self.held.nodes == 0 {
+            text +=
+                "The server's CPU time and memory were not measured, and appear as 0. They need --pids.\n\n";
+        }
         let each = |after: u64, before: u64| (after as f64 - before as f64) / self.came.max(1) as f64;
         let _ = writeln!(
             text,

@@ -111,6 +111,10 @@ fn has_entity(scene: &FaultTargets) -> bool {
     (0..3).any(|place| scene.nodes.ask(place, |it| it.has_entity(&ACCOUNT.parse().unwrap())) == Some(true))
 }
 
+fn has_actor(scene: &FaultTargets) -> bool {
+    (0..3).any(|place| scene.nodes.ask(place, |it| it.has_actor(&ACCOUNT.parse().unwrap())) == Some(true))
+}
+
 fn far_message() -> String {
     format!("<message from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'><body>supper</body></message>")
 }
@@ -147,6 +151,28 @@ fn a_sleeping_account_gets_an_entity_only_for_a_notification() {
         sleep(Duration::from_secs(30)).await;
         assert!(has_entity(&scene), "the account must recognise a repetition of the message");
         replace_owner(&scene, true).await;
+        far_sends(&scene, &far_message()).await;
+        is_notified(&scene, &mut far).await;
+    });
+}
+
+#[test]
+fn a_notified_account_in_a_busy_room_is_passive_through_a_failover_and_a_handover() {
+    while_asleep(async |scene, mut far| {
+        for is_killed in [true, false] {
+            far_sends(&scene, &far_message()).await;
+            is_notified(&scene, &mut far).await;
+            for second in 0..20 {
+                far_sends(&scene, &format!("<presence from='{FAR_ROOM}/host' to='{ACCOUNT}/r'/>")).await;
+                sleep(Duration::from_secs(1)).await;
+                assert!(second < 12 || !has_actor(&scene));
+            }
+            restart_owner(&scene, is_killed).await;
+            sleep(Duration::from_secs(30)).await;
+            assert!(has_entity(&scene) && !has_actor(&scene), "the idempotency keys have moved");
+        }
+        sleep(Duration::from_secs(700)).await;
+        assert!(!has_entity(&scene));
         far_sends(&scene, &far_message()).await;
         is_notified(&scene, &mut far).await;
     });

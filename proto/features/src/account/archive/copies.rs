@@ -2,10 +2,11 @@
 //! other copies get the same id.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use muster_proto::session::Session;
 use muster_proto::stanza::{Facts, Stanza};
+
+use crate::hash;
 
 /// The number of copies that an account remembers. The copies of one message arrive directly after each other.
 const COPIES_MAX: usize = 64;
@@ -46,8 +47,4 @@ pub(super) fn id_for(session: &mut Session, message: &Stanza, new: u64) -> u64 {
     }
     recent.push_back(Arrival { content, receiver, id });
     id
-}
-
-fn hash(value: impl Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }

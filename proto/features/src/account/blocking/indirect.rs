@@ -61,10 +61,7 @@ pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     {
         return;
     }
-    let shows_address = presence.kind == Kind::Presence(PresenceType::Available)
-        && presence.inner.windows(3).any(|bytes| bytes == b"jid");
-    let x = shows_address.then(|| presence.child("x", ns::MUC_USER)).flatten();
-    let real = x.as_ref().and_then(|x| addresses(x, "jid").next());
+    let real = shown_address(presence);
     if is_remote {
         let RemoteOccupants(known) = cx.session.transient().value();
         known.apply((occupant.clone(), real.clone()));
@@ -72,6 +69,40 @@ pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     let real = real.filter(|real| is_blocked(cx.session, real));
     if real.as_ref() != real_address(cx.session, occupant) {
         cx.persist::<BlockedOccupants>(&(occupant.clone(), real));
+    }
+}
+
+/// The real address in the presence of an occupant.
+fn shown_address(presence: &Stanza) -> Option<Jid> {
+    let shows_address = presence.kind == Kind::Presence(PresenceType::Available)
+        && presence.inner.windows(3).any(|bytes| bytes == b"jid");
+    let x = shows_address.then(|| presence.child("x", ns::MUC_USER)).flatten();
+    x.as_ref().and_then(|x| addresses(x, "jid").next())
+}
+
+/// Selects the presence that [`record_occupant`] needs, for an account without an actor.
+/// It has the sorted hashes of the blocked addresses and occupants. A collision only starts the actor.
+pub(crate) struct OccupantFilter(Box<[u32]>);
+
+impl OccupantFilter {
+    pub(crate) fn of(session: &Session) -> Self {
+        let blocked = session.features.get::<Blocked>().into_iter().flat_map(|it| &it.0);
+        let occupants = session.features.get::<BlockedOccupants>().into_iter().flat_map(|it| &it.0);
+        let all = blocked.chain(occupants.map(|(occupant, _)| occupant));
+        Self(BTreeSet::from_iter(all.map(|jid| Self::hash(jid.as_str()))).into_iter().collect())
+    }
+
+    /// Whether the stanza is a presence that can add or remove a blocked occupant.
+    pub(crate) fn selects(&self, stanza: &Stanza, from: &Jid) -> bool {
+        let has = |address: &str| self.0.binary_search(&Self::hash(address)).is_ok();
+        let covers = |real: Jid| has(real.as_str()) || has(real.as_bare_str()) || has(real.domain().as_str());
+        !self.0.is_empty()
+            && matches!(stanza.kind, Kind::Presence(_))
+            && (has(from.as_str()) || shown_address(stanza).is_some_and(covers))
+    }
+
+    fn hash(address: &str) -> u32 {
+        crate::hash(address) as u32
     }
 }
 

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use conversation::UpdateKind;
 use index::BACKGROUND_BATCHES_MAX;
 pub use index::erasure_writes;
-pub(super) use rooms::on_room_message;
+pub(super) use rooms::{has_cached_count, on_room_message};
 
 /// On average, one in this number of messages refreshes the index. So a request has few entries to read.
 const REFRESHED_EVERY: u64 = 32;

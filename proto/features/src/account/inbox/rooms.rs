@@ -8,6 +8,7 @@ use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::ClusterTime;
 use muster_proto::ns;
 use muster_proto::room::MEMBERSHIPS;
+use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 
@@ -57,6 +58,11 @@ pub(in crate::account) fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza)
         cache.answers.remove(&from.to_bare());
         cache.messages += 1;
     }
+}
+
+/// Whether [`on_room_message`] must see the next message of this room.
+pub(in crate::account) fn has_cached_count(session: &Session, room: &BareJid) -> bool {
+    session.transient_ref().get::<Cache>().is_some_and(|cache| cache.answers.contains_key(room))
 }
 
 /// The rooms of this server that the user belongs to. Strangers can grant memberships, so these come last.

@@ -324,3 +324,26 @@ fn each_device_of_a_member_is_notified_once_and_no_member_causes_a_write() {
     it.world.closes(phone);
     assert_eq!(notifications(&mut it, romeo, &text), 1, "the phone sleeps in the room");
 }
+
+#[test]
+fn a_sleeping_account_gets_the_message_that_outdates_its_cached_count() {
+    let mut it = Fixture::new();
+    it.join(it.romeo, "Romeo");
+    let query = format!("<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'/></query>", ns::MUC_OWNER);
+    it.world.says(it.romeo, &format!("<iq id='c' type='set' to='{HALL}'>{query}</iq>"));
+    let phone = it.world.enter("juliet@capulet.lit/phone");
+    let enable = "<iq id='e' type='set'><enable xmlns='urn:xmpp:push:0' jid='push.example' node='n'/></iq>";
+    it.world.says(phone, enable);
+    it.join(phone, "Juliet");
+    it.world.closes(phone);
+    let xml =
+        format!("<message from='{HALL}/Romeo' to='{JULIET}/phone' type='groupchat'>{}</message>", body(1));
+    let summary = muster_proto::hooks::Features::new(crate::all()).sleep_hooks().unwrap().summary;
+    let is_ignored = |it: &Fixture| {
+        summary(it.world.session(JULIET).unwrap()).unwrap().ignores(&muster_proto::testing::stanza(&xml))
+    };
+    it.badge();
+    assert!(!is_ignored(&it));
+    it.post(it.romeo, &body(1));
+    assert!(is_ignored(&it));
+}

@@ -50,6 +50,30 @@ fn a_blocked_occupant_of_a_remote_room_wakes_no_phone_also_after_a_restart() {
 }
 
 #[test]
+fn a_sleeping_account_gets_each_presence_that_changes_its_blocked_occupants() {
+    for blocked in [ROMEO, "montague.lit", "romeo@montague.lit/orchard"] {
+        let mut scene = Scene::asleep_at_the_inn();
+        set_block(&mut scene, "block", blocked);
+        let other = "paris@verona.lit";
+        for (kind, real, is_ignored, pushes) in [
+            ("", other, true, 1),
+            ("", ROMEO, false, 0),
+            ("type='unavailable'", ROMEO, false, 1),
+            ("", ROMEO, false, 0),
+            ("", other, false, 1),
+            ("type='unavailable'", other, true, 1),
+        ] {
+            let x = format!("<x xmlns='{}'><item jid='{real}/orchard'/></x>", ns::MUC_USER);
+            let xml = format!("<presence from='{INN}/R' to='{PHONE}' {kind}>{x}</presence>");
+            let summary = summary::of(scene.world.session(JULIET).unwrap()).unwrap();
+            assert_eq!(summary.ignores(&muster_proto::testing::stanza(&xml)), is_ignored, "{xml}");
+            scene.world.arrives(&xml);
+            assert_eq!(scene.inn_says("R", ""), pushes, "{xml}");
+        }
+    }
+}
+
+#[test]
 fn a_failed_notification_is_not_repeated_if_all_its_senders_are_blocked() {
     let invitation = format!("<x xmlns='{}'><invite from='{ROMEO}'/></x>", ns::MUC_USER);
     let message =

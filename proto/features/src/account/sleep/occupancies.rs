@@ -189,8 +189,28 @@ pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     if is_enable && !push::has_registrations(cx.session) {
         let directed = cx.session.resources.iter().flat_map(|client| &client.directed);
         let rooms: Vec<_> = directed.filter(|to| to.is_full()).map(Jid::to_bare).collect();
-        rooms.into_iter().for_each(|room| query(cx, room, PROBE_ID));
+        for room in rooms {
+            // The session can end before the answer. A local room is known without it, and counts as private until then.
+            if cx.step.options.conference(room.domain().as_str()).is_some() {
+                for (sid, nick) in untracked_clients(cx.session, &room) {
+                    set(cx, sid, room.clone(), Some(Occupancy { nick, is_private: true, is_stored: false }));
+                }
+            }
+            query(cx, room, PROBE_ID);
+        }
     }
+}
+
+/// The sessions and nicknames of the clients that have sent presence to this room, and have no occupancy there.
+fn untracked_clients(session: &Session, room: &BareJid) -> Vec<(u64, String)> {
+    let is_new = |it: &&Resource| {
+        it.features.get::<Occupancies>().is_none_or(|occupancies| occupancies.get(room).is_none())
+    };
+    let with_nick = |client: &Resource| {
+        let address = client.directed.iter().rfind(|to| to.as_bare_str() == room.as_str())?;
+        Some((client.sid, address.resource()?.to_string()))
+    };
+    session.resources.iter().filter(is_new).filter_map(with_nick).collect()
 }
 
 /// Updates the occupancies from a stanza to the account. Returns whether the stanza answers a query of this module.
@@ -268,13 +288,7 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
     };
     let mut changes: Vec<_> = all(cx.session).filter_map(corrected).collect();
     if answer.id.as_deref() == Some(PROBE_ID) {
-        let is_new = |it: &&Resource| {
-            it.features.get::<Occupancies>().is_none_or(|occupancies| occupancies.get(room).is_none())
-        };
-        changes.extend(cx.session.resources.iter().filter(is_new).filter_map(|client| {
-            let address = client.directed.iter().rfind(|to| to.to_bare() == *room)?;
-            Some((client.sid, address.resource()?.to_string()))
-        }));
+        changes.extend(untracked_clients(cx.session, room));
     }
     for (sid, nick) in changes {
         let occupancy = Some(Occupancy { nick, is_private, is_stored });

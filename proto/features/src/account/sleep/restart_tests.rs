@@ -212,3 +212,14 @@ fn a_phone_asks_a_persistent_room_once_to_keep_it() {
     scene.join(phone, HALL, "Jul");
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }
+
+#[test]
+fn the_sleep_after_a_first_registration_needs_no_answer_of_a_local_room() {
+    let mut scene = Scene::new(PRIVATE);
+    let phone = scene.world.enter(PHONE);
+    scene.join(phone, HALL, "Jul");
+    scene.world.lose_silently(&|address| address.as_str() == HALL);
+    scene.world.says(phone, ENABLE);
+    scene.world.closes(phone);
+    assert_eq!(scene.sleeping(), 1);
+}

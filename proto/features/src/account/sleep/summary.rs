@@ -9,7 +9,8 @@ use muster_proto::site::repair::is_check;
 use muster_proto::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
 use super::mentions::{is_mentioned, may_be_mentioned};
-use super::{PING_ID, Sleeper, count, is_not_joined_error, push, self_ping, sleepers};
+use super::{PING_ID, Sleeper, count, inbox, is_not_joined_error, push, self_ping, sleepers};
+use crate::account::blocking::OccupantFilter;
 
 struct Rooms {
     devices: usize,
@@ -17,6 +18,7 @@ struct Rooms {
     until: Timestamp,
     /// The address of each sleeper, and its rooms. Each line is an occupant address, which can follow [`WANTS_ALL`] and [`STORED`].
     sleepers: Box<[(FullJid, Box<str>)]>,
+    blocked: OccupantFilter,
 }
 
 // No address contains these characters.
@@ -30,7 +32,7 @@ struct SleepingOccupant<'a> {
     address: &'a str,
     room: &'a str,
     nick: &'a str,
-    /// A message needs no mention to cause a notification.
+    /// A message needs no mention to cause a notification, or to change a cached number of unread messages.
     wants_all: bool,
     /// The room needs no self-ping.
     is_stored: bool,
@@ -46,7 +48,9 @@ pub(super) fn of(session: &Session) -> Option<Box<dyn Summary>> {
         for address in sleeper.occupancies.addresses() {
             let room = address.to_bare();
             let Some(occupancy) = sleeper.occupancies.get(&room) else { continue };
-            let wants_all = occupancy.is_private || push::wants_all(session, sleeper.registration, &room);
+            let wants_all = occupancy.is_private
+                || push::wants_all(session, sleeper.registration, &room)
+                || inbox::has_cached_count(session, &room);
             lines.extend(wants_all.then_some(WANTS_ALL));
             lines.extend(occupancy.is_stored.then_some(STORED));
             lines.extend([address.as_str(), "\n"]);
@@ -54,7 +58,7 @@ pub(super) fn of(session: &Session) -> Option<Box<dyn Summary>> {
         (sleeper.jid.clone(), lines.into_boxed_str())
     };
     let sleepers = sleepers(session).iter().map(describe).collect();
-    Some(Box::new(Rooms { devices: count(session), until, sleepers }))
+    Some(Box::new(Rooms { devices: count(session), until, sleepers, blocked: OccupantFilter::of(session) }))
 }
 
 impl Rooms {
@@ -78,7 +82,7 @@ impl Summary for Rooms {
     fn ignores(&self, stanza: &Stanza) -> bool {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
         let addressed = self.occupants().find(|it| it.room == from.as_bare_str() && *it.device == *to);
-        addressed.is_some_and(|it| it.ignores(stanza, from))
+        addressed.is_some_and(|it| it.ignores(stanza, from)) && !self.blocked.selects(stanza, from)
     }
 
     fn pings(&self, date: Timestamp) -> Option<Vec<Stanza>> {

@@ -1,0 +1,133 @@
+//! Stops the actor of a quiet entity that must stay in memory. The registry keeps the entity as data: see [`PassiveEntity`].
+//!
+//! The entity loses nothing, and its replica stays valid. Its next call or timer starts a new actor.
+
+use std::any::Any;
+use std::time::Duration;
+
+use actix::{ActorContext, Context};
+use tokio::time::Instant;
+
+use super::memory::MemoryShare;
+use super::{EntityActor, EntityKind, State};
+use crate::compressed::{self, Compressed, QUIET_TIME};
+use crate::journal::DeliveryJournal;
+use crate::kinds::RestoreTransient;
+use crate::mailbox::later;
+use crate::registry::{PassiveEntity, SessionCount};
+use crate::replication::sender::ReplicaSender;
+
+/// The actor starts this time before the timer of its machine, because the registry checks its timers only periodically.
+const TIMER_LEAD: Duration = Duration::from_secs(1);
+
+/// The state of the timer that passivates the entity.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum QuietTimer {
+    Off,
+    /// The entity has been quiet since the timer was set.
+    Quiet,
+    Disturbed,
+}
+
+/// The fields of an actor that has no unfinished work.
+pub(super) struct PassiveState<M: EntityKind> {
+    machine: Compressed<M>,
+    transient: RestoreTransient<M>,
+    journal: Compressed<DeliveryJournal>,
+    replica: ReplicaSender<M::Change>,
+    dedup_until: Option<Instant>,
+    needs_keys: bool,
+    sessions: SessionCount,
+    memory: Option<Box<MemoryShare>>,
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Notes a step, and passivates the entity if no other step follows.
+    pub(super) fn passivate_later(&mut self, ctx: &mut Context<Self>) {
+        if self.quiet_timer != QuietTimer::Off {
+            self.quiet_timer = QuietTimer::Disturbed;
+            return;
+        }
+        let State::Ready(machine) = &self.state else { return };
+        // An idle entity without idempotency keys ends soon.
+        if compressed::is_candidate(machine.as_ref()) && (self.dedup_until.is_some() || !machine.is_idle()) {
+            self.quiet_timer = QuietTimer::Quiet;
+            later(ctx, QUIET_TIME, Self::on_quiet_timer);
+        }
+    }
+
+    fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
+        let is_quiet = std::mem::replace(&mut self.quiet_timer, QuietTimer::Off) == QuietTimer::Quiet;
+        // A sleeping account in a busy room is never quiet. Its summary drops most of these stanzas.
+        let is_due = is_quiet || self.needs_keys && self.sessions.sleeping_devices > 0 && self.is_idle();
+        if !is_due || self.at_rest().is_none() {
+            self.passivate_later(ctx);
+        } else if !self.try_end(ctx) {
+            self.passivate(ctx);
+        }
+    }
+
+    /// The time at which the entity needs an actor without a call: for its timer, for its end, or to shrink its journal.
+    fn next_activation(&mut self) -> Option<Instant> {
+        let State::Ready(machine) = &self.state else { return None };
+        let now = self.context.now();
+        let timer = machine.next_timer().map(|due| Duration::from_millis(due.0.saturating_sub(now.0)));
+        let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
+        let end = machine.is_idle().then(|| self.linger_time());
+        let shrink =
+            self.journal.shrink(self.context.store_outage.journal_time(now).with_fanout(M::FANS_OUT));
+        Instant::now().checked_add([timer, end, shrink].into_iter().flatten().min()?)
+    }
+
+    fn passivate(&mut self, ctx: &mut Context<Self>) {
+        let (context, due) = (self.context.clone(), self.next_activation());
+        let State::Ready(machine) = &mut self.state else { return };
+        let is_ready = self.replica.is_at_rest()
+            && !self.is_report_timer_set
+            && self.resuming.is_empty()
+            && compressed::is_candidate(machine.as_ref())
+            && due.is_none_or(|due| due > Instant::now());
+        if !is_ready {
+            return self.passivate_later(ctx);
+        }
+        // The summary reads the transient state, so it comes first.
+        let session = (machine.as_ref() as &dyn Any).downcast_ref().filter(|_| machine.is_idle());
+        let summary = session.and_then(|session| (context.features.sleep_hooks()?.summary)(session));
+        let mut transient = machine.take_transient(context.now());
+        if transient.is_none() {
+            return self.passivate_later(ctx);
+        }
+        let compressed = Compressed::new(machine.as_ref()).zip(Compressed::new(&self.journal));
+        context.kinds.of::<M>().passivate_if_quiet(self.slot, &self.address, &self.mailbox, || {
+            let (machine, journal) = compressed?;
+            let state = PassiveState {
+                machine,
+                transient: transient.take()?,
+                journal,
+                replica: std::mem::replace(&mut self.replica, ReplicaSender::new(vec![])),
+                dedup_until: self.dedup_until,
+                needs_keys: self.needs_keys,
+                sessions: std::mem::take(&mut self.sessions),
+                memory: self.memory.take(),
+            };
+            Some(PassiveEntity { state: Box::new(state), summary, due })
+        });
+        match transient {
+            Some(restore) => restore(machine.as_mut()),
+            None => {
+                self.state = State::Gone;
+                ctx.stop();
+            }
+        }
+    }
+
+    /// Continues a passive entity in this new actor.
+    pub(super) fn activate(&mut self, state: PassiveState<M>) {
+        let mut machine = state.machine.decompress();
+        (state.transient)(machine.as_mut());
+        (self.state, self.journal) = (State::Ready(machine), *state.journal.decompress());
+        (self.replica, self.sessions, self.memory) = (state.replica, state.sessions, state.memory);
+        (self.dedup_until, self.needs_keys) = (state.dedup_until, state.needs_keys);
+        self.memory.iter_mut().for_each(|share| share.is_timer_set = false);
+    }
+}
