@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use muster_actors::AcceptedStream;
 use openssl::ssl::{Ssl, SslContext};
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_openssl::SslStream;
@@ -23,6 +23,8 @@ use super::budget::count_excess;
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
+/// The wait for the first bytes, before the timeout for the head starts. actix-http updates its clock at this interval.
+const FIRST_READ_TIME_MAX: Duration = Duration::from_millis(500);
 /// The time for which a client may accept no byte of a response.
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of the head of a request, in bytes.
@@ -99,14 +101,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Performs the TLS handshake, if the listener is encrypted.
+    /// Performs the TLS handshake, if the listener is encrypted, and reads the first bytes.
     pub(super) async fn open(tcp: TcpStream, tls: Option<Arc<SslContext>>) -> io::Result<Self> {
         tcp.set_nodelay(true)?;
-        let Some(context) = tls else { return Ok(Self::new(Box::new(tcp))) };
-        let mut stream = Box::new(SslStream::new(Ssl::new(&context)?, tcp)?);
-        let handshake = Pin::new(stream.as_mut()).accept();
-        timeout(HANDSHAKE_TIME_MAX, handshake).await?.map_err(io::Error::other)?;
-        Ok(Self::new(stream))
+        let mut connection = if let Some(context) = tls {
+            let mut stream = Box::new(SslStream::new(Ssl::new(&context)?, tcp)?);
+            let handshake = Pin::new(stream.as_mut()).accept();
+            timeout(HANDSHAKE_TIME_MAX, handshake).await?.map_err(io::Error::other)?;
+            Self::new(stream)
+        } else {
+            Self::new(Box::new(tcp))
+        };
+        // After a stall of the thread, the clock of actix-http is behind. It would answer 408 before it reads the request.
+        timeout(FIRST_READ_TIME_MAX, connection.transport.fill_buf()).await.unwrap_or(Ok(&[]))?;
+        Ok(connection)
     }
 
     fn new(transport: Box<dyn Transport>) -> Self {

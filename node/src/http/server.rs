@@ -29,6 +29,8 @@ use crate::http::state::Shared;
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// The same on a listener for files.
 const FILE_HEAD_TIME_MAX: Duration = Duration::from_secs(5);
+/// The same on a Unix socket. It must outlast a stall of the thread: see [`Connection::open`].
+const UNIX_HEAD_TIME_MAX: Duration = Duration::from_secs(60);
 /// The timeout for closing a connection.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
 /// The first byte of a TLS handshake (RFC 8446 §5.1).
@@ -150,7 +152,44 @@ pub(super) fn unix(
 ) -> io::Result<Server> {
     let connections_max = listener.settings.connection_limit();
     let server = HttpServer::new(move || app(listener.clone(), shared.clone()));
-    let server = server.workers(1).max_connections(connections_max).client_request_timeout(HEAD_TIME_MAX);
+    let server =
+        server.workers(1).max_connections(connections_max).client_request_timeout(UNIX_HEAD_TIME_MAX);
     let server = server.disable_signals().shutdown_timeout(1);
     Ok(server.listen_uds(socket)?.run())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// The response to these bytes, if the thread has stalled for longer than the timeout for a head.
+    fn response_after_stall(request: &str) -> String {
+        const TIMEOUT: Duration = Duration::from_millis(10);
+        actix_rt::System::new().block_on(async {
+            let handler = fn_service(async |_: Request| Ok::<_, Error>(HttpResponse::Ok().finish()));
+            let http = HttpService::build().client_request_timeout(TIMEOUT).finish(handler);
+            let http = http.new_service(()).await.unwrap();
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (tcp, _) = listener.accept().unwrap();
+            tcp.set_nonblocking(true).unwrap();
+            client.write_all(request.as_bytes()).await.unwrap();
+            std::thread::sleep(5 * TIMEOUT);
+            let connection = Connection::open(TcpStream::from_std(tcp).unwrap(), None).await.unwrap();
+            http.call((connection, Protocol::Http1, None)).await.unwrap();
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            response
+        })
+    }
+
+    #[test]
+    fn only_a_slow_client_gets_a_timeout_after_a_stall_of_the_server() {
+        let complete = "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+        for (request, status) in [(complete, "200"), ("GET /", "408"), ("", "408")] {
+            assert_eq!(response_after_stall(request).split(' ').nth(1), Some(status), "{request}");
+        }
+    }
 }
