@@ -2,6 +2,7 @@
 
 use muster_actors::storage::{Batch, Storage};
 use muster_kit::poll_until;
+use muster_proto::session::sleeping::UNINDEXED;
 use muster_proto::store::catalogue::{self, Moved, RecordOwner, Removal, Shape, Table};
 use muster_proto::store::{Page, collection, table};
 use muster_tests::stage::Nodes;
@@ -44,7 +45,9 @@ impl Sample {
             }
             _ => None,
         };
-        catalogue::all().filter(|table| !OF_MOVES.contains(&table.name)).filter_map(sample).collect()
+        // A node empties `UNINDEXED` some seconds after its start, which can be during the test.
+        let is_stable = |table: &&Table| !OF_MOVES.contains(&table.name) && table.name != UNINDEXED.name;
+        catalogue::all().filter(is_stable).filter_map(sample).collect()
     }
 
     /// Stores the sample. It repeats an existing value, so the owner can still load its tables.

@@ -28,7 +28,14 @@ fn who_is_silent_is_asked_and_who_does_not_answer_is_given_up() {
 fn who_waits_for_a_server_that_is_behind_is_not_given_up() {
     /// More than may be on its way to a session.
     const WORDS: usize = 200;
-    let nodes = Arc::new(Nodes::start(3, "[limits]\nidle_seconds_max = 1\nlogin_seconds_max = 2\n"));
+    let nodes = Arc::new(Nodes::prepare(3, "[limits]\nidle_seconds_max = 3\nlogin_seconds_max = 4\n"));
+    for number in 0..3 {
+        let mut config = nodes.config(number);
+        // The other limits must pass first, also on a busy machine.
+        config.cluster.fenced_seconds_max = 12;
+        nodes.run_with(number, config);
+    }
+    nodes.wait_for(3);
     let mut stage = Stage::at(&nodes, vec![0]);
     let juliet = stage.enter("juliet@verona.lit/balcony");
     stage.account("romeo@montague.lit");

@@ -107,8 +107,15 @@ impl Nodes {
     /// # Panics
     /// It does not start.
     pub fn run(&self, number: usize) {
-        let running =
-            Node::start(self.config(number)).unwrap_or_else(|error| panic!("node {number}: {error}"));
+        self.run_with(number, self.config(number));
+    }
+
+    /// As [`Self::run`], with a changed [`Self::config`].
+    ///
+    /// # Panics
+    /// It does not start.
+    pub fn run_with(&self, number: usize, config: Config) {
+        let running = Node::start(config).unwrap_or_else(|error| panic!("node {number}: {error}"));
         self.nodes.lock()[number] = Some(running);
     }
 
