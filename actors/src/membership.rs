@@ -84,6 +84,19 @@ impl Membership {
         self.table.load().owner(role, slot).map(|owner| owner.incarnation.0)
     }
 
+    /// The same for one partition of that work. The partitions go round-robin to the nodes, beginning at the owner of the name.
+    ///
+    /// With a hash for each of a few partitions, one node could keep half of them while the cluster grows.
+    pub fn owner_of_partition(&self, name: &str, partition: u8) -> Option<u64> {
+        let (table, (role, slot)) = (self.table.load(), slot_of_name(name));
+        let owner = table.owner(role, slot)?;
+        let is_eligible =
+            |it: &&Member| it.state == State::Up && it.roles.contains(role.flag()) && it.can_own();
+        let nodes = table.view().members.iter().filter(is_eligible);
+        let first = nodes.clone().position(|it| it.node == owner.node)?;
+        nodes.cycle().nth(first + usize::from(partition)).map(|it| it.incarnation.0)
+    }
+
     /// The other members that are up.
     pub fn others(&self) -> Vec<u64> {
         let is_there = |member: &&Member| member.state != State::Down && member.incarnation.0 != self.me();
@@ -93,5 +106,28 @@ impl Membership {
     /// Whether that node is no member any more, by the current table.
     pub fn is_dead(&self, node: u64) -> bool {
         self.table().member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn the_nodes_that_are_up_share_the_partitions_of_each_name_evenly() {
+        let membership = Membership::default();
+        let mut members = vec![("a", 1, State::Down), ("b", 2, State::Draining), ("c", 3, State::Joining)];
+        for (node, incarnation) in ["d", "e", "f", "g", "h", "i", "j", "k", "l"].into_iter().zip(4..) {
+            members.push((node, incarnation, State::Up));
+            membership.set_table(testing::table(incarnation, &members).into());
+            for name in ["w", "app", "journal"] {
+                let owners =
+                    Vec::from_iter((0..8).map(|it| membership.owner_of_partition(name, it).unwrap()));
+                let counts = owners.iter().map(|owner| owners.iter().filter(|it| *it == owner).count());
+                assert_eq!(counts.max(), Some(8_usize.div_ceil(members.len() - 3)), "{owners:?}");
+                assert!(owners.iter().all(|owner| *owner > 3), "{owners:?}");
+            }
+        }
     }
 }

@@ -22,6 +22,17 @@ impl System {
         self.tasks().on_owner(move |name| system.owns_name(name))
     }
 
+    /// As [`System::on_owner`], for names of the form `name.number`. The nodes share the partitions of one name evenly.
+    pub fn on_owner_of_partition(&self) -> OnOwner {
+        let system = self.clone();
+        self.tasks().on_owner(move |partition| {
+            let membership = &system.context.membership;
+            let owner =
+                |(name, number): (&str, &str)| membership.owner_of_partition(name, number.parse().ok()?);
+            partition.rsplit_once('.').and_then(owner) == Some(membership.me()) && system.is_ready().is_ok()
+        })
+    }
+
     /// [`OnOwner::for_each`] for plain names.
     pub fn on_owner_of_each<S: AsyncFnMut() -> Outcome + 'static>(
         &self,

@@ -1,6 +1,6 @@
 //! Sends events to programs: to webhooks, and to streams of Redis.
 //!
-//! Each queue has one sender in the cluster: the owner of the queue's name on the ring. After its death the next owner
+//! Each queue has one sender in the cluster, and the nodes share a receiver's queues evenly. After a death another node
 //! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
 
 mod backlog;
@@ -94,7 +94,7 @@ impl Receiver {
 /// One queue of a receiver. A receiver with new settings gets new senders.
 #[derive(Clone)]
 struct Queue {
-    /// The name on the ring.
+    /// The name for [`System::on_owner_of_partition`].
     name: String,
     number: u8,
     receiver: Arc<Receiver>,
@@ -141,7 +141,7 @@ pub(crate) fn start(system: System, settings: Arc<StoredSettings>) {
         }
         all.clone()
     };
-    system.on_owner().for_each(TASK, Assignments::<Queue>::default(), list, move |assignment| {
+    system.on_owner_of_partition().for_each(TASK, Assignments::<Queue>::default(), list, move |assignment| {
         let sender = Sender::new(system.clone(), assignment);
         async move || Ok(sender.run().await?)
     });
