@@ -21,7 +21,7 @@ use muster_proto::store::{StoreError, Write};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::completion::{Completion, DeliveryContext};
+use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::requests::{Request, Requests};
 
 /// Everything that the actors of a node need from other sites.

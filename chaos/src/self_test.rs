@@ -8,7 +8,7 @@ use muster_testbed::Store;
 use crate::trial::{self, Plan, TrialPaths};
 use crate::verdict;
 
-/// One way to break the server, by its name in the `sabotage` feature (`actors/src/sabotage.rs`), and its effect.
+/// One way to break the server, by its name in the `sabotage` feature (`actors/src/runtime/sabotage.rs`), and its effect.
 struct Sabotage {
     name: &'static str,
     what: &'static str,

@@ -8,55 +8,56 @@ use crate::{assert_none, begins_function, root, sources};
 /// The directories of `node/src`. Each imports only from those before it.
 const NODE_LAYERS: &[&str] = &["config", "runtime", "admin", "http", "cli"];
 
-/// The modules of `actors/src`. Each imports only from those before it.
+/// The modules of `actors/src`. Each imports only from those before it. A group follows its members.
 const ACTORS_LAYERS: &[&str] = &[
     "storage",
-    "clock",
-    "json",
-    "live_options",
-    "status",
-    "redacted",
-    "sabotage",
-    "metrics",
-    "executor",
-    "membership",
+    "runtime/clock",
+    "runtime/live_options",
+    "runtime/redacted",
+    "runtime/sabotage",
+    "runtime/metrics",
+    "runtime/executor",
+    "runtime/mailbox",
+    "runtime/membership",
+    "runtime",
     "tasks",
     "poison",
-    "completion",
+    "delivery/completion",
+    "delivery/tracker",
+    "delivery/input",
+    "delivery/store_outage",
+    "delivery",
     "requests",
     "other_sites",
     "overload",
-    "key_derivation",
-    "accounts",
+    "account_providers",
     "diagnostics",
     "federation",
-    "mailbox",
-    "journal",
-    "input",
-    "store_outage",
     "kinds",
-    "compressed",
     "message",
-    "call",
-    "replicas",
-    "registry",
-    "deliveries",
-    "moving_slots",
+    "state/replicas",
+    "state/registry",
+    "state/unconfirmed",
+    "state/moving_slots",
+    "state",
     "context",
     "router",
-    "nodes",
-    "block_lists",
-    "account_service",
-    "groups",
-    "registration",
+    "services/broadcasts",
+    "services/block_lists",
+    "services/accounts",
+    "services/groups",
+    "services/registration",
+    "services",
     "replication",
     "handover",
     "dispatcher",
     "entity",
-    "assembly",
     "connection",
     "system",
 ];
+
+/// The limit of files and directories in `actors/src`.
+const ACTORS_ENTRIES_MAX: usize = 25;
 
 /// The fields of `NodeContext`, its inherent methods, and the files with such methods.
 const CONTEXT_MAX: [usize; 3] = [28, 150, 20];
@@ -65,9 +66,10 @@ fn first_name(text: &str) -> &str {
     text.split(|char: char| !char.is_alphanumeric() && char != '_').next().unwrap()
 }
 
-/// The position of the layer that contains a path, which begins with the name of a module.
+/// The position of the layer that contains a path, whose names are separated by `/` or `::`.
 fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
-    layers.iter().position(|layer| *layer == first_name(path))
+    let names = || path.split(['/', ':']).filter(|name| !name.is_empty()).map(first_name);
+    layers.iter().position(|layer| layer.split('/').eq(names().take(layer.split('/').count())))
 }
 
 /// The imports of a file that name no permitted layer. `path` is relative to the `src` of its crate.
@@ -122,6 +124,14 @@ fn the_layers_of_actors_import_in_one_direction() {
     assert_eq!(upward_imports(ACTORS_LAYERS, "router.rs", text), ["connection"]);
     assert_eq!(upward_imports(ACTORS_LAYERS, "overload/mod.rs", text), ["context", "connection"]);
     check_layers(&server_sources(), "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
+    let text = "use crate::state::replicas::Replicas; use crate::state::registry::Kinds;";
+    assert_eq!(upward_imports(ACTORS_LAYERS, "state/replicas.rs", text), ["state"]);
+}
+
+#[test]
+fn the_modules_of_actors_are_grouped() {
+    let entries = std::fs::read_dir(root().join("actors/src")).unwrap().count();
+    assert!(entries <= ACTORS_ENTRIES_MAX, "actors/src has {entries} entries: move a module into a group");
 }
 
 /// The bodies of the inherent `impl` blocks of `NodeContext` in a file.

@@ -10,8 +10,8 @@ const REPLY_PRODUCERS: &[&str] = &[
     "proto/src/site/reads.rs",
     "proto/src/machine/gather.rs",
     "proto/src/room/history.rs",
-    "actors/src/accounts/providers.rs",
-    "actors/src/nodes.rs",
+    "actors/src/account_providers/providers.rs",
+    "actors/src/services/broadcasts.rs",
     "actors/src/entity/",
     "actors/sites/src/links/reads.rs",
 ];
@@ -93,8 +93,8 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
         &[
             "cluster/src/simulation.rs",
             "cluster/src/node_id.rs",
-            "actors/src/clock.rs",
-            "actors/src/mailbox.rs",
+            "actors/src/runtime/clock.rs",
+            "actors/src/runtime/mailbox.rs",
         ],
         "`muster_cluster::clock::now`",
     ),

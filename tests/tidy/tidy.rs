@@ -271,7 +271,7 @@ const PLACES: [(&str, &[&str], &str); 5] = [
     ),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
     ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
-    (".do_send(", &["actors/src/mailbox.rs"], "it ignores the bound of a mailbox"),
+    (".do_send(", &["actors/src/runtime/mailbox.rs"], "it ignores the bound of a mailbox"),
 ];
 
 #[test]
@@ -299,12 +299,13 @@ fn what_is_dangerous_stays_in_its_place() {
 fn only_the_provider_reads_and_writes_stored_accounts() {
     const WORDS: [&str; 6] =
         ["stored::look_up", "stored::apply", "stored::query", "CREDENTIALS.", "ACCOUNTS.", "DISABLED."];
-    const ALLOWED: [&str; 10] = [
+    const ALLOWED: [&str; 11] = [
         "accounts/stored.rs",
+        "account_providers/stored.rs",
         // These only decode the answers of a provider.
         "accounts/records.rs",
         "accounts/provider.rs",
-        "accounts/providers.rs",
+        "account_providers/providers.rs",
         // These work on the store while no node and no provider runs.
         "node/import/writer/",
         "admin/backup/",

@@ -166,7 +166,7 @@ impl Socket {
         if self.state == State::Closed {
             return;
         }
-        crate::metrics::muster_slow_clients_total().increment(1);
+        crate::runtime::metrics::muster_slow_clients_total().increment(1);
         let jid = self.stream.account().map(|account| self.context.redacted(account).to_string());
         let (bytes, stream) = (self.unsent_bytes(), self.stream.id());
         tracing::info!(peer = %self.peer(), jid, bytes, %stream, "a client does not read; its connection was closed");

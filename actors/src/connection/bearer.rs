@@ -18,7 +18,7 @@ impl Socket {
                 None => Duration::ZERO,
                 Some(Ok(wait)) => wait,
                 Some(Err(_)) => {
-                    crate::metrics::muster_logins_throttled_total().increment(1);
+                    crate::runtime::metrics::muster_logins_throttled_total().increment(1);
                     let outcome = Err(BearerError::Unavailable(RATE_LIMITED.into()));
                     let verdict = BearerVerdict { outcome, discovery_url: None };
                     return self.feed(Input::BearerVerified(Box::new(verdict)), ctx);

@@ -12,7 +12,7 @@ use muster_proto::sm_queue::is_ahead;
 
 use super::Socket;
 use super::registry::SocketRegistry;
-use crate::mailbox::later;
+use crate::runtime::mailbox::later;
 
 /// How long a socket keeps an acknowledgement that only frees memory at the session.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(5);

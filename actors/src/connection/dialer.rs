@@ -18,11 +18,11 @@ use muster_proto::stream::server::{DialbackClaim, Outgoing};
 use openssl::ssl::SslRef;
 use tokio::sync::oneshot;
 
-use crate::completion::DeliveryContext;
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::SocketRegistry;
 use crate::connection::{AcceptedStream, Connection};
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::federation::dane::{PeerCertificates, Pins};
 use crate::federation::dial::{self, Failure, Targets};
 use crate::federation::peer_metrics;

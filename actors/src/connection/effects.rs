@@ -18,8 +18,8 @@ use muster_proto::stream::{
 
 use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
+use crate::account_providers::key_derivation;
 use crate::federation::dane::PeerCertificates;
-use crate::key_derivation;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
@@ -161,7 +161,7 @@ impl Socket {
     }
 
     fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
-        crate::metrics::muster_logins_total().increment(1);
+        crate::runtime::metrics::muster_logins_total().increment(1);
         self.count_success(account);
         self.record_login(account, method);
     }
@@ -258,7 +258,7 @@ impl Socket {
                 }));
             }
             AdmissionResult::Full => {
-                crate::metrics::muster_logins_refused_total().increment(1);
+                crate::runtime::metrics::muster_logins_refused_total().increment(1);
                 return false;
             }
         }
@@ -323,7 +323,7 @@ impl Socket {
         );
         match &self.peer_metrics {
             Some(measured) => measured.received(),
-            None => crate::metrics::stanza(stanza.kind),
+            None => crate::runtime::metrics::stanza(stanza.kind),
         }
     }
 }

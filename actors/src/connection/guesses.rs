@@ -102,7 +102,7 @@ impl Socket {
         let has_verifier = self.note_guess(false);
         let is_guess = refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);
         if is_guess {
-            crate::metrics::muster_login_failures_total().increment(1);
+            crate::runtime::metrics::muster_login_failures_total().increment(1);
         }
         // `verify_bearer` has counted a bearer token.
         if !is_guess || !self.listener.rate_limited || mechanism == Mechanism::OAuthBearer.name() {
@@ -136,7 +136,7 @@ impl Socket {
     }
 
     fn note_throttled(&mut self) {
-        crate::metrics::muster_logins_throttled_total().increment(1);
+        crate::runtime::metrics::muster_logins_throttled_total().increment(1);
         self.note_limit(RATE_LIMITED);
     }
 }

@@ -39,20 +39,20 @@ use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
-use crate::completion::DeliveryContext;
+use crate::account_providers::key_derivation;
 use crate::connection::backlog::Backlog;
 use crate::connection::dialer::Attempt;
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::{SocketCall, SocketRegistry};
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::entity::memory::MemoryShare;
-use crate::executor::PollFn;
 use crate::federation::peer_metrics::ConnectionMetrics;
-use crate::key_derivation;
-use crate::mailbox::{DeferredCall, Envelope};
 use crate::overload::handshakes;
 use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
+use crate::runtime::executor::PollFn;
+use crate::runtime::mailbox::{DeferredCall, Envelope};
 pub use io::AcceptedStream;
 use io::{Io, WriteBuffer};
 use login::LoginState;
@@ -307,7 +307,7 @@ impl Socket {
             Poll::Ready(Ok(())) => None,
         };
         if let Some(error) = error {
-            crate::metrics::muster_tls_failures_total().increment(1);
+            crate::runtime::metrics::muster_tls_failures_total().increment(1);
             tracing::debug!(peer = %self.peer(), %error, "TLS handshake failed");
             if let Some(mut attempt) = self.attempt.take() {
                 attempt.failed(&format!("TLS failed: {error}"));

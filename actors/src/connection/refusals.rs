@@ -17,7 +17,7 @@ const ADDRESS_CHARS_MAX: usize = 200;
 impl Socket {
     /// Reports a skipped stanza of `bytes` bytes.
     pub(super) fn report_over_limit(&self, stanza: &Stanza, bytes: usize, reason: &str) {
-        crate::metrics::muster_stanzas_over_limit_total("in").increment(1);
+        crate::runtime::metrics::muster_stanzas_over_limit_total("in").increment(1);
         if bytes <= self.context.env().options.limits.stanza_bytes_max {
             return self.log_refusal(stanza, None, reason);
         }

@@ -18,11 +18,11 @@ use super::copies::KeptCopy;
 use super::dialer::{self, Dialer};
 use super::failover::Failover;
 use super::fence::Fence;
-use crate::completion::Completion;
 use crate::connection::{Connection, Socket};
 use crate::context::{NodeContext, Sockets};
-use crate::executor::Executor;
-use crate::mailbox::Mailbox;
+use crate::delivery::completion::Completion;
+use crate::runtime::executor::Executor;
+use crate::runtime::mailbox::Mailbox;
 
 /// The mailbox size of a connection. Its client reads, or is disconnected, long before the mailbox is full.
 const MAILBOX_MAX: usize = 65_536;

@@ -12,10 +12,10 @@ use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
 
 use super::unacked_events::SessionEvent;
 use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
+use crate::delivery::input::is_response;
 use crate::federation::peer_metrics::ConnectionMetrics;
-use crate::input::is_response;
-use crate::mailbox::later;
 use crate::overload::read_gate::WaitReason;
+use crate::runtime::mailbox::later;
 
 impl Socket {
     fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
@@ -47,7 +47,7 @@ impl Socket {
             }
             WriteOutcome::Refused(error) => {
                 self.is_resend_requested = false;
-                crate::metrics::muster_stanzas_over_limit_total("out").increment(1);
+                crate::runtime::metrics::muster_stanzas_over_limit_total("out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
                 error.into_iter().for_each(|error| self.send_event(SessionEvent::Client(error)));
             }
@@ -72,7 +72,7 @@ impl Socket {
     pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         let message = match message {
             ToSocket::KeyedStanza(key, stanza) if self.record_written(key, &stanza) => {
-                return crate::metrics::muster_deliveries_duplicate_total().increment(1);
+                return crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
             }
             ToSocket::KeyedStanza(_, stanza) => ToSocket::Stanza(stanza),
             message => message,
@@ -168,7 +168,7 @@ impl Socket {
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
         self.attempt.take().into_iter().for_each(|mut attempt| attempt.succeeded());
         if self.stream.is_client() {
-            crate::metrics::muster_resumptions_total().increment(1);
+            crate::runtime::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);
         } else {
             if self.listener.profile == Profile::Server {
@@ -183,7 +183,7 @@ impl Socket {
 
     /// The session cannot continue. The client may bind a new resource.
     fn not_resumed(&mut self, h: Option<u32>, ctx: &mut Context<Self>) {
-        crate::metrics::muster_resumption_failures_total().increment(1);
+        crate::runtime::metrics::muster_resumption_failures_total().increment(1);
         self.record_no_resumption(h.is_some());
         self.clear_session();
         self.feed(Input::NotResumed(h), ctx);

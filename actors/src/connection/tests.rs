@@ -27,9 +27,9 @@ use crate::connection::registry::SocketCall;
 use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
-use crate::moving_slots::SLOTS;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 use crate::overload::pacer;
+use crate::state::moving_slots::SLOTS;
 use crate::storage::Batch;
 use crate::testing;
 

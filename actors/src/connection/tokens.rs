@@ -11,8 +11,8 @@ use muster_proto::stream::Input;
 use muster_proto::write_queue::QueueState;
 
 use super::Socket;
-use crate::accounts::AccountProviders;
-use crate::sabotage;
+use crate::account_providers::AccountProviders;
+use crate::runtime::sabotage;
 
 impl Socket {
     /// Reads the tokens of a client that logs in with one.

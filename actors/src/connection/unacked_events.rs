@@ -20,9 +20,9 @@ use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::Socket;
-use crate::call::Call;
-use crate::completion::DeliveryContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
+use crate::message::call::Call;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 
 /// The capacity that an idle connection keeps.

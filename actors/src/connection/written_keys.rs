@@ -8,9 +8,9 @@ use muster_proto::stanza::Stanza;
 use tokio::time::Instant;
 
 use super::Socket;
-use crate::completion::IdempotencyKey;
-use crate::input::is_response;
-use crate::journal::{DeliveryJournal, JournalTime, SILENT_SECONDS};
+use crate::delivery::completion::IdempotencyKey;
+use crate::delivery::input::is_response;
+use crate::delivery::tracker::{DeliveryJournal, JournalTime, SILENT_SECONDS};
 
 /// Two sets of keys, each with the limits of a journal.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use muster_proto::options::Options;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// The number of other servers whose last error a node remembers. A further error replaces the oldest.
 const SERVER_ERRORS_MAX: usize = 512;

@@ -310,7 +310,7 @@ impl LoginHistory {
 
     /// The records of an account that this node has.
     pub fn of(&self, account: &str) -> Vec<LoginRecord> {
-        let (oldest, tables) = (self.oldest(crate::clock::now()), self.tables.lock());
+        let (oldest, tables) = (self.oldest(crate::runtime::clock::now()), self.tables.lock());
         let entries = tables.iter().filter_map(|table| table.accounts.get(account));
         entries.flat_map(AccountRecords::records).filter(|record| record.at >= oldest).collect()
     }
@@ -405,7 +405,7 @@ mod tests {
     ) {
         let (account, address) = (&BareJid::new(account).unwrap(), IpAddr::from(address.to_be_bytes()));
         let attempt = LoginAttempt { account, address, transport: "BOSH", mechanism, client: None };
-        history.record(&attempt, result, crate::clock::now());
+        history.record(&attempt, result, crate::runtime::clock::now());
     }
 
     #[test]
@@ -426,7 +426,7 @@ mod tests {
         assert_eq!(history.of(JULIET).iter().filter(|record| record.mechanism == "PLAIN").count(), 2);
         (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
-        history.expire(Timestamp(crate::clock::now().0 + DAY_MILLIS + 1));
+        history.expire(Timestamp(crate::runtime::clock::now().0 + DAY_MILLIS + 1));
         assert!(history.tables.lock().iter().all(|table| table.len == 0 && table.by_age.first().is_none()));
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod connections;
 mod logins;
 mod observation;
 pub(crate) mod push_failures;
+pub(crate) mod status;
 mod trace;
 
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use muster_proto::registries::Registries;
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::now;
-use crate::membership::Membership;
-use crate::metrics::count_dropped;
 use crate::requests::{Request, Requests};
+use crate::runtime::clock::now;
+use crate::runtime::membership::Membership;
+use crate::runtime::metrics::count_dropped;
 use crate::tasks::{Next, Tasks};
 use connections::{OnlineIndex, PeerErrors};
 pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult, RATE_LIMITED};

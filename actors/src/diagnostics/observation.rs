@@ -21,7 +21,7 @@ use muster_proto::write_queue::QueueState;
 
 use super::printable;
 use super::trace::{EventBuffer, TraceDirection, TraceEvent, TraceOutcome, Tracer};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// A connection of an entity.
 pub struct Peer<'a> {

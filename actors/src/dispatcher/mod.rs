@@ -8,17 +8,17 @@ use jid::BareJid;
 use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
 use muster_proto::machine::ToSocket;
 
-use crate::call::Call;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::handover::HandoverReport;
 use crate::kinds::KindId;
 use crate::message::batch::{Acks, Batch};
 use crate::message::body::{DecodedBody, EntitySnapshot};
+use crate::message::call::Call;
 use crate::message::{Attempt, NodeMessage, ReplicaError};
-use crate::metrics::count_dropped;
-use crate::moving_slots::view_acks::MessageOrigin;
-use crate::registry::EntityRegistry;
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::view_acks::MessageOrigin;
+use crate::state::registry::EntityRegistry;
 
 /// With fewer actor threads, the thread of a link applies changes itself. That saves a wake-up.
 const QUEUE_THREADS_MIN: usize = 4;

@@ -12,7 +12,7 @@ use crate::context::NodeContext;
 use crate::kinds::KindId;
 use crate::message::batch::BatchHead;
 use crate::message::{NodeMessage, ReplicaError};
-use crate::metrics::count_dropped;
+use crate::runtime::metrics::count_dropped;
 
 impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.
@@ -81,9 +81,9 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::deliveries::InFlight;
     use crate::message::RoutedMessage;
     use crate::message::batch::Batch;
+    use crate::state::unconfirmed::InFlight;
     use crate::testing;
 
     #[test]

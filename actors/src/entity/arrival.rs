@@ -4,8 +4,8 @@ use jid::BareJid;
 use muster_proto::machine::Out;
 use muster_proto::site::receipts;
 
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 
 /// Stores the id of the entry with its message, and delays the confirmation of a backlog while clients are slow.

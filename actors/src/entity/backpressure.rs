@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::size::SnapshotSize;
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
-use crate::mailbox::Envelope;
 use crate::overload::fair_queue::FairQueue;
+use crate::runtime::mailbox::Envelope;
 
 /// Interval at which a room checks the load of the links again.
 const CONGESTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -197,7 +197,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if !self.postponed().is_waiting && (self.is_congested() || M::FANS_OUT && self.waits_at_size_limit())
         {
-            crate::metrics::muster_rooms_delayed_total().increment(1);
+            crate::runtime::metrics::muster_rooms_delayed_total().increment(1);
             self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
         }
         self.postponed().is_waiting

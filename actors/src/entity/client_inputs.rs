@@ -13,10 +13,10 @@ use muster_proto::stream::StreamError;
 use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, State, input};
-use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
+use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
+use crate::delivery::input::ClientInput;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
-use crate::input::ClientInput;
-use crate::mailbox::later;
+use crate::runtime::mailbox::later;
 
 /// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
 /// that is safe so far, and later the rest.
@@ -83,7 +83,7 @@ impl<M: EntityKind> EntityActor<M> {
                     )
                 }) && !matches!((&self.state, &input), (State::Ready(it), Input::Stanza(stanza)) if it.is_new_attempt(stanza))
                 {
-                    crate::metrics::muster_deliveries_duplicate_total().increment(1);
+                    crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
                     return self.confirm_duplicate(delivery, ctx);
                 }
                 self.feed(input, delivery, true, ctx);

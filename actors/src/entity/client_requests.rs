@@ -8,9 +8,9 @@ use muster_proto::stanza::{Condition, ErrorType, IqType, Kind};
 
 use super::effects::EffectNumbering;
 use super::{EntityActor, EntityKind};
-use crate::completion::{DeliveryContext, IdempotencyKey};
-use crate::input::{self, is_response};
-use crate::journal::Item;
+use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
+use crate::delivery::input::{self, is_response};
+use crate::delivery::tracker::Item;
 
 /// How the work of an entity on a request has ended.
 #[derive(Clone, Copy)]

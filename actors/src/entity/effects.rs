@@ -18,13 +18,13 @@ use super::client_requests::has_continuation;
 use super::socket_copies::{REQUEST_RETRY, REQUEST_RETRY_MAX};
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
-use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
-use crate::input::is_response;
-use crate::journal::{Item, PendingEffects, fanouts_of, is_long};
-use crate::key_derivation;
-use crate::mailbox::later;
+use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::delivery::input::is_response;
+use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::overload::backpressure;
+use crate::runtime::mailbox::later;
 use crate::storage::Retry;
 
 /// The kind of idempotency keys for effects of a step.
@@ -102,7 +102,7 @@ fn answer(
             reply(to, context.clone().run_operation(address.clone(), account, operation))
         }
         Ask::Broadcast(what, to) => reply(to, context.broadcast_to_sites(what)),
-        Ask::ChangeList(event, to) => reply(to, crate::block_lists::share(context.clone(), event)),
+        Ask::ChangeList(event, to) => reply(to, crate::services::block_lists::share(context.clone(), event)),
         Ask::CountOnlineUsers(domain, to) => reply(to, context.online_users_of_sites(domain)),
         Ask::Gather(read, to) => reply(to, context.clone().gather(read)),
         Ask::Push(push, to) => {

@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects, input};
-use crate::mailbox::Envelope;
 use crate::other_sites::{Lookup, Residence};
+use crate::runtime::mailbox::Envelope;
 
 /// The time for which messages of rooms wait for the load of their account.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(300);

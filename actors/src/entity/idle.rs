@@ -8,7 +8,7 @@ use muster_cluster::Slot;
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, State};
-use crate::registry::SleepingAccount;
+use crate::state::registry::SleepingAccount;
 
 /// How long an idle entity stays in memory.
 const LINGER: Duration = Duration::from_secs(10);

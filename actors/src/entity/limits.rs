@@ -29,7 +29,7 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
         return crate::federation::peer_metrics::limited(excess);
     }
     let action = if excess.is_refused { "refused" } else { "delayed" };
-    crate::metrics::muster_over_budget_total(excess.limit, action).increment(1);
+    crate::runtime::metrics::muster_over_budget_total(excess.limit, action).increment(1);
     if excess.is_logged {
         let (jid, limit) = (context.redacted(&excess.account), excess.limit);
         tracing::info!(%jid, limit, "an account exceeds a rate limit; its stanzas are refused for a while");
@@ -39,8 +39,8 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
 /// An archive has lost entries because of its limits.
 fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let (messages, bytes) = (expired.size.entries, expired.size.bytes);
-    crate::metrics::muster_archive_removed_total().increment(messages);
-    crate::metrics::muster_archive_removed_bytes_total().increment(bytes);
+    crate::runtime::metrics::muster_archive_removed_total().increment(messages);
+    crate::runtime::metrics::muster_archive_removed_bytes_total().increment(bytes);
     let Ok(jid) = BareJid::new(&expired.archive.owner) else { return };
     let jid = context.redacted(&jid);
     match expired.is_first_time {

@@ -39,21 +39,21 @@ use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 use tokio::time::Instant;
 
-use crate::call::Call;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::input;
+use crate::delivery::tracker::{DeliveryJournal, SILENT_SECONDS};
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
-use crate::executor::Executor;
-use crate::input;
-use crate::journal::{DeliveryJournal, SILENT_SECONDS};
 use crate::kinds::{EntityInput, EntityKind};
-use crate::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::message::body::EntitySnapshot;
+use crate::message::call::Call;
 use crate::overload::backpressure::ByteReservation;
-use crate::registry::{InitialState, MUST_DELIVER_MAX, SessionCount};
 use crate::replication::sender::ReplicaSender;
+use crate::runtime::executor::Executor;
+use crate::runtime::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
+use crate::state::registry::{InitialState, MUST_DELIVER_MAX, SessionCount};
 use backpressure::PostponedInputs;
 
 /// Interval between attempts to send a machine over a full link.

@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 use super::memory::MemoryShare;
 use super::{EntityActor, EntityKind, State};
-use crate::compressed::{self, Compressed, QUIET_TIME};
-use crate::journal::DeliveryJournal;
+use crate::delivery::tracker::DeliveryJournal;
 use crate::kinds::RestoreTransient;
-use crate::mailbox::later;
-use crate::registry::{PassiveEntity, SessionCount};
+use crate::kinds::compressed::{self, Compressed, QUIET_TIME};
 use crate::replication::sender::ReplicaSender;
+use crate::runtime::mailbox::later;
+use crate::state::registry::{PassiveEntity, SessionCount};
 
 /// The actor starts this time before the timer of its machine, because the registry checks its timers only periodically.
 const TIMER_LEAD: Duration = Duration::from_secs(1);

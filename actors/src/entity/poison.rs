@@ -1,8 +1,8 @@
 //! Keeps poison messages away from the machine of an entity: see [`crate::poison`].
 
 use super::{EntityActor, EntityKind, Input, input};
-use crate::completion::DeliveryContext;
-use crate::journal::Item;
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::tracker::Item;
 use crate::poison::{EFFECT_DEATHS_MAX, Reason};
 
 impl<M: EntityKind> EntityActor<M> {

@@ -11,7 +11,7 @@ use actix::{AsyncContext, Context};
 use muster_proto::store::{Reply, StoreError};
 
 use super::{EntityActor, EntityKind};
-use crate::executor::PollFn;
+use crate::runtime::executor::PollFn;
 
 type Answer = Result<Reply, StoreError>;
 type Continuation<M> = Box<dyn FnOnce(Answer, &mut EntityActor<M>, &mut Context<EntityActor<M>>)>;

@@ -13,8 +13,8 @@ use muster_proto::rules::ask::{FilterAnswer, Question};
 use muster_proto::session::SmEvent;
 
 use super::{Call, EntityActor, EntityKind, State, input};
-use crate::completion::DeliveryContext;
-use crate::mailbox::Envelope;
+use crate::delivery::completion::DeliveryContext;
+use crate::runtime::mailbox::Envelope;
 
 /// The number of open questions of one entity. Further messages that need an answer are refused.
 const OPEN_MAX: usize = 1_024;

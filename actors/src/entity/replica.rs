@@ -8,9 +8,9 @@ use muster_proto::machine::{ClusterTime, Out};
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, State, client_requests};
-use crate::completion::DeliveryContext;
-use crate::journal::{JournalDelta, SILENT_SECONDS};
-use crate::mailbox::{after_mailbox, later};
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::tracker::{JournalDelta, SILENT_SECONDS};
+use crate::runtime::mailbox::{after_mailbox, later};
 
 /// Settled effects are reported to the backup with the next change, or after this time.
 const DONE_WAIT: Duration = Duration::from_secs(1);

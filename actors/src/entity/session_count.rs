@@ -1,7 +1,7 @@
 //! Counts the client sessions that a node owns, for operators.
 
 use super::{EntityActor, EntityKind, State};
-use crate::registry::SessionCount;
+use crate::state::registry::SessionCount;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Reports a changed number of client sessions to the registry.

@@ -9,7 +9,7 @@ use muster_proto::stanza::Kind;
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, Input, State, input};
-use crate::journal::JournalDelta;
+use crate::delivery::tracker::JournalDelta;
 
 /// The size at which messages and presence are refused, in eighths of the largest message of a link.
 const FULL_EIGHTHS: usize = 5;

@@ -12,12 +12,12 @@ use muster_proto::machine::{Effect, Out, SocketCopy, SocketId, Then, ToSocket, U
 use muster_proto::session::unreplicated::Client;
 
 use super::{Call, EntityActor, EntityKind, State};
-use crate::completion::{DeliveryContext, IdempotencyKey};
-use crate::input::is_response;
-use crate::journal::CopyHolders;
+use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
+use crate::delivery::input::is_response;
+use crate::delivery::tracker::CopyHolders;
 use crate::message::{NodeMessage, is_broadcast};
-use crate::metrics::count_dropped;
 use crate::replication::unsent::DEFERRED_BYTES_MAX;
+use crate::runtime::metrics::count_dropped;
 
 /// After this time a new owner requests a missing copy again, unless its node has died.
 pub(super) const REQUEST_RETRY: Duration = Duration::from_millis(500);

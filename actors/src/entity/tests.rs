@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use super::Call;
-use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
+use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::kinds::{EntityKind, KindId};
 use crate::testing;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 
 use super::{EntityActor, EntityKind, State};
-use crate::completion::DeliveryContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::poison::Fingerprint;
 
 /// Shortest time to the next timer. It also limits the rate after a panic.

@@ -4,7 +4,7 @@ use actix::Context;
 use muster_proto::machine::{Input, Step};
 
 use super::{EntityActor, EntityKind, State};
-use crate::completion::DeliveryContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::diagnostics::Observation;
 
 impl<M: EntityKind> EntityActor<M> {

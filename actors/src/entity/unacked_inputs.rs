@@ -6,7 +6,7 @@ use std::sync::Arc;
 use muster_proto::machine::SocketId;
 use muster_proto::sm_queue::is_ahead;
 
-use crate::completion::CompletionState;
+use crate::delivery::completion::CompletionState;
 
 /// A socket is informed after this number of handled stanzas. It is a fraction of the socket's window.
 const REPORT_EVERY: u64 = 16;
@@ -301,7 +301,7 @@ impl<I> Entry<I> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::completion::Completion;
+    use crate::delivery::completion::Completion;
 
     const SOCKET: SocketId = SocketId { node: 1, number: 1 };
 

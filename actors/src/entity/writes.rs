@@ -16,9 +16,9 @@ use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
 use super::{EntityActor, EntityKind, Input, input};
-use crate::completion::{Completion, DeliveryContext};
-use crate::executor::PollFn;
-use crate::journal::DeliveryJournal;
+use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::tracker::DeliveryJournal;
+use crate::runtime::executor::PollFn;
 use crate::storage::{Batch, Pending, Retry};
 
 /// The shortest and the longest pause before a failed write is repeated.

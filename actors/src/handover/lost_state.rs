@@ -10,13 +10,13 @@ use muster_cluster::map::HashSet;
 use muster_cluster::{Member, Slot, State, View, hash64};
 use muster_proto::machine::{Input, LostAddresses};
 
-use crate::call::Call;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
-use crate::metrics::count_dropped;
-use crate::moving_slots::SlotKey;
-use crate::moving_slots::table_diff::TableDiff;
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::SlotKey;
+use crate::state::moving_slots::table_diff::TableDiff;
 
 fn hash_of(address: &BareJid) -> u64 {
     hash64(address.as_str().as_bytes())

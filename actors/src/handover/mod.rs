@@ -20,14 +20,14 @@ use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View};
 use tokio::time::Instant;
 
-use crate::call::Call;
 use crate::context::NodeContext;
+use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
-use crate::moving_slots::SlotKey;
-use crate::moving_slots::arrival::{Arrival, ReceivedPart};
-use crate::moving_slots::departure::EntityId;
-use crate::moving_slots::table_diff::TableDiff;
 use crate::other_sites::NodeEvent;
+use crate::state::moving_slots::SlotKey;
+use crate::state::moving_slots::arrival::{Arrival, ReceivedPart};
+use crate::state::moving_slots::departure::EntityId;
+use crate::state::moving_slots::table_diff::TableDiff;
 
 /// Handles a message of that node which has waited for a table.
 type Handler = fn(&Arc<NodeContext>, u64, NodeMessage);

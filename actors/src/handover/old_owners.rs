@@ -11,9 +11,9 @@ use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
-use crate::moving_slots::SLOTS;
-use crate::moving_slots::table_diff::TableDiff;
 use crate::requests::Request;
+use crate::state::moving_slots::SLOTS;
+use crate::state::moving_slots::table_diff::TableDiff;
 
 /// All nodes have received the messages of this node for the slots that it has given away up to this epoch.
 #[derive(Serialize, Deserialize)]

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::message::NodeMessage;
-use crate::metrics::count_dropped;
-use crate::moving_slots::arrival::{Arrival, OrphanedSlot};
-use crate::moving_slots::table_diff::{SlotSource, TableDiff};
-use crate::moving_slots::{SLOT_MOVE_MAX, SlotKey};
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::arrival::{Arrival, OrphanedSlot};
+use crate::state::moving_slots::table_diff::{SlotSource, TableDiff};
+use crate::state::moving_slots::{SLOT_MOVE_MAX, SlotKey};
 
 /// A slot that moves for longer than this is requested.
 const REQUEST_AFTER: Duration = Duration::from_secs(1);

@@ -11,14 +11,14 @@ use muster_cluster::map::HashMap;
 use muster_cluster::{Role, Slot, critical};
 use tokio::time::Instant;
 
-use crate::call::Call;
 use crate::context::NodeContext;
-use crate::executor::Executor;
 use crate::message::NodeMessage;
-use crate::metrics::count_dropped;
-use crate::moving_slots::SlotKey;
-use crate::moving_slots::view_acks::{DepartedSlots, VIEW_ACK_TIME_MAX};
-use crate::registry::EntityRegistry;
+use crate::message::call::Call;
+use crate::runtime::executor::Executor;
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::SlotKey;
+use crate::state::moving_slots::view_acks::{DepartedSlots, VIEW_ACK_TIME_MAX};
+use crate::state::registry::EntityRegistry;
 
 impl NodeContext {
     /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous

@@ -1,9 +1,10 @@
 //! The kinds of entities: the trait, and its implementation for each machine.
 //!
-//! A new kind is one file in this directory and one line in [`crate::assembly`]. Replication, failover, handover and routing
+//! A new kind is one file in this directory and one line in [`crate::system::assembly`]. Replication, failover, handover and routing
 //! work for every kind in the table. Sites add their two kinds to the table; the orphan rule keeps those files here.
 
 mod component;
+pub(crate) mod compressed;
 mod held_stanzas;
 mod host;
 mod pubsub_node;

@@ -10,7 +10,7 @@ use muster_proto::stanza::{PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, NodeMessage, RoutedMessage};
-use crate::completion::IdempotencyKey;
+use crate::delivery::completion::IdempotencyKey;
 use crate::kinds::{EntityKind, KindId};
 
 /// The acknowledgements that are due on a link.

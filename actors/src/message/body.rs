@@ -7,8 +7,8 @@ use std::any::Any;
 use jid::BareJid;
 use muster_cluster::{Body, BodyError, Cluster, Incarnation, Slot};
 
-use crate::compressed::{self, Compressed};
-use crate::journal::{DeliveryJournal, JournalDelta};
+use crate::delivery::tracker::{DeliveryJournal, JournalDelta};
+use crate::kinds::compressed::{self, Compressed};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::NodeMessage;
 

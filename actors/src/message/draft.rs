@@ -6,7 +6,7 @@ use muster_cluster::{Cluster, Draft, DraftLink, Incarnation};
 use super::NodeMessage;
 use super::batch::{Acks, Batch, ClientAck};
 use crate::kinds::KindId;
-use crate::metrics::count_dropped;
+use crate::runtime::metrics::count_dropped;
 
 /// A batch is sent when it has this number of messages and acknowledgements.
 const ENTRIES_MAX: usize = 128;

@@ -2,6 +2,7 @@
 
 pub mod batch;
 pub mod body;
+pub mod call;
 pub mod draft;
 mod markup;
 
@@ -14,8 +15,8 @@ use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
-use crate::completion::IdempotencyKey;
-use crate::input;
+use crate::delivery::completion::IdempotencyKey;
+use crate::delivery::input;
 use crate::kinds::KindId;
 use crate::message::body::DecodedBody;
 use crate::requests::RequestMessage;

@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::executor::Executor;
-use crate::membership::Membership;
 use crate::requests::Requests;
+use crate::runtime::executor::Executor;
+use crate::runtime::membership::Membership;
 
 /// How the credit of a class of work follows the delay.
 #[derive(Clone, Copy)]
@@ -230,7 +230,7 @@ impl Pacer {
                 join_all(nodes.into_iter().map(|node| self.requests.queueing_delay(node, DELAY_MAX))).await;
             let delay = delays.into_iter().max().unwrap_or_default();
             if delay > BULK.delay_target {
-                crate::metrics::muster_bursts_slowed_total().increment(1);
+                crate::runtime::metrics::muster_bursts_slowed_total().increment(1);
             }
             if !self.bulk.lock().get_mut(&node).is_some_and(|bulk| bulk.next(delay, Instant::now())) {
                 return;

@@ -9,7 +9,7 @@ use muster_metrics::Counter;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 
 use super::pacer::Pacer;
-use crate::metrics::WAIT_REASONS;
+use crate::runtime::metrics::WAIT_REASONS;
 
 /// Why a socket takes no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl ReadGate {
         };
         if let Some(reason) = reason.filter(|_| reason != self.last) {
             static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> =
-                LazyLock::new(|| WAIT_REASONS.map(crate::metrics::muster_read_waits_total));
+                LazyLock::new(|| WAIT_REASONS.map(crate::runtime::metrics::muster_read_waits_total));
             WAITS[reason as usize].increment(1);
         }
         self.last = reason;

@@ -69,7 +69,7 @@ impl CrashLog {
         }
         let entry = input.map_or(0, |input| input.0.get()).to_le_bytes();
         if self.in_progress.write_all_at(&entry, OFFSET.with(|offset| *offset as u64)).is_err() {
-            crate::metrics::count_dropped("crash_log");
+            crate::runtime::metrics::count_dropped("crash_log");
         }
     }
 

@@ -12,7 +12,7 @@ use jid::Jid;
 use muster_proto::secret::LiveSecret;
 use parking_lot::Mutex;
 
-use crate::redacted::Redacted;
+use crate::runtime::redacted::Redacted;
 
 /// After so many panics within [`WINDOW`] an address is refused.
 const PANICS_MAX: usize = 5;
@@ -55,7 +55,7 @@ impl PanicGuard {
                 .map(ToString::to_string)
                 .or_else(|| panic.downcast_ref::<String>().cloned())
                 .unwrap_or_default();
-            crate::metrics::muster_panics_total().increment(1);
+            crate::runtime::metrics::muster_panics_total().increment(1);
             tracing::error!(
                 jid = self.redacted(address),
                 why,

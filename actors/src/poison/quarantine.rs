@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::Fingerprint;
 use super::crash_log::{Crash, CrashLog};
-use crate::clock::now;
+use crate::runtime::clock::now;
 use crate::storage::{Batch, Storage};
 
 table! {

@@ -16,12 +16,12 @@ use tokio::net::TcpStream;
 
 use super::quarantine::RETENTION_MS;
 use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
-use crate::clock::now;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
-use crate::journal::DeliveryJournal;
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::tracker::DeliveryJournal;
 use crate::kinds::EntityKind;
 use crate::message::body::EntitySnapshot;
+use crate::runtime::clock::now;
 use crate::storage::{Memory, Storage};
 use crate::testing;
 

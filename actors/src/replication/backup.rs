@@ -4,13 +4,13 @@ use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Role, Slot};
 
-use crate::call::Call;
 use crate::context::NodeContext;
 use crate::kinds::KindId;
+use crate::message::call::Call;
 use crate::message::{NodeMessage, ReplicaError};
-use crate::metrics::count_dropped;
-use crate::moving_slots::SLOT_MOVE_MAX;
-use crate::replicas::{Replica, slot_of};
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::SLOT_MOVE_MAX;
+use crate::state::replicas::{Replica, slot_of};
 
 impl NodeContext {
     /// Turns replicas of dead owners into entities, before any message is routed to them here. `wanted` gets the role,

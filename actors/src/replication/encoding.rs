@@ -11,11 +11,11 @@ use muster_proto::stanza::Condition;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::call::Call;
+use crate::account_providers::key_derivation::offload_with;
 use crate::context::NodeContext;
-use crate::key_derivation::offload_with;
 use crate::kinds::EntityKind;
 use crate::message::body::MachineRef;
+use crate::message::call::Call;
 use crate::message::{NodeMessage, with_condition};
 
 /// Snapshots that are encoded at once: half of the cores, at least one.

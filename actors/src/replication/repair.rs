@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use jid::BareJid;
 use muster_cluster::Role;
 
-use crate::call::Call;
 use crate::context::NodeContext;
 use crate::kinds::{EntityKind, KindId};
-use crate::replicas::{EntityName, IN_FLIGHT_MAX, slot_of};
+use crate::message::call::Call;
+use crate::state::replicas::{EntityName, IN_FLIGHT_MAX, slot_of};
 
 /// Lists an entity without a replica until it is dropped.
 pub struct MissingReplica {

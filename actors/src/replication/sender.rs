@@ -18,14 +18,14 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::journal::JournalDelta;
+use crate::delivery::tracker::JournalDelta;
 use crate::kinds::EntityKind;
 use crate::message::body::{DecodedBody, MachineRef};
 use crate::message::{NodeMessage, ReplicaError};
 use crate::replication::encoding::{self, Encoding};
 use crate::replication::repair::MissingReplica;
 use crate::replication::unsent::Unsent;
-use crate::sabotage;
+use crate::runtime::sabotage;
 
 /// How long inputs are accepted while two copies are required and there is no backup.
 const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -393,7 +393,7 @@ impl<C: Serialize> ReplicaSender<C> {
         began: Instant,
         committed: Lsn,
     ) {
-        crate::metrics::muster_replicas_failed_total().increment(1);
+        crate::runtime::metrics::muster_replicas_failed_total().increment(1);
         self.failure.get_or_insert_default().paused_until =
             Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
         self.fail::<M>(context, slot, address, committed);

@@ -3,8 +3,8 @@
 //! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that ran while an earlier frame was unconfirmed,
 //! or while further inputs waited. Their effects wait for the backup as usual (group commit).
 
-use crate::completion::IdempotencyKey;
-use crate::journal::{JournalDelta, PendingEffects};
+use crate::delivery::completion::IdempotencyKey;
+use crate::delivery::tracker::{JournalDelta, PendingEffects};
 
 /// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
@@ -116,7 +116,7 @@ mod tests {
     use muster_proto::machine::ClusterTime;
 
     use super::*;
-    use crate::journal::DeliveryJournal;
+    use crate::delivery::tracker::DeliveryJournal;
 
     #[test]
     fn one_frame_has_all_changes_in_order_and_the_keys_of_all_steps() {

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Request, RequestError, Requests};
-use crate::completion::Completion;
-use crate::metrics::count_dropped;
+use crate::delivery::completion::Completion;
+use crate::runtime::metrics::count_dropped;
 
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;

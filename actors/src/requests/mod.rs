@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use crate::executor::Executor;
-use crate::membership::Membership;
+use crate::runtime::executor::Executor;
+use crate::runtime::membership::Membership;
 pub(crate) use exchange::{NodeLinks, RequestMessage};
 
 /// The number of requests of nodes that this node answers at once. Further ones get [`RequestError::Busy`].

@@ -11,16 +11,16 @@ use muster_proto::session::Session;
 use muster_proto::stanza::Condition;
 use tokio::time::Instant;
 
-use crate::call::Call;
-use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
-use crate::deliveries::{InFlight, UNCONFIRMED_MAX, UnconfirmedMessages};
+use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::kinds::EntityKind;
+use crate::message::call::Call;
 use crate::message::{Attempt, NodeMessage, RoutedMessage};
-use crate::metrics::count_dropped;
-use crate::moving_slots::view_acks::MessageOrigin;
 use crate::poison::Reason;
-use crate::registry::Kinds;
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::view_acks::MessageOrigin;
+use crate::state::registry::Kinds;
+use crate::state::unconfirmed::{InFlight, UNCONFIRMED_MAX, UnconfirmedMessages};
 
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
 const RESEND_AFTER: Duration = Duration::from_secs(30);

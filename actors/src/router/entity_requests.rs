@@ -11,8 +11,8 @@ use jid::Jid;
 use muster_proto::stanza::Stanza;
 use tokio::sync::oneshot;
 
-use crate::completion::{Completion, DeliveryContext};
 use crate::context::NodeContext;
+use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::requests::{NodeLinks, RequestError, RequestMessage};
 
 /// The time limit for an answer.

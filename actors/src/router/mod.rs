@@ -18,17 +18,17 @@ use muster_proto::site::Location;
 use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
-use crate::call::Call;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::batch::ClientAck;
+use crate::message::call::Call;
 use crate::message::{NodeMessage, RoutedMessage};
-use crate::metrics::count_dropped;
-use crate::moving_slots::ParkResult;
-use crate::registry::{EntityRegistry, Undelivered};
 use crate::requests::RequestError;
 use crate::router::entity_requests::until_safe;
+use crate::runtime::metrics::count_dropped;
+use crate::state::moving_slots::ParkResult;
+use crate::state::registry::{EntityRegistry, Undelivered};
 
 /// The kind of idempotency keys for errors about refused stanzas.
 pub const REFUSED: u64 = 0;

@@ -9,15 +9,15 @@ use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
 
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::other_sites::NodeEvent;
 use crate::poison::Reason;
 
 impl NodeContext {
     /// Counts and logs a refusal. `sender` is the account or room from which the input or effect came.
     pub fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>, reason: Reason) {
-        crate::metrics::muster_poison_refused_total(reason.name()).increment(1);
+        crate::runtime::metrics::muster_poison_refused_total(reason.name()).increment(1);
         tracing::error!(
             reason = reason.name(),
             from = sender.map(|jid| display(self.redacted(jid))),
@@ -66,7 +66,7 @@ impl NodeContext {
 
     /// Refuses an input on behalf of an owner that cannot take it.
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
-        crate::metrics::muster_refused_total(condition.name()).increment(1);
+        crate::runtime::metrics::muster_refused_total(condition.name()).increment(1);
         if let Input::Outbox(input) = input {
             return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
         }

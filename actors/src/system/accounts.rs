@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::System;
-use crate::account_service::AccountService;
-use crate::accounts::AccountProviders;
-use crate::accounts::removal_hooks::{AdministratorRemoval, FileDeleter};
+use crate::account_providers::AccountProviders;
+use crate::account_providers::removal_hooks::{AdministratorRemoval, FileDeleter};
 use crate::context::PushSender;
+use crate::services::accounts::AccountService;
 
 impl System {
     /// The providers of the accounts.

@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use crate::call::{Call, Inspector};
-use crate::clock::now;
 use crate::diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 use crate::kinds::EntityKind;
+use crate::message::call::{Call, Inspector};
+use crate::runtime::clock::now;
 use crate::system::System;
 
 /// The time limit for all entities to answer.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::System;
-use crate::clock::now;
 use crate::diagnostics::push_failures::FailingAppServer;
 use crate::diagnostics::{LoginAttempt, LoginHistory, LoginResult, TooManyTraces, Trace, TracePage};
+use crate::runtime::clock::now;
 
 impl System {
     /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.

@@ -7,8 +7,8 @@ use muster_proto::room::Room;
 use muster_proto::session::Session;
 
 use super::System;
-use crate::call::Call;
-use crate::completion::DeliveryContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::message::call::Call;
 
 impl System {
     /// Ends the sessions and empties the rooms of all inactive domains, as far as this node owns them.

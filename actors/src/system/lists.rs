@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::accounts::AccountProviders;
+use crate::account_providers::AccountProviders;
 use crate::requests::Request;
 use crate::tasks::Next;
 
@@ -52,7 +52,7 @@ impl Request for CountList {
 
 impl ListWriter for AccountProviders {
     fn now(&self) -> Timestamp {
-        crate::clock::now()
+        crate::runtime::clock::now()
     }
 
     async fn pause(&self) {

@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::System;
-use crate::call::Call;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
+use crate::message::call::Call;
 use crate::requests::Request;
 use crate::tasks::Next;
 
@@ -140,7 +140,7 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
 
 /// Ends the sessions or removes the occupants, and then ends the entity. Its next input loads it from the store.
 async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
-    let (registry, slot) = (context.kinds.of::<M>(), crate::replicas::slot_of(address));
+    let (registry, slot) = (context.kinds.of::<M>(), crate::state::replicas::slot_of(address));
     let call = |call| registry.call_if_running(slot, address, call);
     let ended = async {
         while registry.is_running(slot, address) {

@@ -8,7 +8,7 @@ use muster_proto::machine::Order;
 use muster_proto::stanza::{Stanza, Trace};
 
 use super::System;
-use crate::completion::{DeliveryContext, IdempotencyKey};
+use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 use crate::overload::rate_limits::LoginSource;
 use crate::requests::{RequestError, Requests};
 use crate::router::entity_requests::{parse_response, until_safe};

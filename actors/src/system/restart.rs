@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::System;
-use crate::call::Call;
-use crate::completion::DeliveryContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
+use crate::message::call::Call;
 use crate::router::entity_requests::until_safe;
 
 /// The time that other servers and components have to confirm the last presences of rooms.

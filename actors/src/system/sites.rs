@@ -11,10 +11,10 @@ use muster_proto::site::reads::Gathered;
 use muster_proto::store::StoreError;
 
 use super::{StartError, System};
-use crate::assembly::KindSpec;
 use crate::context::NodeContext;
 use crate::other_sites::OtherSites;
 use crate::storage::Storage;
+use crate::system::assembly::KindSpec;
 
 /// The first version of records whose nodes know sites.
 const SITES_SINCE: u8 = 10;

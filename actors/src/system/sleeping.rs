@@ -17,8 +17,8 @@ use muster_proto::store::{Store, StoreError};
 use tokio::time::sleep;
 
 use super::System;
-use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::router::entity_requests::until_safe;
 use crate::tasks::Next;
 
@@ -48,12 +48,12 @@ struct LastCheck {
 impl System {
     /// Whether this node runs an entity for the account. A sleeping account needs none.
     pub fn has_entity(&self, account: &BareJid) -> bool {
-        self.context.kinds.of::<Session>().is_running(crate::replicas::slot_of(account), account)
+        self.context.kinds.of::<Session>().is_running(crate::state::replicas::slot_of(account), account)
     }
 
     /// Whether that entity has an actor.
     pub fn has_actor(&self, account: &BareJid) -> bool {
-        self.context.kinds.of::<Session>().has_actor(crate::replicas::slot_of(account), account)
+        self.context.kinds.of::<Session>().has_actor(crate::state::replicas::slot_of(account), account)
     }
 
     /// Starts the task that checks the rooms and the deadlines of sleeping devices.

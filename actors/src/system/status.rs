@@ -4,7 +4,7 @@ use jid::Jid;
 use muster_cluster::MemberStatus;
 
 use super::System;
-use crate::status::{NodeStatus, RingSample, RingStatus, Status};
+use crate::diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};
 
 impl System {
     /// The status of the cluster and this node, for operators.

@@ -6,8 +6,8 @@ use muster_cluster::{Member, State};
 
 use super::System;
 use crate::context::NodeContext;
-use crate::membership::slot_of_name;
 use crate::poison::Quarantine;
+use crate::runtime::membership::slot_of_name;
 use crate::tasks::{Next, OnOwner, Outcome, Singleton, Tasks};
 
 impl System {
@@ -77,7 +77,7 @@ pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     context.tasks.every("quarantine", Quarantine::REFRESH_INTERVAL, async move || {
         // A restarted node changes the view after it has published its crash.
         if std::mem::replace(&mut epoch, node.membership.epoch()) != epoch || node.quarantine.is_active() {
-            node.quarantine.refresh(&*node.storage, crate::clock::now()).await;
+            node.quarantine.refresh(&*node.storage, crate::runtime::clock::now()).await;
         }
         Ok(Next::Interval)
     });

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use utoipa::ToSchema;
 
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// The log has a warning when a task has failed so many times in a row.
 const FAILURES_FOR_WARNING: u32 = 5;

@@ -16,7 +16,7 @@ use crate::token_bucket::{Rate, TokenBucket};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The usage is stored when it has grown by this number of bytes. Most accounts never send so much.
 const STORE_THRESHOLD_BYTES: u64 = 64 * 1024;
-/// The delay before the usage is stored, in milliseconds. A message must not change the account: see `actors/src/completion.rs`.
+/// The delay before the usage is stored, in milliseconds. A message must not change the account: see `actors/src/delivery/completion.rs`.
 const STORE_DELAY_MILLIS: u64 = 10_000;
 
 /// The stored budget of an account.

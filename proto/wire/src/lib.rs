@@ -31,7 +31,7 @@
 //! If stored values can lack such a field, the type has `deny_unknown_fields` instead, as credentials do.
 //! A new field of such a type takes two versions: the first only reads and keeps it, and the second sets it.
 //!
-//! `proto/features/src/tests/golden/` has the stored data of all versions, and `actors/src/golden/` the bytes of every record. Tests compare them.
+//! `proto/features/src/tests/golden/` has the stored data of all versions, and `actors/src/testing/golden/` the bytes of every record. Tests compare them.
 
 use std::cell::Cell;
 

@@ -16,12 +16,12 @@ use muster_proto::stream::{Input, Stream, offered_hashes};
 use serde::{Deserialize, Serialize};
 
 use super::link::{HEARTBEAT_TIME, RelayLink};
+use crate::account_providers::key_derivation;
 use crate::connection::io::Io;
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::SocketRegistry;
 use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
-use crate::key_derivation;
 use crate::other_sites::SiteConnection;
 use crate::overload::rate_limits::LoginSource;
 use crate::requests::{Request, SiteSenders};
@@ -59,7 +59,7 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
             return;
         }
         let Some(admission) = context.overload.rate_limits.admit_relayed(client.address, visited) else {
-            return crate::metrics::connection_refused();
+            return crate::runtime::metrics::connection_refused();
         };
         let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
         let is_limited = client.is_rate_limited_at_home(&context.options);

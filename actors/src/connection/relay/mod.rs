@@ -42,7 +42,7 @@ impl Socket {
             RelayEffect::Connect(home, stream, login) => self.connect_to_home(home, *stream, login, ctx),
             RelayEffect::Send(frame) => self.send_frame(&frame, ctx),
             RelayEffect::TakenOver => {
-                crate::metrics::muster_site_relayed_streams_total().increment(1);
+                crate::runtime::metrics::muster_site_relayed_streams_total().increment(1);
                 self.admission.release_permit();
                 if let Some(login) = &self.login {
                     ctx.cancel_future(login.timer);

@@ -21,13 +21,13 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use super::says;
-use crate::call::Call;
-use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::connection::tests::{client, hears};
 use crate::context::NodeContext;
+use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
+use crate::delivery::tracker::DeliveryJournal;
 use crate::handover::HandoverReport;
-use crate::journal::DeliveryJournal;
 use crate::message::body::EntitySnapshot;
+use crate::message::call::Call;
 use crate::storage::{
     Backend, Batch, BatchId, CompressedArchives, Memory, MeteredStorage, Pending, RetryingStorage, Storage,
 };
@@ -300,7 +300,7 @@ async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
         assert!(sessions.is_running(slot, &juliet) && !sessions.has_actor(slot, &juliet));
         assert_eq!(node.received.0.lock().len(), received);
     }
-    sleep(Duration::from_secs(crate::journal::SILENT_SECONDS)).await;
+    sleep(Duration::from_secs(crate::delivery::tracker::SILENT_SECONDS)).await;
     sessions.activate_due();
     sleep(Duration::from_secs(20)).await;
     assert_eq!(node.accounts_in_memory(), 0);

@@ -1,0 +1,289 @@
+//! The single entry point for accounts. It selects the provider of the domain, and keeps the credential cache current.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either, try_join};
+use jid::BareJid;
+use muster_proto::accounts::stored::ACCOUNTS;
+use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection, stored};
+use muster_proto::lists;
+use muster_proto::machine::Read;
+use muster_proto::sasl::{Credentials, tokens::TOKENS};
+use muster_proto::store::{FieldRange, Query, Reply, Select, Store, StoreError, Write};
+use parking_lot::RwLock;
+
+use super::Accounts;
+use super::cache::{CacheLimits, CredentialCache};
+use super::stored::StoredAccounts;
+use crate::account_providers::key_derivation;
+use crate::overload::{FairPermit, FairSemaphore};
+use crate::storage::{Batch, Pending, Storage};
+
+/// The providers of all domains, behind one credential cache. The methods fail with the error of the provider.
+pub struct AccountProviders {
+    stored: Arc<StoredAccounts>,
+    by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
+    /// See [`AccountProviders::creation_turn`].
+    creations: FairSemaphore,
+    pub(crate) cache: CredentialCache,
+}
+
+impl AccountProviders {
+    /// The store provides the accounts of each domain that is not in `by_domain`.
+    pub fn new(
+        storage: Arc<dyn Storage>,
+        by_domain: HashMap<String, Arc<dyn Accounts>>,
+        limits: CacheLimits,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            stored: Arc::new(StoredAccounts::new(storage)),
+            by_domain: RwLock::new(by_domain),
+            creations: FairSemaphore::new(usize::MAX, 1),
+            cache: CredentialCache::new(limits),
+        })
+    }
+
+    /// The store provides all accounts, and nothing is cached.
+    pub fn of_store(storage: Arc<dyn Storage>) -> Arc<Self> {
+        Self::new(storage, HashMap::new(), CacheLimits::default())
+    }
+
+    /// The store, which has all other data of the accounts.
+    pub fn storage(&self) -> &dyn Storage {
+        &*self.stored.0
+    }
+
+    pub(crate) fn provider_of(&self, domain: &str) -> Arc<dyn Accounts> {
+        let own = self.by_domain.read().get(domain).cloned();
+        own.unwrap_or_else(|| self.stored.clone())
+    }
+
+    /// Replaces the provider of a domain. `None` selects the store. Running requests end with the old provider.
+    pub fn replace(&self, domain: &str, provider: Option<Arc<dyn Accounts>>) {
+        let mut by_domain = self.by_domain.write();
+        match provider {
+            Some(provider) => by_domain.insert(domain.to_owned(), provider),
+            None => by_domain.remove(domain),
+        };
+    }
+
+    /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
+    pub(crate) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
+        self.creations.acquire(address.domain().as_str()).await
+    }
+
+    /// The abilities of the provider of a domain.
+    pub fn capabilities(&self, domain: &str) -> Capabilities {
+        Capabilities {
+            scram: self.provider_of(domain).mechanisms(),
+            has_sources: !self.provider_of(domain).sources().is_empty(),
+            is_read_only: self.provider_of(domain).is_read_only(),
+            bearer: self.bearer_support(domain),
+        }
+    }
+
+    /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
+    pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        let provider = self.provider_of(address.domain().as_str());
+        self.cache.read(address.as_str(), provider.exists(address), can_serve_login).await
+    }
+
+    /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the store about the same account.
+    /// The store gets one request.
+    pub(crate) async fn read_account(
+        &self,
+        address: &BareJid,
+        queries: Vec<Query>,
+    ) -> Result<Vec<Reply>, StoreError> {
+        let (found, mut replies) = if self.provider_of(address.domain().as_str()).is_stored() {
+            let revision = self.cache.revision();
+            let (found, replies) = self.stored.exists_with(address, queries).await?;
+            self.cache.record(address.as_str(), found.as_ref(), revision, can_serve_login);
+            (found, replies)
+        } else {
+            try_join(self.exists(address), self.storage().query_all(queries)).await?
+        };
+        replies.insert(0, state_reply(found));
+        Ok(replies)
+    }
+
+    /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
+    pub async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        let provider = self.provider_of(address.domain().as_str());
+        self.cache.read(address.as_str(), provider.scram_keys(address), |_| true).await
+    }
+
+    /// As [`AccountProviders::exists`]. This bypasses the cache, so that long lists do not displace active accounts.
+    pub async fn uncached(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        self.provider_of(address.domain().as_str()).exists(address).await
+    }
+
+    /// Whether the account is disabled, without the cache.
+    pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
+        Ok(self.uncached(address).await?.is_some_and(|found| found.disabled))
+    }
+
+    /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it (RFC 4513 §5.1.2).
+    pub(crate) async fn verify_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+    ) -> Result<bool, StoreError> {
+        Ok(!password.is_empty()
+            && self.provider_of(address.domain().as_str()).verify_password(address, password).await?)
+    }
+
+    /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
+    pub(crate) async fn check_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+    ) -> Result<(Option<Credentials>, bool), StoreError> {
+        let found = self.scram_keys(address).await?;
+        let is_right = match self.capabilities(address.domain().as_str()).verifies(found.as_ref()) {
+            true => self.verify_password(address, password).await?,
+            false => key_derivation::is_password(address, password, found.clone(), iterations).await?,
+        };
+        Ok((found, is_right))
+    }
+
+    /// The addresses of all accounts of a domain, sorted.
+    pub async fn all(&self, domain: &str) -> Result<Vec<String>, StoreError> {
+        self.provider_of(domain)
+            .list(domain, Selection::All, FieldRange { limit: usize::MAX, ..FieldRange::default() })
+            .await
+    }
+
+    /// The next accounts of a domain, or `None` at the end. `range` advances.
+    ///
+    /// # Errors
+    /// The provider failed.
+    pub async fn next_page(
+        &self,
+        domain: &str,
+        range: &mut FieldRange,
+    ) -> Result<Option<Vec<BareJid>>, StoreError> {
+        let page = self.provider_of(domain).list(domain, Selection::All, range.clone()).await?;
+        let Some(last) = page.last() else { return Ok(None) };
+        range.after.clone_from(last);
+        let address = |name: &String| BareJid::stored(name).map_err(|_| ACCOUNTS.report_damage(domain, name));
+        Ok(Some(page.iter().flat_map(address).collect()))
+    }
+
+    /// As [`AccountProviders::read`], and decodes the reply.
+    ///
+    /// # Errors
+    /// The store or the provider failed, or a value is damaged.
+    pub async fn select<T>(self: &Arc<Self>, select: Select<T, impl Into<Read>>) -> Result<T, StoreError> {
+        (select.decode)(self.read(select.query.into()).await?)
+    }
+
+    /// Sends a query to the store or to a provider. The request starts at once, as with [`Storage::query`].
+    pub fn read(
+        self: &Arc<Self>,
+        read: Read,
+    ) -> Either<Pending<Reply>, BoxFuture<'static, Result<Reply, StoreError>>> {
+        let mut answer = match read {
+            Read::Store(query) => return Either::Left(self.storage().query(query)),
+            Read::Accounts(query) => {
+                let providers = self.clone();
+                async move { providers.answer(query).await }.boxed()
+            }
+            Read::List(query) => {
+                let providers = self.clone();
+                async move { query.answer(&*providers).await }.boxed()
+            }
+        };
+        match (&mut answer).now_or_never() {
+            Some(reply) => Either::Left(Pending::ready(reply)),
+            None => Either::Right(answer),
+        }
+    }
+
+    /// The exact number of accounts. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
+    pub(crate) async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
+        self.provider_of(domain).count(domain, selection).await
+    }
+
+    async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
+        Ok(match query {
+            AccountQuery::Exists(address) => state_reply(self.exists(&address).await?),
+            AccountQuery::List(domain, selection, names) => {
+                let addresses = self.provider_of(&domain).list(&domain, selection, names).await?;
+                Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
+            }
+            AccountQuery::Count(domain, selection) => {
+                match lists::stored_count(self, &stored::list(selection).key(&domain)).await? {
+                    Some(count) => Reply::Count(count),
+                    None => Reply::Count(self.count(&domain, selection).await?),
+                }
+            }
+        })
+    }
+
+    /// Lets the provider make a change, and stores the `related` writes. All nodes remove the account from their caches.
+    pub(crate) async fn change(
+        &self,
+        address: &BareJid,
+        change: Change<'_>,
+        mut related: Vec<Write>,
+    ) -> Outcome {
+        let provider = self.provider_of(address.domain().as_str());
+        if provider.is_read_only() && !matches!(change, Change::Mirror(..) | Change::SetLogins(..)) {
+            return Err(AccountError::ReadOnly);
+        }
+        let _invalidation = self.cache.invalidate(address.as_str());
+        match change {
+            Change::Create(new) => provider.create(address, new, &mut related).await?,
+            Change::SetPassword(new, old) => provider.set_password(address, new, old, &mut related).await?,
+            Change::AddKeys(keys) => provider.add_keys(address, keys).await?,
+            Change::Disable(disabled) => provider.disable(address, disabled, &mut related).await?,
+            Change::Mirror(..) | Change::SetLogins(..) => {
+                self.stored.apply(address, change, std::mem::take(&mut related)).await?
+            }
+            Change::Remove => provider.remove(address, &mut related).await?,
+        }
+        if !related.is_empty() {
+            self.write(related).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the credentials of an account from this node's cache.
+    pub fn evict(&self, account: &BareJid) {
+        self.cache.evict(account.as_str());
+    }
+}
+
+impl Store for AccountProviders {
+    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
+        self.storage().query(query)
+    }
+
+    /// Logins in progress notice a token that this revokes (XEP-0484).
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        let mut invalidations = Vec::new();
+        for write in &writes {
+            if matches!(write, Write::RemoveField(key, _) if key.collection == TOKENS.name) {
+                invalidations.push(self.cache.invalidate(&write.key().owner));
+            }
+        }
+        self.storage().write(Batch::unfenced(writes)).await
+    }
+}
+
+/// An answer without keys can be incomplete, so it must not serve a later login. Mirrored accounts never have keys.
+fn can_serve_login(found: &Credentials) -> bool {
+    found.has_keys() || found.external.is_some()
+}
+
+/// The answer to [`AccountQuery::Exists`]. It has no keys.
+fn state_reply(found: Option<Credentials>) -> Reply {
+    Reply::Document(found.map(|Credentials { disabled, generation, .. }| {
+        let state = Credentials { disabled, generation, ..Credentials::default() };
+        serde_json::to_vec(&state).expect("the state of an account is plain data")
+    }))
+}

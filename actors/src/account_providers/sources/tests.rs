@@ -1,0 +1,154 @@
+//! Logins beside a source whose answer changes.
+
+use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::accounts::{AccountEnvironment, AccountError, Change, mirror};
+use muster_proto::options::{Domain, Options};
+use muster_proto::registries::Registries;
+use muster_proto::sasl::Failure;
+use muster_proto::sasl::bearer::BearerError;
+use muster_proto::store::Store;
+use muster_proto::store::Write;
+use parking_lot::Mutex;
+
+use super::*;
+use crate::AccountService;
+use crate::account_providers::StoredAccounts;
+use crate::storage::{Memory, Storage};
+
+const DOMAIN: &str = "capulet.lit";
+
+/// A source that gives one answer for every name and password.
+struct Scripted(Source, Mutex<Result<Option<External>, Refusal>>);
+
+impl Scripted {
+    fn answer(&self, answer: Result<Option<External>, Refusal>) {
+        *self.1.lock() = answer;
+    }
+}
+
+#[async_trait]
+impl AccountSource for Scripted {
+    fn kind(&self) -> Source {
+        self.0
+    }
+
+    async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+        self.1.lock().clone()
+    }
+
+    async fn scram_keys(&self, address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {
+        Ok(self.authenticate(address, "").await?.map(|user| (user, Credentials::default())))
+    }
+}
+
+fn jid(name: &str) -> BareJid {
+    BareJid::of(name, DOMAIN).unwrap()
+}
+
+/// A host whose source has a user with the id `first`.
+fn host(kind: Source, options: Options) -> (AccountService, Arc<Scripted>) {
+    let store: Arc<dyn Storage> = Arc::new(Memory::default());
+    let source = Arc::new(Scripted(kind, Mutex::new(Ok(Some(External::new(kind, "first"))))));
+    let host = AccountService::of_store(store.clone(), Options { sasl_iterations: 2, ..options }, None);
+    host.providers.replace(DOMAIN, Some(StoredAccounts::with_sources(store, vec![source.clone()])));
+    (host, source)
+}
+
+#[tokio::test]
+async fn the_mirror_admits_a_token_only_during_an_outage_of_its_source() {
+    let (host, source) = host(Source::Ldap, Options::default());
+    let user = |name| Identity { account: jid(name), source: Source::Ldap, id: None, subject: None };
+    host.admit(&user("juliet")).await.unwrap();
+
+    source.answer(Err(Failure::TemporaryAuthFailure.into()));
+    host.admit(&user("juliet")).await.unwrap();
+    assert!(matches!(host.admit(&user("romeo")).await, Err(BearerError::Unavailable(_))));
+
+    source.answer(Ok(None));
+    assert!(matches!(host.admit(&user("juliet")).await, Err(BearerError::Invalid(_))));
+
+    host.write(vec![Write::SetField(mirror::SYNC_STATE.key(DOMAIN), mirror::HOLD.into(), vec![1])])
+        .await
+        .unwrap();
+    source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
+    assert!(matches!(host.admit(&user("juliet")).await, Err(BearerError::Unavailable(_))));
+}
+
+#[tokio::test]
+async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
+    let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
+    let old = host.log_in(&juliet, "old", 2).await.unwrap();
+    let changed = External { password_changed: 7, modified: 7, ..External::new(Source::Ldap, "first") };
+    source.answer(Ok(Some(changed.clone())));
+    let new = host.log_in(&juliet, "new", 2).await.unwrap();
+    assert_ne!(old.fingerprint(), new.fingerprint());
+
+    let synchronised = mirror::apply(&host, &juliet, &External { modified: 8, ..changed }).await;
+    assert_eq!(synchronised.as_ref(), Ok(&new), "the token and the dashboard session depend on this");
+    let add = async |seen| host.create_device_password(&juliet, seen, "phone".into(), None).await.map(drop);
+    assert_eq!((add(&old).await, add(&new).await), (Err(AccountError::Unknown), Ok(())));
+}
+
+#[tokio::test]
+async fn a_new_user_gets_an_account_only_after_a_proof_that_is_still_valid() {
+    let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
+    let owner = async || mirror::read(&host, &juliet).await.unwrap().and_then(|found| found.external);
+    let first = host.with_source_keys(&juliet).await.unwrap().1.unwrap();
+    assert_eq!(owner().await, None);
+    host.claim(&juliet, &first).await.unwrap();
+
+    source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
+    let second = host.with_source_keys(&juliet).await.unwrap().1.unwrap();
+    assert!(host.claim(&juliet, &first).await.is_err());
+    source.answer(Ok(Some(External { password_changed: 1, ..second.clone() })));
+    assert!(host.claim(&juliet, &second).await.is_err());
+    assert_eq!(owner().await, Some(first));
+}
+
+#[tokio::test]
+async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
+    for kind in [Source::Ldap, Source::Oidc, Source::Jwt, Source::Http] {
+        let domain = |name: &str, admin| Domain {
+            name: name.into(),
+            admins: vec![jid(admin)],
+            contacts: [("abuse".into(), vec!["xmpp:abuse@capulet.lit".into()])].into(),
+            ..Domain::default()
+        };
+        let domains = vec![domain(DOMAIN, "lord"), domain("montague.lit", "neighbour")].into();
+        let mut options = Options { registries: Registries::new(domains), ..Options::default() };
+        (options.roles.admins, options.roles.viewers) =
+            (vec![jid("root"), jid("imported")], vec![jid("viewer")]);
+        let (host, _) = host(kind, options);
+        let unclaimed = Credentials::default().mirroring(&External::new(Source::Ldap, ""));
+        host.change(&jid("imported"), Change::Mirror(&unclaimed, None), vec![]).await.unwrap();
+        host.log_in(&jid("juliet"), "secret", 2).await.unwrap();
+        for name in ["root", "viewer", "neighbour", "lord", "abuse", "imported"] {
+            let refusal = Failure::NotAuthorized.because(AccountError::HasRole.to_string());
+            assert_eq!(host.log_in(&jid(name), "secret", 2).await, Err(refusal), "{kind:?} {name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
+    let domains = vec![Domain { name: DOMAIN.into(), ..Domain::default() }].into();
+    let (host, _) =
+        host(Source::Http, Options { registries: Registries::new(domains), ..Options::default() });
+    let admits = async |name, subject: Option<&str>| {
+        let user =
+            Identity { account: jid(name), source: Source::Http, id: None, subject: subject.map(Into::into) };
+        host.admit(&user).await.is_ok()
+    };
+    assert!(admits("lord", Some("1")).await && admits("lady", None).await);
+    let domain = Domain {
+        name: "verona.lit".into(),
+        admins: vec![jid("lord"), jid("lady")],
+        is_stored: true,
+        ..Domain::default()
+    };
+    host.options().domains.apply([(domain.name.clone(), Some(domain))]);
+    assert!(admits("lord", Some("1")).await);
+    for (name, subject) in [("lord", Some("2")), ("lord", None), ("lady", Some("3")), ("lady", None)] {
+        assert!(!admits(name, subject).await, "{name} {subject:?}");
+    }
+}

@@ -1,0 +1,160 @@
+//! How an actor treats each input, for all kinds of entities: its order and its repetition.
+
+use jid::BareJid;
+use muster_proto::classify::{Content, classify};
+use muster_proto::machine::{Input, Order, SessionRequest};
+use muster_proto::session::SmEvent;
+use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
+
+use crate::poison::Fingerprint;
+use crate::runtime::sabotage;
+
+/// How an input relates to the other inputs of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientInput {
+    /// The input has no number.
+    Other,
+    /// The client is informed when all effects of the input are safe.
+    Event {
+        /// The number of the session.
+        sid: u64,
+        /// The number of the stanza in a managed stream.
+        number: Option<u32>,
+        /// Whether a repetition would have a second effect.
+        needs_dedup: bool,
+    },
+    /// The client asks which of its earlier inputs are safe.
+    AckRequest {
+        /// The number of the session.
+        sid: u64,
+    },
+    /// A new connection asks which inputs are safe.
+    Resumption,
+}
+
+impl ClientInput {
+    /// Classifies an input.
+    pub fn of(input: &Input) -> Self {
+        match input {
+            Input::Client { sid, .. } => Self::Event { sid: *sid, number: None, needs_dedup: true },
+            Input::SmEvent { sid, event, .. } => match event {
+                SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) => {
+                    Self::Event { sid: *sid, number: Some(*number), needs_dedup: true }
+                }
+                SmEvent::AckRequested(_) => Self::AckRequest { sid: *sid },
+                SmEvent::Enable { .. } | SmEvent::Acked(_) | SmEvent::Active(_) | SmEvent::Written(_) => {
+                    Self::Event { sid: *sid, number: None, needs_dedup: false }
+                }
+            },
+            Input::Login { request: SessionRequest::Resume { .. }, .. } => Self::Resumption,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The stanza in an input, if it has one.
+pub fn stanza(input: &Input) -> Option<&Stanza> {
+    match input {
+        Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
+        Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
+        Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
+        Input::GroupsChanged | Input::Repair(_) | Input::Outbox(_) => None,
+    }
+}
+
+/// As [`stanza`], for a change.
+pub(crate) fn stanza_mut(input: &mut Input) -> Option<&mut Stanza> {
+    match input {
+        Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
+        Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        _ => None,
+    }
+}
+
+/// Whether the input ends the streams of an account that moves to another site.
+pub(crate) fn is_relocation(input: &Input) -> bool {
+    matches!(input, Input::Order(Order::Relocate))
+}
+
+/// Whether the input is a message to all occupants of a room.
+pub fn is_groupchat(input: &Input) -> bool {
+    stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
+}
+
+/// Whether the input can have an effect on an account after its sessions have ended. The answers to a login have none.
+pub fn outlasts_sessions(input: &Input) -> bool {
+    let Input::Stanza(stanza) = input else { return true };
+    match stanza.kind {
+        Kind::Presence(PresenceType::Available | PresenceType::Probe) => false,
+        Kind::Presence(PresenceType::Unavailable) => classify(stanza).is_self_presence(),
+        Kind::Iq(IqType::Get | IqType::Result) | Kind::Message(MessageType::Headline) => false,
+        Kind::Message(_) => {
+            !stanza.facts.contains(Facts::RESULT)
+                && !matches!(classify(stanza).content, Content::Subject | Content::Typing)
+        }
+        Kind::Presence(_) | Kind::Iq(_) => true,
+    }
+}
+
+/// Whether the stanza is the result or the error of an IQ request.
+pub fn is_response(stanza: &Stanza) -> bool {
+    matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
+}
+
+/// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,
+/// an answer, a notification, a result from an archive, or a copy that a room sends.
+pub fn must_be_delivered(stanza: &Stanza) -> bool {
+    match stanza.kind {
+        Kind::Message(MessageType::Chat | MessageType::Normal) => stanza.facts.contains(Facts::RESULT),
+        Kind::Message(_) | Kind::Presence(_) => true,
+        Kind::Iq(_) => stanza.is_answer(),
+    }
+}
+
+/// The fingerprint of an input for the entity at `address`. None: the input is never repeated.
+pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
+    Some(match input {
+        Input::Stanza(stanza)
+        | Input::Client { stanza, .. }
+        | Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Fingerprint::of_stanza(address, stanza),
+        Input::Login { request, .. } => Fingerprint::of_event(address, request),
+        Input::SmEvent { sid, event, .. } => Fingerprint::of_event(address, &(sid, event)),
+        Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
+        Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
+        Input::Order(order) => Fingerprint::of_event(address, order),
+        Input::Outbox(input) => Fingerprint::of_event(address, input),
+        Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return None,
+        Input::GroupsChanged | Input::Repair(_) => return None,
+    })
+}
+
+/// Replaces an input that a previous owner has handled already. None: nothing is left to do.
+pub fn without_stanza(input: Input) -> Option<Input> {
+    match input {
+        // The stanza was handled, but its number must still be counted.
+        Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) } => {
+            Some(Input::SmEvent { sid, socket, event: SmEvent::Answered(number, None) })
+        }
+        _ => None,
+    }
+}
+
+/// A copy of a request for an acknowledgement, to handle it a second time.
+pub fn copy_ack_request(input: &Input) -> Option<Input> {
+    matches!(input, Input::SmEvent { event: SmEvent::AckRequested(_), .. }).then(|| input.clone())
+}
+
+/// Ends the process if [`sabotage::POISON`] is on and the input is marked for this entity.
+pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
+    if sabotage::is_on(sabotage::POISON)
+        && let Some(stanza) = stanza(input)
+    {
+        let place = if ClientInput::of(input) == ClientInput::Other { kind } else { "sender" };
+        if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
+            // The kernel ends a process without memory by this signal. It leaves no core dump.
+            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+            std::process::abort();
+        }
+    }
+}

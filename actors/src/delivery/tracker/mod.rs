@@ -1,0 +1,688 @@
+//! The journal of an entity: inputs that it has handled, and effects that are not safe yet. The backup holds a copy.
+
+mod receivers;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
+use muster_proto::session::unreplicated::Client;
+use muster_proto::sm_queue::is_ahead;
+use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
+use muster_proto::store::Write;
+use muster_proto::wire;
+use serde::{Deserialize, Serialize};
+
+use self::receivers::ReceiverLog;
+pub use self::receivers::{Difference, is_long};
+use crate::delivery::completion::{ADJACENT_SOURCES, IdempotencyKey};
+use crate::runtime::sabotage;
+
+/// After so many seconds of silence a source has no pending input. A client that lost its connection resumes within
+/// [`muster_proto::options::Limits::resume_seconds_max`], by default ten minutes, and may repeat inputs then.
+pub const SILENT_SECONDS: u64 = 660;
+/// With more sources than this, silent ones are removed.
+const PRUNE_THRESHOLD: usize = 8;
+/// The list of sources grows by at most so many entries at once.
+const GROWTH_MAX: usize = 64;
+/// The limit of entries for sources. Beyond it the one that has been silent for longest is removed.
+const SOURCES_MAX: usize = 4_096;
+/// The further sources that an entity keeps if it fans out. Each occupant of a very large room is a source.
+const FANOUT_SOURCES_MAX: usize = 65_536;
+/// How far numbers may fall behind the clock, in milliseconds: one day. They wrap around after 49 days.
+const BEHIND_MAX: u32 = 86_400_000;
+/// The numbers of a source that is silent for longer are void: one week. After 24 days, a new number would seem to be old.
+const VALID_SECONDS: u32 = 7 * 86_400;
+/// For so many numbers below the highest, the journal knows whether they have arrived.
+const WINDOW: u32 = 64;
+/// A journal without pending effects keeps room for at most so many steps.
+const IDLE_CAPACITY_MAX: usize = 16;
+
+/// Handled inputs and pending effects of an entity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryJournal {
+    /// Sorted by [`range_of`]. An account may have received messages from hundreds of rooms, and each input needs a look-up.
+    sources: Vec<Source>,
+    all_pending: VecDeque<PendingEffects>,
+    large: Option<Box<LargeJournal>>,
+    last: u32,
+    /// The number of owners that have died with this entity.
+    failovers: u32,
+    /// Set while the owner may defer changes.
+    pub copies: Option<Box<CopyHolders>>,
+    /// For tests of upgrades. The next version has one more field.
+    #[cfg(feature = "next-version")]
+    #[serde(default, with = "wire::Since::<{ wire::NEXT }>")]
+    steps: u64,
+}
+
+/// The parts of a journal that only a large room needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct LargeJournal {
+    receivers: [ReceiverLog; 3],
+    /// The sources beyond [`SOURCES_MAX`], by name.
+    sources: BTreeMap<u64, Source>,
+    /// Old sources are removed at this number of sources.
+    prune_at: usize,
+}
+
+impl LargeJournal {
+    fn add_source(&mut self, new: Source, keeps_sources: bool) {
+        if self.sources.len() >= self.prune_at {
+            let is_recent = |it: &Source| u64::from(new.at.saturating_sub(it.at)) <= SILENT_SECONDS;
+            self.sources.retain(|_, it| keeps_sources || is_recent(it));
+            let mut ages: Vec<_> = self.sources.values().map(|it| (it.at, it.name)).collect();
+            ages.sort_unstable();
+            for (_, name) in ages.iter().rev().skip(FANOUT_SOURCES_MAX) {
+                self.sources.remove(name);
+            }
+            self.prune_at = self.sources.len() + SOURCES_MAX;
+        }
+        self.sources.insert(new.name, new);
+    }
+}
+
+/// The number that reports the long fan-outs of a step as safe, while its writes can still wait for the store.
+/// No pending step has this number. The function is its own inverse.
+pub fn fanouts_of(number: u32) -> u32 {
+    number ^ (1 << 31)
+}
+
+/// The connections whose nodes can have changes that the replica lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyHolders {
+    /// The node that makes these changes.
+    pub owner: u64,
+    /// The connections.
+    pub clients: Box<[Client]>,
+}
+
+/// The time at which a journal records an input.
+#[derive(Clone, Copy)]
+pub struct JournalTime {
+    /// The cluster time.
+    pub now: ClusterTime,
+    /// Silent sources are not removed now.
+    pub keeps_sources: bool,
+    /// The journal belongs to an entity that fans out, and keeps more sources.
+    pub fans_out: bool,
+}
+
+impl JournalTime {
+    /// This time for an entity whose kind has that value of `FANS_OUT`.
+    pub fn with_fanout(self, fans_out: bool) -> Self {
+        Self { fans_out, ..self }
+    }
+}
+
+impl From<ClusterTime> for JournalTime {
+    fn from(now: ClusterTime) -> Self {
+        Self { now, keeps_sources: false, fans_out: false }
+    }
+}
+
+/// A source of inputs, or adjacent sources from which the same numbers have arrived. A login causes hundreds of those.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Source {
+    /// The source that has created the entry.
+    name: u64,
+    /// The sources of the entry: see [`bit_of`].
+    members: u64,
+    /// The highest number that has arrived.
+    highest: u32,
+    /// The time of the last input, in seconds.
+    at: u32,
+    /// Which of the numbers below `highest` have arrived.
+    below: u64,
+}
+
+/// The effects of a step that are not safe yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingEffects {
+    /// Their number in the journal.
+    pub number: u32,
+    /// Messages to others, and writes to the store.
+    #[serde(serialize_with = "wire::known")]
+    pub items: Vec<Item>,
+    /// The number of owners that died while these effects were pending.
+    pub deaths: u8,
+}
+
+/// An effect that must survive the death of its owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Item {
+    Route(Stanza),
+    Fanout(Stanza, Vec<Jid>),
+    Order(BareJid, Order),
+    Store(Vec<Write>),
+    /// A fan-out of a large room. Only a [`JournalDelta`] has the difference here; a journal keeps it apart.
+    LongFanout(Stanza, Difference),
+}
+
+/// The change of a journal, which is sent to the backup with the changes of the machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalDelta {
+    /// The inputs that the earlier steps of a batch have handled, oldest first.
+    pub seen_earlier: Vec<IdempotencyKey>,
+    /// The effects of these steps.
+    pub pending_earlier: Vec<PendingEffects>,
+    /// The input that was handled.
+    pub seen: Option<IdempotencyKey>,
+    /// The effects that it caused.
+    pub pending: Option<PendingEffects>,
+    /// Numbers of effects that are safe.
+    pub done: Vec<u32>,
+    /// The new value of [`DeliveryJournal::copies`].
+    pub copies: Option<Option<Box<CopyHolders>>>,
+}
+
+/// The name under which a routed stanza is numbered. A response keeps its number if a repeated query finds more results.
+fn sequence_of(stanza: &Stanza) -> Option<&str> {
+    match stanza.kind {
+        Kind::Iq(IqType::Result | IqType::Error) => Some("/response"),
+        _ => stanza.to.as_ref().map(|to| to.as_str()),
+    }
+}
+
+impl Item {
+    /// The persistent form of an effect. Queries and messages to sockets have none.
+    fn of<M: Machine>(effect: &Effect<M>) -> Option<Self> {
+        Some(match effect {
+            Effect::Route(stanza) => Self::Route(stanza.clone()),
+            Effect::Fanout { stanza, to } if is_long(stanza, to) => {
+                Self::LongFanout(stanza.clone(), Difference::default())
+            }
+            Effect::Fanout { stanza, to } => Self::Fanout(stanza.clone(), to.clone()),
+            Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
+            Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
+            Effect::Socket(..) | Effect::Query(..) | Effect::Ask(..) | Effect::Connect(_) => return None,
+        })
+    }
+
+    /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
+    pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<&str> {
+        match effect {
+            Effect::Route(stanza) => sequence_of(stanza),
+            Effect::Order(account, _) => Some(account.as_str()),
+            Effect::Fanout { .. } => Some(""),
+            Effect::Socket(..)
+            | Effect::Query(..)
+            | Effect::Store(..)
+            | Effect::Persist(..)
+            | Effect::Ask(..)
+            | Effect::Connect(_) => None,
+        }
+    }
+
+    /// The receiver, as [`Item::receiver_of`].
+    pub fn receiver(&self) -> Option<&str> {
+        match self {
+            Self::Route(stanza) => sequence_of(stanza),
+            Self::Order(account, _) => Some(account.as_str()),
+            Self::Fanout(..) | Self::LongFanout(..) => Some(""),
+            Self::Store(_) => None,
+        }
+    }
+
+    fn is_worth_keeping(&self) -> bool {
+        match self {
+            Self::Route(stanza) | Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => {
+                stanza.facts == Facts::empty() || !stanza.facts.only_chat_state()
+            }
+            Self::Order(..) | Self::Store(_) => true,
+        }
+    }
+}
+
+impl PendingEffects {
+    /// The long fan-outs, each with the index of its log.
+    fn long_fanouts(&mut self) -> impl Iterator<Item = (usize, &mut Difference)> {
+        self.items.iter_mut().filter_map(|item| match item {
+            Item::LongFanout(stanza, difference) => Some((receivers::log_of(stanza), difference)),
+            _ => None,
+        })
+    }
+}
+
+impl DeliveryJournal {
+    /// Records the effects of a step, if any of them must survive.
+    pub fn add_pending<M: Machine>(
+        &mut self,
+        effects: &[Effect<M>],
+        now: ClusterTime,
+    ) -> Option<PendingEffects> {
+        let items: Vec<Item> = effects.iter().filter_map(Item::of).collect();
+        if !items.iter().any(Item::is_worth_keeping) {
+            return None;
+        }
+        // Numbers follow the clock in milliseconds, so they rise even after the journal was empty. They rise by one, so
+        // that messages that overtake each other stay within the window.
+        let clock = u32::try_from(now.0 & u64::from(u32::MAX)).unwrap_or_default();
+        let next = self.last.wrapping_add(1);
+        let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
+        self.last = if begins { clock } else { next };
+        let mut pending = PendingEffects { number: self.last, items, deaths: 0 };
+        self.all_pending.push_back(pending.clone());
+        let lists = effects.iter().filter_map(|effect| match effect {
+            Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
+            _ => None,
+        });
+        for ((log, difference), to) in pending.long_fanouts().zip(lists) {
+            *difference = self.large.get_or_insert_default().receivers[log].append(self.last, to);
+        }
+        Some(pending)
+    }
+
+    /// The effects of that number are safe.
+    pub fn done(&mut self, number: u32) {
+        for log in self.large.iter_mut().flat_map(|large| &mut large.receivers) {
+            log.done(number);
+            log.done(fanouts_of(number));
+        }
+        if let Some(at) = self.all_pending.iter().position(|pending| pending.number == number) {
+            self.all_pending.remove(at);
+        }
+        if self.all_pending.is_empty() && self.all_pending.capacity() > IDLE_CAPACITY_MAX {
+            self.all_pending = VecDeque::new();
+        }
+    }
+
+    /// The owner has died with the effects that are pending now.
+    pub fn count_death(&mut self) {
+        self.failovers = self.failovers.saturating_add(1);
+        self.all_pending.iter_mut().for_each(|pending| pending.deaths = pending.deaths.saturating_add(1));
+    }
+
+    /// The number of owners that have died with this entity.
+    pub fn failovers(&self) -> u32 {
+        self.failovers
+    }
+
+    /// The pending effects, in order.
+    pub fn all_pending(&self) -> impl DoubleEndedIterator<Item = &PendingEffects> {
+        self.all_pending.iter()
+    }
+
+    /// Frees spare capacity. A room can stay quiet for days, so its journal also removes silent sources.
+    /// Returns the time after which another call can free more.
+    pub fn shrink(&mut self, time: JournalTime) -> Option<Duration> {
+        let has_many = |journal: &Self| time.fans_out && journal.sources.len() >= PRUNE_THRESHOLD;
+        if has_many(self) && !time.keeps_sources {
+            self.remove_silent(seconds(time.now));
+        }
+        self.sources.shrink_to_fit();
+        self.all_pending.shrink_to_fit();
+        has_many(self).then_some(Duration::from_secs(SILENT_SECONDS))
+    }
+
+    fn remove_silent(&mut self, now: u32) {
+        self.sources.retain(|source| u64::from(now.saturating_sub(source.at)) <= SILENT_SECONDS);
+    }
+
+    /// Whether a new journal would repeat numbers of this one, because a burst of steps has overtaken the clock.
+    pub fn is_ahead_of(&self, now: ClusterTime) -> bool {
+        self.last != 0 && self.last.wrapping_sub(now.0 as u32) < BEHIND_MAX
+    }
+
+    /// The pending effects for a new owner, without any [`Item::LongFanout`]. A fan-out that is safe has no receivers.
+    pub fn to_repeat(&self) -> Vec<PendingEffects> {
+        let mut all: Vec<_> = self.all_pending.iter().cloned().collect();
+        let Some(large) = &self.large else { return all };
+        let mut lists = large.receivers.each_ref().map(|log| log.pending().peekable());
+        for PendingEffects { number, items, .. } in &mut all {
+            for item in items {
+                let Item::LongFanout(stanza, _) = item else { continue };
+                let list = lists[receivers::log_of(stanza)].next_if(|list| list.0 == *number);
+                *item = Item::Fanout(stanza.clone(), list.map(|list| list.1.to_vec()).unwrap_or_default());
+            }
+        }
+        all
+    }
+
+    /// The approximate number of receivers that have not confirmed messages of a large room.
+    pub fn pending_receivers(&self) -> usize {
+        self.large.as_ref().map_or(0, |large| large.receivers[receivers::MESSAGES].pending_count())
+    }
+
+    /// Whether the journal is empty.
+    pub fn is_empty(&self) -> bool {
+        self.sources.is_empty() && self.all_pending.is_empty()
+    }
+
+    /// Whether no effects are pending.
+    pub fn is_settled(&self) -> bool {
+        self.all_pending.is_empty()
+    }
+
+    /// Whether the input was handled before.
+    pub fn contains(&self, key: IdempotencyKey) -> bool {
+        let known = self.source(key.source).is_some_and(|mut source| source.record(key.number));
+        known && !sabotage::is_on(sabotage::DEDUP_OFF)
+    }
+
+    /// As [`Self::contains`], for a source whose numbers follow the clock.
+    pub fn contains_at(&self, key: IdempotencyKey, now: ClusterTime) -> bool {
+        self.source(key.source).is_some_and(|source| source.is_valid(now)) && self.contains(key)
+    }
+
+    /// Whether the input is so old that the journal has no record of it. Such an input counts as handled.
+    pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
+        self.source(key.source)
+            .is_some_and(|source| is_ahead(source.highest, key.number.wrapping_add(WINDOW)))
+    }
+
+    /// Whether the input was handled before. If not, it is recorded.
+    pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
+        let time: JournalTime = time.into();
+        let at = seconds(time.now);
+        let (name, members) = (key.source, bit_of(key.source));
+        let source = match self.index_of(name) {
+            Some(place) => self.sources.get_mut(place),
+            None => self.large.as_mut().and_then(|large| large.sources.get_mut(&name)),
+        };
+        let new = Source { name, members, highest: key.number, at, below: 0 };
+        let Some(source) = source else {
+            self.add_source(new, time);
+            return false;
+        };
+        let is_valid = source.is_valid(time.now);
+        let mut changed = if is_valid { Source { name, members, at, ..*source } } else { new };
+        let is_known = is_valid && changed.record(key.number);
+        if source.members == members {
+            *source = changed;
+        } else {
+            source.members &= !members;
+            self.add_source(changed, time);
+        }
+        is_known && !sabotage::is_on(sabotage::DEDUP_OFF)
+    }
+
+    /// Adds one source that no entry has.
+    fn add_source(&mut self, new: Source, time: JournalTime) {
+        let equal = self.find_adjacent(new.name, |it| (it.highest, it.below) == (new.highest, new.below));
+        if let Some(entry) = equal.and_then(|place| self.sources.get_mut(place)) {
+            entry.members |= new.members;
+            entry.at = entry.at.max(new.at);
+        } else if time.fans_out && self.sources.len() >= SOURCES_MAX {
+            self.large.get_or_insert_default().add_source(new, time.keeps_sources);
+        } else {
+            self.make_room(new.at, time.keeps_sources);
+            let place = self.sources.partition_point(|it| range_of(it.name) < range_of(new.name));
+            self.sources.insert(place, new);
+        }
+    }
+
+    /// Forgets an input that is the only one of its source, so that its repetition is handled again.
+    pub fn forget(&mut self, key: IdempotencyKey) {
+        let stays = |it: &mut Source| {
+            if (range_of(it.name), it.highest, it.below) == (range_of(key.source), key.number, 0) {
+                it.members &= !bit_of(key.source);
+            }
+            it.members != 0
+        };
+        self.sources.retain_mut(stays);
+        self.large.iter_mut().for_each(|large| large.sources.retain(|_, it| stays(it)));
+    }
+
+    fn source(&self, name: u64) -> Option<Source> {
+        let further = || self.large.as_ref()?.sources.get(&name).copied();
+        self.index_of(name).map(|place| self.sources[place]).or_else(further)
+    }
+
+    /// The index of a source.
+    fn index_of(&self, name: u64) -> Option<usize> {
+        self.find_adjacent(name, |it| it.members & bit_of(name) != 0)
+    }
+
+    /// The index of a wanted entry among those that are adjacent to a source.
+    fn find_adjacent(&self, name: u64, is_wanted: impl Fn(&Source) -> bool) -> Option<usize> {
+        let first = self.sources.partition_point(|it| range_of(it.name) < range_of(name));
+        let mut adjacent = self.sources[first..].iter().take_while(|it| range_of(it.name) == range_of(name));
+        Some(first + adjacent.position(is_wanted)?)
+    }
+
+    fn make_room(&mut self, now: u32, keeps_sources: bool) {
+        if !keeps_sources
+            && self.sources.len() >= PRUNE_THRESHOLD
+            && self.sources.len() == self.sources.capacity()
+        {
+            self.remove_silent(now);
+            self.sources.shrink_to(self.sources.len() + 2 * GROWTH_MAX);
+        }
+        if self.sources.len() >= SOURCES_MAX {
+            let oldest = self.sources.iter().enumerate().min_by_key(|(_, source)| source.at);
+            if let Some((oldest, _)) = oldest {
+                self.sources.remove(oldest);
+            }
+        }
+        let count = self.sources.len();
+        if count >= GROWTH_MAX / 2 && count == self.sources.capacity() {
+            self.sources.reserve_exact(GROWTH_MAX - count % GROWTH_MAX);
+        }
+    }
+
+    /// Applies a change on the backup.
+    pub fn apply(&mut self, delta: JournalDelta, time: impl Into<JournalTime>) {
+        let time: JournalTime = time.into();
+        for key in delta.seen_earlier.into_iter().chain(delta.seen) {
+            self.record(key, time);
+        }
+        #[cfg(feature = "next-version")]
+        {
+            self.steps += 1;
+        }
+        if let Some(copies) = delta.copies {
+            self.copies = copies;
+        }
+        for number in delta.done {
+            self.done(number);
+        }
+        for mut pending in delta.pending_earlier.into_iter().chain(delta.pending) {
+            self.last = pending.number;
+            for (log, difference) in pending.long_fanouts() {
+                self.large.get_or_insert_default().receivers[log].push(self.last, std::mem::take(difference));
+            }
+            self.all_pending.push_back(pending);
+        }
+    }
+}
+
+fn seconds(time: ClusterTime) -> u32 {
+    u32::try_from(time.0 / 1_000).unwrap_or(u32::MAX)
+}
+
+/// The number that adjacent sources have in common.
+fn range_of(name: u64) -> u64 {
+    name / ADJACENT_SOURCES
+}
+
+/// The bit that distinguishes a source from the adjacent ones.
+fn bit_of(name: u64) -> u64 {
+    1 << (name % ADJACENT_SOURCES)
+}
+
+impl Source {
+    fn is_valid(&self, now: ClusterTime) -> bool {
+        seconds(now).saturating_sub(self.at) <= VALID_SECONDS
+    }
+
+    fn record(&mut self, number: u32) -> bool {
+        if number == self.highest {
+            return true;
+        }
+        if is_ahead(number, self.highest) {
+            let by = number.wrapping_sub(self.highest);
+            self.below = self.below.checked_shl(by).unwrap_or(0);
+            if by <= WINDOW {
+                self.below |= 1 << (by - 1);
+            }
+            self.highest = number;
+            return false;
+        }
+        let behind = self.highest.wrapping_sub(number);
+        if behind > WINDOW {
+            return true;
+        }
+        let bit = 1 << (behind - 1);
+        let came = self.below & bit != 0;
+        self.below |= bit;
+        came
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::session::Session;
+    use muster_proto::stanza::MessageType;
+
+    use super::*;
+
+    const NOW: ClusterTime = ClusterTime(1_700_000_000_000);
+
+    fn key(source: u64, number: u32) -> IdempotencyKey {
+        IdempotencyKey { source: source * ADJACENT_SOURCES, number }
+    }
+
+    #[test]
+    fn a_quiet_room_forgets_only_silent_sources() {
+        let after = |seconds: u64| JournalTime::from(ClusterTime(NOW.0 + seconds * 1_000)).with_fanout(true);
+        let mut journal = DeliveryJournal::default();
+        assert!((0..20).all(|source| !journal.record(key(source, 1), after(source / 19))));
+        assert!(journal.shrink(after(SILENT_SECONDS)).is_some());
+        assert!(journal.shrink(JournalTime { keeps_sources: true, ..after(SILENT_SECONDS + 1) }).is_some());
+        assert_eq!(journal.shrink(after(SILENT_SECONDS + 1)), None);
+        assert!(journal.contains(key(19, 1)) && journal.sources.capacity() == 1);
+    }
+
+    #[test]
+    fn the_stanzas_of_one_step_share_an_entry() {
+        let mut journal = DeliveryJournal::default();
+        let keys = || (0..130).flat_map(|actor| (0..20).map(move |name| key(1, 7).for_effect(actor, name)));
+        assert!(keys().all(|key| !journal.record(key, NOW)) && keys().all(|key| journal.record(key, NOW)));
+        assert_eq!((journal.sources.len(), journal.sources.capacity()), (130, 3 * GROWTH_MAX));
+    }
+
+    #[test]
+    fn sources_that_share_an_entry_stay_independent() {
+        for round in 0..100_u8 {
+            let (mut shared, mut separate) = (DeliveryJournal::default(), DeliveryJournal::default());
+            for step in 0..100 {
+                let [source, number, action, ..] = muster_cluster::hash64(&[round, step]).to_be_bytes();
+                let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
+                let apply = |journal: &mut DeliveryJournal, key| {
+                    if action < 64 {
+                        journal.forget(key);
+                    }
+                    (
+                        journal.contains(key),
+                        journal.is_below_window(key),
+                        action > 32 && journal.record(key, NOW),
+                    )
+                };
+                assert_eq!(
+                    apply(&mut shared, IdempotencyKey { source, number }),
+                    apply(&mut separate, key(source, number))
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn repeated_deliveries_are_detected_after_reordering() {
+        let mut journal = DeliveryJournal::default();
+        let mut see = |number| journal.record(key(1, number), NOW);
+        assert_eq!([3, 3, 1, 1, 2, 2].map(&mut see), [false, true, false, true, false, true]);
+        assert_eq!([67, 4, 4, 3, 2].map(&mut see), [false, false, true, true, true]);
+        assert_eq!([200, 136, 135].map(&mut see), [false, false, true], "too old to be new");
+        assert!(!journal.record(key(2, 3), NOW), "of another source");
+    }
+
+    #[test]
+    fn sources_are_found_in_whatever_order_they_came() {
+        let mut journal = DeliveryJournal::default();
+        let sources = [5, 9, 1, 7, 3, 8, 0, 6, 2, 4];
+        assert!(sources.iter().all(|source| !journal.record(key(*source, 1), NOW)));
+        assert!(
+            sources
+                .iter()
+                .all(|source| journal.contains(key(*source, 1)) && !journal.contains(key(*source, 2)))
+        );
+        assert!(sources.iter().all(|source| journal.record(key(*source, 1), NOW)));
+    }
+
+    #[test]
+    fn a_very_large_room_recognises_a_repeated_input_of_each_occupant() {
+        let (mut journal, time) = (DeliveryJournal::default(), JournalTime::from(NOW).with_fanout(true));
+        assert!((0..50_000).all(|source| !journal.record(key(source, 1), time)));
+        assert!((0..50_000).all(|source| journal.contains(key(source, 1))));
+        assert!((50_000..80_000).all(|source| !journal.record(key(source, 1), time)));
+        assert!(journal.large.unwrap().sources.len() <= FANOUT_SOURCES_MAX + SOURCES_MAX);
+    }
+
+    #[test]
+    fn numbers_wrap_around() {
+        let mut journal = DeliveryJournal::default();
+        let mut see = |number| journal.record(key(1, number), NOW);
+        assert_eq!([u32::MAX, 0, 1, u32::MAX, 0].map(&mut see), [false, false, false, true, true]);
+    }
+
+    #[test]
+    fn an_input_after_a_silent_month_is_new() {
+        let (mut journal, month) = (DeliveryJournal::default(), 30 * 86_400_000_u32);
+        let (next, later) = (key(1, month), ClusterTime(NOW.0 + u64::from(month)));
+        journal.record(key(1, 0), NOW);
+        assert!(journal.contains_at(key(1, 0), NOW) && !journal.contains_at(next, later));
+        assert_eq!([journal.record(next, later), journal.record(next, later)], [false, true]);
+    }
+
+    #[test]
+    fn only_silent_sources_are_forgotten() {
+        let mut journal = DeliveryJournal::default();
+        for source in 0..100 {
+            journal.record(key(source, 1), ClusterTime(NOW.0 + source * 20_000));
+        }
+        assert!(journal.sources.len() < 80);
+        assert!((70..100).all(|source| journal.record(key(source, 1), ClusterTime(NOW.0 + 2_000_000))));
+        for source in 0..5_000 {
+            journal.record(key(source, 1), NOW);
+        }
+        assert_eq!(journal.sources.len(), SOURCES_MAX);
+    }
+
+    #[test]
+    fn a_replica_that_applies_the_deltas_has_the_same_journal() {
+        let (mut owner, mut copy) = (DeliveryJournal::default(), DeliveryJournal::default());
+        let route = |body: &str| {
+            Effect::<Session>::Route(
+                Stanza::message(MessageType::Chat)
+                    .with_to(format!("{body}@capulet.lit").parse::<Jid>().expect("a JID")),
+            )
+        };
+        let mut done = vec![];
+        for number in 1..=3 {
+            let seen = Some(key(1, number));
+            owner.record(key(1, number), NOW);
+            let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
+            copy.apply(
+                JournalDelta { seen, pending, done: std::mem::take(&mut done), ..JournalDelta::default() },
+                NOW,
+            );
+            assert_eq!(owner, copy);
+            let first = owner.all_pending().next().map(|pending| pending.number).expect("it was posted");
+            owner.done(first);
+            done.push(first);
+        }
+        assert!(owner.is_settled() && !copy.is_settled());
+        assert!(
+            owner
+                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], NOW)
+                .is_none()
+        );
+    }
+
+    fn query() -> muster_proto::store::Query {
+        muster_proto::store::Query::Count(muster_proto::store::Key::new("offline", "romeo"))
+    }
+}

@@ -1,0 +1,248 @@
+//! Runs operations on accounts ([`muster_proto::accounts`]) on a node, or on a store alone.
+
+mod bearer;
+mod device_passwords;
+pub mod operate;
+mod sources;
+pub(crate) mod sweep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jid::BareJid;
+use muster_cluster::simulation;
+use muster_proto::accounts::{
+    AccountEnvironment, AccountError, Change, Message, Operation, Outcome, Selection, within_quota,
+};
+use muster_proto::audit;
+use muster_proto::machine::{Clocks, Read};
+use muster_proto::options::Options;
+use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteId;
+use muster_proto::site::table::SITES;
+use muster_proto::store::{CLUSTER, Query, Reply, Store, StoreError, Write};
+use muster_proto::upload::FileLocation;
+
+use crate::account_providers::AccountProviders;
+use crate::account_providers::removal_hooks::FileDeleter;
+use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::other_sites::{NameChange, NodeEvent};
+use crate::router::entity_requests::until_safe;
+use crate::runtime::clock::local_clocks;
+use crate::storage::Storage;
+
+/// Runs operations on accounts.
+pub struct AccountService {
+    /// The accounts and the store.
+    pub providers: Arc<AccountProviders>,
+    files: Option<FileDeleter>,
+    process: Process,
+}
+
+/// The process that runs an operation.
+enum Process {
+    Node(Arc<NodeContext>),
+    CommandLine(Box<Options>),
+}
+
+impl AccountService {
+    /// A service without a cluster. Running nodes complete its operations later.
+    pub fn of_store(storage: Arc<dyn Storage>, options: Options, files: Option<FileDeleter>) -> Self {
+        Self {
+            providers: AccountProviders::of_store(storage),
+            files,
+            process: Process::CommandLine(Box::new(options)),
+        }
+    }
+
+    /// The node that runs the operations.
+    ///
+    /// # Errors
+    /// No node runs.
+    pub fn node(&self) -> Result<&Arc<NodeContext>, StoreError> {
+        match &self.process {
+            Process::Node(context) => Ok(context),
+            Process::CommandLine(_) => {
+                Err(StoreError::Unavailable("only a running node reaches other sites".into()))
+            }
+        }
+    }
+}
+
+impl NodeContext {
+    /// The host of operations on this node.
+    pub fn accounts(self: &Arc<Self>) -> AccountService {
+        let files = self.removal_hooks.file_deleter.get().cloned();
+        AccountService { providers: self.providers.clone(), files, process: Process::Node(self.clone()) }
+    }
+
+    /// Runs an operation that an account has requested, and writes the audit log.
+    pub(crate) async fn run_operation(
+        self: Arc<Self>,
+        requester: BareJid,
+        account: BareJid,
+        operation: Operation,
+    ) -> Outcome {
+        let change = operation.audited_change();
+        // A device password can request no other change.
+        let credential = match &operation {
+            Operation::RevokeDevice { credential, .. } => credential.clone(),
+            _ => audit::MAIN_LOGIN.into(),
+        };
+        let outcome = self.operate(account.clone(), operation).await;
+        if let Some(change) = change {
+            // An operation that has failed may still have taken effect.
+            let (requester, account, confirmed) =
+                (self.redacted(&requester), self.redacted(&account), outcome.is_ok());
+            audit!(self.options, None, credential, %requester, %account, change, confirmed, "change of an account");
+        }
+        outcome
+    }
+}
+
+impl Store for AccountService {
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        self.providers.storage().query(query).await
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.providers.write(writes).await
+    }
+}
+
+impl AccountEnvironment for AccountService {
+    fn options(&self) -> &Options {
+        match &self.process {
+            Process::Node(context) => &context.options,
+            Process::CommandLine(options) => options,
+        }
+    }
+
+    fn clocks(&self) -> Clocks {
+        match &self.process {
+            Process::Node(context) => context.clocks(),
+            Process::CommandLine(_) => local_clocks(),
+        }
+    }
+
+    fn random(&self) -> u64 {
+        simulation::random()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+
+    async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        self.providers.exists(address).await
+    }
+
+    async fn change(&self, address: &BareJid, change: Change<'_>, mut related: Vec<Write>) -> Outcome {
+        if self.options().is_moving(address) {
+            return Err(AccountError::moving());
+        }
+        let is_removal = matches!(change, Change::Remove);
+        // A removal repeats its change, and adds the event only to the first.
+        if !is_removal {
+            related.extend(muster_proto::events::account_change(self, address, change));
+        }
+        let changed = self.providers.change(address, change, related);
+        if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
+            let was_site = self.options().sites.is_enabled();
+            self.claim_name(address).await?;
+            let domain = self.options().domain(address.domain().as_str());
+            let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
+            let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
+            let count = self.providers.count(address.domain().as_str(), Selection::All);
+            within_quota(self, address, count, changed).await?;
+            // The cluster has become a site meanwhile, and its list of accounts can lack this one.
+            return if !was_site && self.options().sites.is_enabled() {
+                self.claim_name(address).await
+            } else {
+                Ok(())
+            };
+        }
+        changed.await?;
+        if let (true, Process::Node(context)) = (is_removal, &self.process) {
+            context.diagnostics.erase_logins(address);
+        }
+        Ok(())
+    }
+
+    async fn claim_name(&self, address: &BareJid) -> Outcome {
+        match &self.process {
+            Process::Node(context) => context.sites.change_name(address, NameChange::Claim).await,
+            Process::CommandLine(_) => match SITES.get(CLUSTER).read(self).await? {
+                Some(_) => Err(AccountError::Site(
+                    "This store belongs to a site. Only a running node can ask whether the name is free."
+                        .into(),
+                )),
+                _ => Ok(()),
+            },
+        }
+    }
+
+    async fn release_name(&self, address: &BareJid) {
+        if let Process::Node(context) = &self.process
+            && let Err(error) = context.sites.change_name(address, NameChange::Release).await
+        {
+            tracing::info!(%error, "the name of a removed account is released later");
+        }
+    }
+
+    async fn query_site(&self, site: SiteId, query: Query) -> Result<Reply, StoreError> {
+        Ok(self.node()?.sites.required()?.read(Some(site), Read::Store(query)).await?.reply)
+    }
+
+    async fn operate(&self, account: &BareJid, operation: Operation) -> Outcome {
+        self.node()?.operate(account.clone(), operation).await
+    }
+
+    async fn delete_file(&self, place: FileLocation) -> bool {
+        let Some(delete) = self.files.clone() else { return false };
+        let deleted = tokio::task::spawn_blocking(move || delete(&place)).await;
+        let Err(error) = deleted.unwrap_or_else(|panic| Err(panic.into())) else { return true };
+        tracing::error!(%error, "a file of a removed account was not deleted; the deletion will be repeated");
+        false
+    }
+
+    fn has_cluster(&self) -> bool {
+        matches!(self.process, Process::Node(_))
+    }
+
+    async fn deliver(&self, messages: Vec<Message>) -> bool {
+        let Process::Node(context) = &self.process else { return false };
+        let (mut routed, mut is_done) = (vec![], true);
+        for message in messages {
+            match message {
+                Message::Barrier => context.await_nodes().await,
+                Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
+                Message::GroupChanged(id) => {
+                    context.sites.notify(NodeEvent::GroupChanged);
+                    context.announce_group(id).await;
+                }
+                Message::RemoveAdministrator(account) => {
+                    is_done &= context.removal_hooks.remove_administrator(account).await
+                }
+                Message::Removed(account, at) => {
+                    is_done &= context.sites.change_name(&account, NameChange::Removed(at)).await.is_ok()
+                }
+                Message::Order(..) | Message::Stanza(_) => routed.push(message),
+            }
+        }
+        let send = async |message| match message {
+            Message::Order(account, order) => context.order_until_safe(&account, order).await,
+            Message::Stanza(stanza) => {
+                until_safe(|done| context.route(stanza, DeliveryContext::new(done, None))).await
+            }
+            Message::Barrier
+            | Message::Broadcast(_)
+            | Message::GroupChanged(_)
+            | Message::Removed(..)
+            | Message::RemoveAdministrator(_) => Ok(()),
+        };
+        join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok) && is_done
+    }
+}

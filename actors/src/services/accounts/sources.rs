@@ -1,0 +1,139 @@
+//! Logins at the sources of accounts, which update the mirror in the store.
+
+use jid::BareJid;
+use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
+use muster_proto::sasl::{Credentials, External, Failure, NO_ACCOUNT, Refusal, Source};
+
+use super::AccountService;
+use crate::account_providers::key_derivation::while_active;
+
+fn name_is_taken() -> Refusal {
+    Failure::NotAuthorized.because("another account has this name")
+}
+
+impl AccountService {
+    /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
+    ///
+    /// An unknown account of a domain without sources costs `iterations` of PBKDF2.
+    ///
+    /// # Errors
+    /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
+    pub async fn log_in(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+    ) -> Result<Credentials, Refusal> {
+        let check = self.check_password(address, password, iterations);
+        while_active(self.options(), address.domain().as_str(), check).await?
+    }
+
+    async fn check_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+    ) -> Result<Credentials, Refusal> {
+        let found = self.providers.scram_keys(address).await?;
+        let sources = self.providers.sources_of(address, found.as_ref());
+        if sources.is_empty() || password.is_empty() {
+            return match self.providers.check_password(address, password, iterations).await? {
+                (Some(found), true) => Ok(found),
+                (Some(_), false) => Err(Failure::NotAuthorized.into()),
+                (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+            };
+        }
+        for source in sources {
+            if let Some(external) = source.authenticate(address, password).await? {
+                return self.mirrored(address, &external, found).await?.ok_or_else(name_is_taken);
+            }
+        }
+        Err(Failure::NotAuthorized.because(NO_ACCOUNT))
+    }
+
+    /// The account with the SCRAM keys that its source holds. The keys are neither stored nor cached.
+    ///
+    /// Anybody can cause this call, so it creates nothing. For a user without an account, it returns unclaimed credentials and
+    /// that user. [`Self::claim`] then follows the proof.
+    pub(crate) async fn with_source_keys(
+        &self,
+        address: &BareJid,
+    ) -> Result<(Option<Credentials>, Option<External>), Refusal> {
+        let found = self.providers.scram_keys(address).await?;
+        for source in self.providers.sources_of(address, found.as_ref()) {
+            if let Some((external, Credentials { sha1, sha256, sha512, .. })) =
+                source.scram_keys(address).await?
+            {
+                let known = found.as_ref().and_then(|found| found.external.as_ref());
+                let (account, new_user) = if known.is_some_and(|known| known.id == external.id) {
+                    (self.mirrored(address, &external, found).await?, None)
+                } else {
+                    (
+                        Some(Credentials::default().mirroring(&External::new(source.kind(), ""))),
+                        Some(external),
+                    )
+                };
+                return Ok((
+                    account.map(|account| Credentials { sha1, sha256, sha512, ..account }),
+                    new_user,
+                ));
+            }
+        }
+        Ok((found, None))
+    }
+
+    /// Creates the account of a user who has proved the keys of [`Self::with_source_keys`].
+    /// The source is asked again, because a client can delay its proof until the user has lost the name or the password.
+    pub(crate) async fn claim(&self, address: &BareJid, user: &External) -> Result<Credentials, Refusal> {
+        let sources = self.providers.sources_of(address, None);
+        let source = sources.iter().find(|source| source.kind() == user.source).ok_or_else(name_is_taken)?;
+        match source.scram_keys(address).await? {
+            Some((now, _)) if (&now.id, now.password_changed) == (&user.id, user.password_changed) => {
+                self.mirrored(address, &now, None).await?.ok_or_else(name_is_taken)
+            }
+            _ => Err(Failure::NotAuthorized.because("the user or the password has changed during the login")),
+        }
+    }
+
+    /// Makes the account agree with the user who has its name in a source now. An outage of that source leaves a mirror as it is.
+    pub(crate) async fn confirm(&self, address: &BareJid, kind: Source) -> Result<(), Refusal> {
+        let found = self.providers.scram_keys(address).await?;
+        let sources = self.providers.sources_of(address, found.as_ref());
+        // The caller refuses a local account, and that of another source.
+        let Some(source) = sources.iter().find(|source| source.kind() == kind) else { return Ok(()) };
+        let known = found.as_ref().and_then(|found| found.external.as_ref());
+        let is_mirrored = known.is_some_and(|known| !known.is_unclaimed());
+        match source.scram_keys(address).await {
+            Ok(Some((external, _))) => {
+                self.mirrored(address, &external, found).await?.map(drop).ok_or_else(name_is_taken)
+            }
+            Ok(None) => Err(Failure::NotAuthorized
+                .because("the directory has no user of this name, or the name is ambiguous there")),
+            Err(outage) if is_mirrored && outage.failure == Failure::TemporaryAuthFailure => Ok(()),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The account of this user. `None`: the name belongs to a local account or to another source.
+    async fn mirrored(
+        &self,
+        address: &BareJid,
+        external: &External,
+        found: Option<Credentials>,
+    ) -> Result<Option<Credentials>, Refusal> {
+        let is_current = |known: &External| {
+            (&known.id, known.state) == (&external.id, external.state)
+                && known.password_changed >= external.password_changed
+        };
+        // This case needs no store, so cached accounts can log in during its outage.
+        if found.as_ref().and_then(|found| found.external.as_ref()).is_some_and(is_current) {
+            return Ok(found);
+        }
+        match mirror::mirror(self, address, external).await {
+            Ok(account) => Ok(Some(account)),
+            Err(AccountError::Exists) => Ok(None),
+            Err(error @ AccountError::HasRole) => Err(Failure::NotAuthorized.because(error.to_string())),
+            Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Follows the shared block lists. One node of a site subscribes and writes each list to the store, and all nodes read it there.
+//!
+//! A notification can arrive at any site, which passes it to the subscribing node of each site. A periodic fetch of all items
+//! repairs lost notifications.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jid::Jid;
+use muster_cluster::simulation;
+use muster_proto::rules::block_lists::{
+    BLOCK_LIST, BLOCK_LIST_REVISIONS, BlockList, ENTRIES_MAX, Hashes, ListChange, ListEvent,
+};
+use muster_proto::site::SiteId;
+use muster_proto::site::trust::Senders;
+use muster_proto::stanza::{IqType, Kind, Stanza};
+use muster_proto::store::{CLUSTER, Store, StoreError};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::context::NodeContext;
+use crate::requests::{Request, SiteSenders};
+use crate::tasks::{Next, OnOwner, Outcome, Singleton};
+
+/// The interval at which notifications are stored, and at which nodes compare their copies.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the subscription is renewed and all items are fetched.
+const FETCH_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The time between a change of the view and the fetch that it causes.
+const VIEW_DELAY: Duration = Duration::from_secs(10);
+/// The longest pause after a failed fetch.
+const RETRY_MAX: Duration = Duration::from_secs(300);
+/// The number of hashes in one request to the store.
+const BATCH_MAX: usize = 1_000;
+/// The number of pages in one fetch.
+const PAGES_MAX: usize = 5_000;
+
+muster_metrics::declare! {
+    Gauge muster_block_list_entries(list): "Entries in this node's copy of a shared block list.";
+}
+
+/// The state of a node's subscriptions.
+pub(crate) struct Subscriptions {
+    context: Arc<NodeContext>,
+    /// The changes that are not stored yet, for each source that this node follows. [`ENTRIES_MAX`] of them cause a fetch instead.
+    pending: Mutex<BTreeMap<String, Vec<ListChange>>>,
+}
+
+/// Brings a notification to the subscribing node.
+#[derive(Serialize, Deserialize)]
+struct ChangeList {
+    event: ListEvent,
+    /// The sender is another site, which does not know that node.
+    is_of_site: bool,
+}
+
+impl Request for ChangeList {
+    const NAME: &'static str = "change-block-list";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = Subscriptions;
+    type Response = ();
+
+    fn on_arrival(&self, state: &Arc<Subscriptions>) {
+        if self.is_of_site {
+            tell_subscriber(&state.context, self.event.clone());
+        } else if let Some(pending) = state.pending.lock().get_mut(&self.event.source) {
+            let valid = self.event.changes.iter().filter(|change| change.is_valid());
+            pending.extend(valid.take(ENTRIES_MAX - pending.len()).cloned());
+        }
+    }
+
+    async fn answer(self, _: Arc<Subscriptions>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+fn tell_subscriber(context: &NodeContext, event: ListEvent) {
+    let (owner, request) =
+        (context.membership.owner_of_name(&event.source), ChangeList { event, is_of_site: false });
+    if owner.is_none_or(|node| context.requests.tell(node, &request).is_err()) {
+        crate::runtime::metrics::count_dropped("delivery");
+    }
+}
+
+/// Passes a notification to the subscribing node of each site.
+pub(crate) fn share(context: Arc<NodeContext>, event: ListEvent) -> impl Future<Output = ()> {
+    tell_subscriber(&context, event.clone());
+    async move {
+        let Some(table) = context.options.sites.table() else { return };
+        let request = || ChangeList { event: event.clone(), is_of_site: true };
+        join_all(table.peers().map(|(site, _)| context.sites.ask(site, request()))).await;
+    }
+}
+
+/// Starts the tasks. Without a configured list they do not read the store.
+pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
+    let state = Arc::new(Subscriptions { context: context.clone(), pending: Mutex::default() });
+    context.requests.register::<ChangeList>(&state);
+    let (node, task) =
+        (context.clone(), Singleton { name: "block-list", interval: INTERVAL, takes_turns: false });
+    let sources = move || node.options.block_lists.iter().map(BlockList::source).collect::<Vec<_>>();
+    on_owner.for_each(task, Arc::default(), sources, move |assignment| {
+        let (state, source) = (state.clone(), assignment.work.clone());
+        let mut subscriber =
+            Subscriber { state, source, due: Instant::now(), pause: INTERVAL, failure: None, epoch: 0 };
+        async move || subscriber.step().await
+    });
+    let (node, mut copies) = (context.clone(), Copies::new());
+    context.tasks.every("block-list-copies", INTERVAL, async move || refresh(&node, &mut copies).await);
+}
+
+/// The revision and the hashes of each source.
+type Copies = BTreeMap<String, (Option<u64>, Arc<Hashes>)>;
+
+/// Reads the lists that have changed. Their former subscribers erase those that the settings no longer have.
+async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
+    let (lists, store) = (&context.options.block_lists, &*context.providers);
+    if lists.is_empty() && copies.is_empty() {
+        return Ok(Next::Interval);
+    }
+    let revisions = BTreeMap::from_iter(BLOCK_LIST_REVISIONS.all(CLUSTER).read(store).await?);
+    let (mut by_name, mut current) = (BTreeMap::new(), Copies::new());
+    for list in lists {
+        let source = list.source();
+        let revision = revisions.get(&source).copied();
+        let hashes = match copies.get(&source).filter(|(known, _)| *known == revision) {
+            Some((_, hashes)) => hashes.clone(),
+            None => Arc::new(read(store, &source).await?),
+        };
+        by_name.insert(list.name.clone(), hashes.clone());
+        current.insert(source, (revision, hashes));
+    }
+    context.options.listed_senders.replace(by_name.clone());
+    for (name, hashes) in by_name {
+        muster_block_list_entries(name).set(u32::try_from(hashes.len()).unwrap_or(u32::MAX));
+    }
+    for source in revisions.keys().filter(|it| !current.contains_key(*it)) {
+        if context.membership.owner_of_name(source) == Some(context.membership.me()) {
+            Store::write(store, vec![BLOCK_LIST.clear(source)]).await?;
+            Store::write(store, vec![BLOCK_LIST_REVISIONS.remove(CLUSTER, source)]).await?;
+        }
+    }
+    *copies = current;
+    Ok(Next::Interval)
+}
+
+async fn read(store: &impl Store, source: &str) -> Result<Hashes, StoreError> {
+    let (mut pages, mut hashes) = (BLOCK_LIST.pages(source, BATCH_MAX), Hashes::new());
+    while let Some(page) = pages.next_names(store).await? {
+        hashes.extend(page);
+    }
+    Ok(hashes)
+}
+
+/// The only writer of one list.
+struct Subscriber {
+    state: Arc<Subscriptions>,
+    source: String,
+    /// The time of the next fetch.
+    due: Instant,
+    /// The pause after the next failure.
+    pause: Duration,
+    /// The reason why the stored list can differ from that of the service.
+    failure: Option<String>,
+    /// The epoch of the last step.
+    epoch: u64,
+}
+
+impl Subscriber {
+    async fn step(&mut self) -> Outcome {
+        let context = self.state.context.clone();
+        let Some(list) = context.options.block_lists.iter().find(|it| it.source() == self.source) else {
+            return Ok(Next::End);
+        };
+        // A node that has left can have lost a notification.
+        if std::mem::replace(&mut self.epoch, context.membership.epoch()) != self.epoch {
+            self.due = self.due.min(Instant::now() + VIEW_DELAY);
+        }
+        if let Err(error) = self.update(list).await {
+            self.failure = Some(format!("the block list {} is not up to date: {error}", list.name));
+            (self.due, self.pause) = (Instant::now() + self.pause, RETRY_MAX.min(self.pause * 2));
+        }
+        self.failure.clone().map_or(Ok(Next::Interval), |failure| Err(failure.into()))
+    }
+
+    /// Stores the pending changes, and then fetches the list if that is due. Changes during the fetch apply after it.
+    async fn update(&mut self, list: &BlockList) -> Result<(), Box<dyn Error>> {
+        let changes = std::mem::take(self.state.pending.lock().entry(self.source.clone()).or_default());
+        let store = &*self.state.context.providers;
+        match changes.len() {
+            0 => {}
+            ENTRIES_MAX => return Err("too many notifications have arrived".into()),
+            _ => {
+                write(store, &self.source, |hashes| changes.into_iter().for_each(|it| it.apply(hashes)))
+                    .await?
+            }
+        }
+        if self.due <= Instant::now() {
+            let domain = self.state.context.options.domains.first().map(|it| it.name.clone());
+            // A list is useful even if the service refuses subscriptions.
+            let subscribed = self.request(list, list.subscription(&domain.unwrap_or_default())).await;
+            let fetched = self.fetch(list).await?;
+            write(store, &self.source, |hashes| *hashes = fetched).await?;
+            subscribed?;
+            (self.due, self.pause, self.failure) = (Instant::now() + FETCH_INTERVAL, INTERVAL, None);
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, list: &BlockList) -> Result<Hashes, Box<dyn Error>> {
+        let (mut hashes, mut after) = (Hashes::new(), None);
+        for _ in 0..PAGES_MAX {
+            let result = self.request(list, list.page_request(after.clone())).await?;
+            let (page, last) = BlockList::page(&result).ok_or("the answer has no items")?;
+            hashes.extend(page);
+            if last.is_none() || last == after || hashes.len() > ENTRIES_MAX {
+                return Ok(hashes);
+            }
+            after = last;
+        }
+        Err(format!("it has more than {PAGES_MAX} pages").into())
+    }
+
+    async fn request(&self, list: &BlockList, request: Stanza) -> Result<Stanza, Box<dyn Error>> {
+        let answer = self.state.context.request_entity(request.with_to(Jid::new(&list.service)?)).await?;
+        if answer.kind == Kind::Iq(IqType::Result) && list.is_sender_of(&answer) {
+            return Ok(answer);
+        }
+        let error = answer.child("error", muster_proto::ns::CLIENT);
+        let condition = error.as_ref().and_then(|it| it.children().next()).map_or("none", |it| it.name());
+        Err(format!("the request to {} has failed with the condition {condition:.40}", list.service).into())
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.state.pending.lock().remove(&self.source);
+    }
+}
+
+/// Changes a stored list, unless it would exceed its limit.
+async fn write(
+    store: &impl Store,
+    source: &str,
+    change: impl FnOnce(&mut Hashes),
+) -> Result<(), Box<dyn Error>> {
+    let old = read(store, source).await?;
+    let mut new = old.clone();
+    change(&mut new);
+    if new.len() > ENTRIES_MAX {
+        return Err(format!("it has more than {ENTRIES_MAX} entries").into());
+    }
+    let to_write = |hash: &String| BLOCK_LIST.set_or_remove(source, hash, new.contains(hash).then_some(&()));
+    for batch in Vec::from_iter(old.symmetric_difference(&new).map(to_write)).chunks(BATCH_MAX) {
+        store.write(batch.to_vec()).await?;
+    }
+    Ok(store.write(vec![BLOCK_LIST_REVISIONS.set(CLUSTER, source, &simulation::random())]).await?)
+}

@@ -1,0 +1,276 @@
+//! Messages and requests of entities to all nodes and sites: notices to users, settings of administrators, changes of
+//! groups, states of write queues, and lists.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{Either, LocalBoxFuture, join, join_all};
+use jid::Jid;
+use muster_cluster::{Incarnation, Member, Role, Slot};
+use muster_proto::accounts::AccountQuery;
+use muster_proto::groups::GroupId;
+use muster_proto::machine::{self, Read};
+use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers, SETTINGS};
+use muster_proto::session::Session;
+use muster_proto::site::SiteId;
+use muster_proto::site::reads::Gathered;
+use muster_proto::stanza::Stanza;
+use muster_proto::store::{Reply, StoreError};
+use muster_proto::write_queue::QueueState;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::kinds::EntityKind;
+use crate::message::NodeMessage;
+use crate::message::call::Call;
+use crate::other_sites::SiteData;
+use crate::requests::Request;
+use crate::runtime::metrics::count_dropped;
+use crate::tasks::{Changes, Next};
+
+/// The time limit for nodes to report their online users.
+const ONLINE_USERS_TIME_MAX: Duration = Duration::from_secs(5);
+/// The time limit for other nodes to confirm a message.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
+/// The interval at which settings are read again, in case a node has missed a change.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(60);
+/// With many domains, the interval is this time for each: ten minutes for 10,000.
+const SETTINGS_INTERVAL_PER_DOMAIN: Duration = Duration::from_millis(60);
+/// The number of domains whose settings are read at once.
+const READS_AT_ONCE: usize = 32;
+
+/// A [`NodeBroadcast`] with its stanza as XML. The node handles it, and then responds as to a barrier.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Broadcast {
+    Announce(Box<str>, String),
+    Changed(Box<str>, Box<str>, Option<Box<str>>),
+}
+
+impl Request for Broadcast {
+    const NAME: &'static str = "broadcast";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        match self {
+            Self::Announce(domain, xml) => {
+                let Ok(message) = Stanza::parse(xml.as_bytes()) else {
+                    return count_dropped("unreadable");
+                };
+                context.kinds.of::<Session>().call_each(|address| {
+                    let message = || message.clone().with_to(address.clone());
+                    (address.domain().as_str() == &**domain)
+                        .then(|| Call::Input(machine::Input::Stanza(message()), DeliveryContext::default()))
+                });
+            }
+            Self::Changed(domain, name, json) => {
+                context.options.runtime_settings.set(domain, name, json.as_deref());
+                // Changes by two administrators can arrive in any order. The store knows the last one.
+                context.settings_outdated.request(Some(domain.to_string()));
+            }
+        }
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        context
+            .requests
+            .barrier(context.membership.me(), CONFIRM_TIME_MAX)
+            .await
+            .map_err(|error| error.to_string())
+    }
+}
+
+/// Counts the online users of a domain at one node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CountSessions(Box<str>);
+
+impl Request for CountSessions {
+    const NAME: &'static str = "count-sessions";
+    const TIME_MAX: Duration = ONLINE_USERS_TIME_MAX;
+    type State = NodeContext;
+    type Response = OnlineUsers;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
+        let (users, mut counted) = watch::channel(OnlineUsers::default());
+        let node = context.clone();
+        context.inspect(
+            |address| address.domain().as_str() == &*self.0,
+            move |session: &Session| {
+                if session.sessions() > 0 {
+                    users.send_modify(|users| {
+                        users.add(session.address.as_str(), node.features.is_in_use(session))
+                    });
+                }
+            },
+        );
+        // The last inspected session drops the sender.
+        while counted.changed().await.is_ok() {}
+        Ok(counted.borrow().clone())
+    }
+}
+
+impl NodeContext {
+    /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
+    pub fn broadcast(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
+        let request = match what {
+            NodeBroadcast::Announce(domain, message) => {
+                Broadcast::Announce(domain, String::from_utf8_lossy(&message.to_xml()).into())
+            }
+            NodeBroadcast::Changed(domain, name, json) => Broadcast::Changed(domain, name, json),
+        };
+        let responses = self.requests.ask_each(self.membership.others(), &request);
+        request.on_arrival(self);
+        async { responses.await.iter().filter(|response| response.is_err()).count() }
+    }
+
+    /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
+    pub async fn await_nodes(self: &Arc<Self>) {
+        let barrier = |node| self.requests.barrier(node, CONFIRM_TIME_MAX);
+        join_all(self.membership.others().into_iter().map(barrier)).await;
+    }
+
+    /// The online users of a domain on all nodes that answer in time.
+    pub fn online_users(self: &Arc<Self>, domain: &str) -> impl Future<Output = OnlineUsers> + use<> {
+        let responses = self.requests.ask_all(&CountSessions(domain.into()));
+        async {
+            let mut all = OnlineUsers::default();
+            responses.await.into_iter().flatten().for_each(|users| all.merge(users));
+            all
+        }
+    }
+
+    async fn read_settings(&self, domain: &str) -> Result<(), StoreError> {
+        let revision = self.options.runtime_settings.revision(domain);
+        let fields = SETTINGS.raw().all(domain).read(&*self.storage).await?;
+        self.options.runtime_settings.replace(domain, revision, fields);
+        Ok(())
+    }
+
+    /// Sends a message to the nodes of all sites. The future gives the number of nodes and sites that have not confirmed it.
+    pub(crate) fn broadcast_to_sites(
+        self: &Arc<Self>,
+        what: NodeBroadcast,
+    ) -> LocalBoxFuture<'static, usize> {
+        let here = self.broadcast(what.clone());
+        let Some(sites) = self.sites.others() else { return here.boxed_local() };
+        let elsewhere = async move { sites.broadcast(what).await };
+        join(here, elsewhere).map(|(nodes, sites)| nodes + sites).boxed_local()
+    }
+
+    /// The online users of a domain at all sites that answer in time.
+    pub(crate) fn online_users_of_sites(
+        self: &Arc<Self>,
+        domain: Box<str>,
+    ) -> LocalBoxFuture<'static, OnlineUsers> {
+        let here = self.online_users(&domain);
+        let Some(sites) = self.sites.others() else { return here.boxed_local() };
+        Box::pin(async move {
+            let (mut all, (others, unanswered)) = join(here, sites.online_users(domain)).await;
+            others.into_iter().for_each(|users| all.merge(users));
+            OnlineUsers { unanswered, ..all }
+        })
+    }
+
+    /// Reads a list of all sites, or the data of an account at its home.
+    pub(crate) async fn gather(self: Arc<Self>, read: Read) -> Result<Gathered, StoreError> {
+        match self.sites.others() {
+            Some(sites) => sites.read(None, read).await,
+            None => self.providers.read(read).await.map(Gathered::from),
+        }
+    }
+
+    /// Answers the query of an entity. The home registry knows whether an account of another site exists.
+    pub(crate) fn read_for_entity(
+        &self,
+        read: Read,
+    ) -> impl Future<Output = Result<Reply, StoreError>> + use<> {
+        match &read {
+            Read::Accounts(AccountQuery::Exists(account))
+                if self.options.sites.is_enabled()
+                    && self.options.home(account) != self.options.sites.me() =>
+            {
+                let record = self.options.sites.homes().get(account.as_str());
+                let in_use =
+                    record.zip(self.options.sites.table()).filter(|(record, table)| record.is_in_use(table));
+                let credentials = in_use.map(|_| b"{}".to_vec());
+                Either::Left(std::future::ready(Ok(Reply::Document(credentials))))
+            }
+            _ => Either::Right(self.providers.read(read)),
+        }
+    }
+
+    /// Lets all nodes read a changed group, and waits for them.
+    pub async fn announce_group(self: &Arc<Self>, id: GroupId) {
+        self.requests.ask_all(&ReloadGroup(id)).await;
+    }
+
+    /// Reports the state of this node's queue to the other nodes. Called twice a second.
+    pub fn report_queue_state(&self) {
+        // No message waits for the writes of a node that has not gone up.
+        let (outage, table) = (&self.store_outage, self.membership.table());
+        let is_active = table.member_of(Incarnation(self.membership.me())).is_some_and(Member::is_active);
+        let state = if is_active { self.storage.queue_state() } else { QueueState::Normal };
+        if outage.report(self.membership.me(), state) || state != QueueState::Normal {
+            for node in self.membership.others() {
+                if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
+                    count_dropped("queue_state");
+                }
+            }
+        }
+        outage.tick();
+    }
+
+    /// The state of the queue on the node that owns an account, as last reported.
+    pub fn queue_state_of(&self, account: &Jid) -> QueueState {
+        if !self.is_account(account) {
+            return QueueState::Normal;
+        }
+        let (table, account) = (self.membership.table(), account.to_bare());
+        let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
+        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
+        report.map_or(QueueState::Normal, |(state, _)| state)
+    }
+}
+
+/// Keeps the settings of administrators up to date while the node runs.
+pub fn follow_settings(node: &Arc<NodeContext>) {
+    let context = node.clone();
+    let read = async move |Changes { keys: mut names, is_all }: Changes<String>| {
+        if is_all {
+            context.sites.load(SiteData::TableOnce).await;
+            names = context.options.domains.iter().map(|domain| domain.name.clone()).collect();
+        }
+        let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let mut outcome = Ok(Next::After(interval.max(SETTINGS_INTERVAL)));
+        for some in names.chunks(READS_AT_ONCE) {
+            let reads = join_all(some.iter().map(|name| context.read_settings(name))).await;
+            outcome = Result::<(), _>::from_iter(reads).and(outcome);
+        }
+        Ok(outcome?)
+    };
+    node.tasks.follow("settings", SETTINGS_INTERVAL, &node.settings_outdated, read);
+}
+
+/// The node reads this group from the store, and responds when it acts by it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReloadGroup(GroupId);
+
+impl Request for ReloadGroup {
+    const NAME: &'static str = "reload-group";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        context.group_reloads.refresher.refresh(Some(self.0)).await;
+        context
+            .requests
+            .barrier(context.membership.me(), CONFIRM_TIME_MAX)
+            .await
+            .map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,658 @@
+//! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot are in the same
+//! shard.
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use jid::{BareJid, Jid};
+use muster_cluster::map::HashMap;
+use muster_cluster::{Body, BodyError, Role, hash64};
+use muster_proto::hooks::Features;
+use muster_proto::machine::{Input, Timestamp};
+use muster_proto::options::Options;
+use muster_proto::session::sleeping::Summary;
+use muster_proto::session::{Session, Unloaded};
+use muster_proto::sorted_map::SortedMap;
+use muster_proto::stanza::Stanza;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::input;
+use crate::delivery::store_outage::StoreOutage;
+use crate::delivery::tracker::JournalTime;
+use crate::kinds::compressed::Compressed;
+use crate::kinds::{EntityKind, KindId};
+use crate::message::NodeMessage;
+use crate::message::body::{self, ChangesBody, DecodedBody, EntitySnapshot};
+use crate::message::call::Call;
+use crate::poison::panic_guard::PanicGuard;
+use crate::runtime::executor::Executor;
+use crate::runtime::mailbox::{Mailbox, Recipient};
+use crate::state::replicas::Replicas;
+
+/// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. The limit exceeds the
+/// full windows of several clients, and the presence of all contacts of an account.
+const MAILBOX_MAX: usize = 32_768;
+/// The same for messages to the occupants of a room. A flooded room still accepts requests of its moderators, and presence of
+/// occupants who leave.
+const GROUPCHAT_MAILBOX_MAX: usize = 4_096;
+/// Extra capacity for stanzas that the server must deliver, so that no flood of messages displaces them.
+pub const MUST_DELIVER_MAX: usize = 32_768;
+/// Extra capacity during and after an outage of the store. A failover then repeats all messages of the outage at once.
+const OUTAGE_MAILBOX_MAX: usize = 65_536;
+
+/// Starts the actor for an address and its slot.
+type Start = Box<dyn Fn(&Executor, BareJid, u16, InitialState) -> Recipient<Call> + Send + Sync>;
+/// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
+type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
+
+/// The state with which an actor starts.
+pub enum InitialState {
+    /// The actor loads it.
+    Stored,
+    /// It comes from another owner.
+    Snapshot(EntitySnapshot),
+    /// [`PassiveEntity::state`].
+    Passive(Box<dyn Any + Send>),
+}
+
+/// A quiet entity without an actor. It keeps its replica, and gets all calls of a running entity.
+pub struct PassiveEntity {
+    /// The compressed state for its next actor.
+    pub state: Box<dyn Any + Send>,
+    /// Tells which stanzas a sleeping account does not need.
+    pub summary: Option<Box<dyn Summary>>,
+    /// At this time it gets an actor without a call.
+    pub due: Option<Instant>,
+}
+
+/// A sleeping account whose compressed state is larger is loaded from the store.
+const SLEEPING_BYTES_MAX: usize = 16 * 1024;
+
+/// An account with sleeping devices that has no entity. It is not replicated, because the store has the same data.
+pub struct SleepingAccount {
+    summary: Box<dyn Summary>,
+    /// Starts the entity without the store, so an outage stops no notification.
+    machine: Option<Compressed<Session>>,
+}
+
+impl SleepingAccount {
+    /// Describes an idle account. `None`: no device sleeps.
+    pub fn of(session: &Session, features: &Features) -> Option<Self> {
+        let summary = (features.sleep_hooks()?.summary)(session)?;
+        Some(Self {
+            summary,
+            machine: Compressed::new(session).filter(|it| it.bytes() <= SLEEPING_BYTES_MAX),
+        })
+    }
+}
+
+/// A call that no entity has received.
+pub enum Undelivered {
+    /// The mailbox is full.
+    Full(Call),
+    /// This node no longer owns the slot.
+    Moved(Call),
+    /// The stanza does not need its account. The caller routes this answer and settles the completion.
+    Skipped(Option<Stanza>, DeliveryContext),
+}
+
+/// The entities and the replicas of one kind on this node.
+pub struct EntityRegistry {
+    /// The kind.
+    pub kind: KindInfo,
+    /// Replicas of entities that other nodes own.
+    pub replicas: Replicas,
+    start: Start,
+    shards: Vec<Shard>,
+    count: AtomicUsize,
+    sessions: AtomicUsize,
+    sleeping_devices: AtomicUsize,
+    is_check_requested: AtomicBool,
+}
+
+/// An entity in memory.
+struct RunningEntity {
+    activity: Activity,
+    slot: u16,
+    /// A Bloom filter of the nodes on which the entity has or had connections: see [`node_bit`].
+    socket_nodes: u64,
+}
+
+enum Activity {
+    Actor(Recipient<Call>),
+    Passive(Box<PassiveEntity>),
+}
+
+impl RunningEntity {
+    fn mailbox(&self) -> Option<&Recipient<Call>> {
+        if let Activity::Actor(mailbox) = &self.activity { Some(mailbox) } else { None }
+    }
+
+    fn is_alive(&self) -> bool {
+        self.mailbox().is_none_or(Recipient::connected)
+    }
+}
+
+fn node_bit(node: u64) -> u64 {
+    1 << (hash64(&node.to_le_bytes()) % 64)
+}
+
+struct Shard {
+    executor: Executor,
+    actors: Mutex<HashMap<BareJid, RunningEntity>>,
+    /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is locked after `actors`.
+    sleeping: Mutex<BTreeMap<u16, SortedMap<BareJid, SleepingAccount>>>,
+    /// Each [`PassiveEntity::due`]. It is locked after `actors`.
+    timers: Mutex<BTreeSet<(Instant, BareJid)>>,
+}
+
+impl Shard {
+    fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, RunningEntity>> {
+        self.actors.lock()
+    }
+
+    /// Decides for a stanza to an account, which can have this entity. `None`: the entity gets the stanza.
+    fn decide(
+        &self,
+        (slot, address): (u16, &BareJid),
+        entity: Option<&RunningEntity>,
+        stanza: &Stanza,
+        options: &Options,
+    ) -> Option<Unloaded> {
+        let skip = |summary: &dyn Summary| {
+            (summary.ignores(stanza) && !options.may_be_elsewhere(address)).then_some(Unloaded::Skip(None))
+        };
+        match entity.map(|it| &it.activity) {
+            Some(Activity::Actor(_)) => None,
+            Some(Activity::Passive(passive)) => skip(passive.summary.as_deref()?),
+            None => {
+                let skipped =
+                    self.sleeping.lock().get(&slot).and_then(|all| skip(&*all.get(address)?.summary));
+                skipped.or_else(|| Some(Unloaded::decide(stanza, options)))
+            }
+        }
+    }
+}
+
+impl EntityRegistry {
+    /// A registry with one shard for each executor.
+    pub fn new(kind: KindInfo, start: Start, executors: &[Executor]) -> Self {
+        let shard = |executor: &Executor| Shard {
+            executor: executor.clone(),
+            actors: Mutex::default(),
+            sleeping: Mutex::default(),
+            timers: Mutex::default(),
+        };
+        Self {
+            kind,
+            start,
+            replicas: Replicas::new(executors.len()),
+            shards: executors.iter().map(shard).collect(),
+            count: AtomicUsize::new(0),
+            sessions: AtomicUsize::new(0),
+            sleeping_devices: AtomicUsize::new(0),
+            is_check_requested: AtomicBool::new(false),
+        }
+    }
+
+    /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under the lock of the shard,
+    /// so no call can follow the one that tells the entity to leave. A call without `checks` has waited in another bounded queue.
+    /// It is not refused, and always starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
+    ///
+    /// # Errors
+    /// No entity has received the call.
+    pub fn call(
+        &self,
+        slot: u16,
+        address: &BareJid,
+        call: Call,
+        checks: Option<(&Options, &StoreOutage)>,
+        still_ours: impl FnOnce() -> bool,
+    ) -> Result<(), Undelivered> {
+        let shard = self.shard(slot);
+        let mut actors = shard.actors();
+        if !still_ours() {
+            return Err(Undelivered::Moved(call));
+        }
+        let bound = match (&call, checks) {
+            // The window of a connection bounds its stanzas.
+            (Call::Input(input @ Input::Stanza(stanza), _), Some((_, outage))) => {
+                let bound = match self.kind.fans_out && input::is_groupchat(input) {
+                    true => GROUPCHAT_MAILBOX_MAX,
+                    false if input::must_be_delivered(stanza) => MAILBOX_MAX + MUST_DELIVER_MAX,
+                    false => MAILBOX_MAX,
+                };
+                if outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
+            }
+            (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
+            _ => usize::MAX,
+        };
+        let entity = actors.get_mut(address).filter(|it| it.is_alive());
+        // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
+        if let Call::Input(Input::Stanza(stanza), _) = &call
+            && let Some((options, _)) = checks
+            && self.kind.id == Session::ID
+            && let Some(Unloaded::Skip(answer)) =
+                shard.decide((slot, address), entity.as_deref(), stanza, options)
+            && let Call::Input(_, delivery) = call
+        {
+            return Err(Undelivered::Skipped(answer, delivery));
+        }
+        if let Some(entity) = entity {
+            return self.send(address, entity, call, bound);
+        }
+        let mut entity = self.start(slot, address, None);
+        let sent = self.send(address, &mut entity, call, bound);
+        if actors.insert(address.clone(), entity).is_none() {
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+        sent
+    }
+
+    fn send(
+        &self,
+        address: &BareJid,
+        entity: &mut RunningEntity,
+        call: Call,
+        bound: usize,
+    ) -> Result<(), Undelivered> {
+        if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call {
+            entity.socket_nodes |= node_bit(socket.node);
+        }
+        self.activate(address, entity).send(call, bound).map_err(Undelivered::Full)
+    }
+
+    /// The mailbox of an entity. A passive entity gets a new actor.
+    fn activate<'a>(&self, address: &BareJid, entity: &'a mut RunningEntity) -> &'a Recipient<Call> {
+        if let Activity::Passive(passive) = &mut entity.activity {
+            let shard = self.shard(entity.slot);
+            if let Some(due) = passive.due {
+                shard.timers.lock().remove(&(due, address.clone()));
+            }
+            let state = InitialState::Passive(std::mem::replace(&mut passive.state, Box::new(())));
+            entity.activity =
+                Activity::Actor((self.start)(&shard.executor, address.clone(), entity.slot, state));
+        }
+        entity.mailbox().expect("the entity has an actor now")
+    }
+
+    /// Starts the actors of the passive entities that are due. Called periodically.
+    pub(crate) fn activate_due(&self) {
+        let now = Instant::now();
+        for shard in &self.shards {
+            let next = || {
+                let mut timers = shard.timers.lock();
+                if timers.first()?.0 <= now { timers.pop_first() } else { None }
+            };
+            while let Some((_, address)) = next() {
+                if let Some(entity) = shard.actors().get_mut(&address) {
+                    self.activate(&address, entity);
+                }
+            }
+        }
+    }
+
+    /// Replaces the actor with the result of `passive`, unless a call waits. `passive` is evaluated under the lock of the shard.
+    pub fn passivate_if_quiet<A: actix::Actor>(
+        &self,
+        slot: u16,
+        address: &BareJid,
+        mailbox: &Mailbox<A>,
+        passive: impl FnOnce() -> Option<PassiveEntity>,
+    ) {
+        let shard = self.shard(slot);
+        if let Some(entity) = shard.actors().get_mut(address)
+            && entity.mailbox().is_some_and(|it| it.is(mailbox) && it.is_empty())
+            && let Some(passive) = passive()
+        {
+            shard.timers.lock().extend(passive.due.map(|due| (due, address.clone())));
+            *entity = RunningEntity { activity: Activity::Passive(Box::new(passive)), slot, socket_nodes: 0 };
+        }
+    }
+
+    /// Whether the entity at this address is in memory, and is not passive.
+    pub fn has_actor(&self, slot: u16, address: &BareJid) -> bool {
+        self.shard(slot).actors().get(address).is_some_and(|it| it.mailbox().is_some())
+    }
+
+    fn start(&self, slot: u16, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
+        let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
+        let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
+        let initial = snapshot.map_or(InitialState::Stored, InitialState::Snapshot);
+        let mailbox = (self.start)(&self.shard(slot).executor, address.clone(), slot, initial);
+        RunningEntity { activity: Activity::Actor(mailbox), slot, socket_nodes }
+    }
+
+    /// Whether the entity at this address is in memory, or is being loaded.
+    pub fn is_running(&self, slot: u16, address: &BareJid) -> bool {
+        self.shard(slot).actors().contains_key(address)
+    }
+
+    /// Calls the entity at this address if it is running.
+    pub fn call_if_running(&self, slot: u16, address: &BareJid, call: Call) {
+        if let Some(entity) = self.shard(slot).actors().get_mut(address) {
+            drop(self.send(address, entity, call, usize::MAX));
+        }
+    }
+
+    /// Starts an entity from the replica of a dead owner, unless it is running already.
+    pub fn inherit(&self, slot: u16, address: &BareJid, mut snapshot: EntitySnapshot) {
+        snapshot.journal.count_death();
+        let shard = self.shard(slot);
+        let mut actors = shard.actors();
+        if !actors.get(address).is_some_and(RunningEntity::is_alive) {
+            self.forget_sleeping(slot, address);
+            if actors.insert(address.clone(), self.start(slot, address, Some(snapshot))).is_none() {
+                self.count.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Starts an entity from a machine that another node handed over.
+    pub fn adopt(&self, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
+        let shard = self.shard(slot);
+        let mut actors = shard.actors();
+        self.forget_sleeping(slot, address);
+        match actors.insert(address.clone(), self.start(slot, address, Some(snapshot))) {
+            // The received machine is newer than one that was loaded from the store.
+            Some(mut old) => drop(self.send(address, &mut old, Call::Discard, usize::MAX)),
+            None => drop(self.count.fetch_add(1, Ordering::Relaxed)),
+        }
+    }
+
+    /// Removes an entity, if it is still the one at its address.
+    pub fn retire<A: actix::Actor>(&self, slot: u16, address: &BareJid, mailbox: &Mailbox<A>) {
+        let mut actors = self.shard(slot).actors();
+        if actors.get(address).and_then(RunningEntity::mailbox).is_some_and(|it| it.is(mailbox)) {
+            actors.remove(address);
+            self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated under the lock of the shard.
+    pub fn retire_if_quiet(
+        &self,
+        slot: u16,
+        address: &BareJid,
+        account: impl FnOnce() -> Option<SleepingAccount>,
+    ) -> bool {
+        let mut actors = self.shard(slot).actors();
+        if !actors.get(address).is_none_or(|it| it.mailbox().is_some_and(Recipient::is_empty)) {
+            return false;
+        }
+        if actors.remove(address).is_some() {
+            self.count.fetch_sub(1, Ordering::Relaxed);
+            let mut sleeping = self.shard(slot).sleeping.lock();
+            if let Some(account) = account() {
+                self.sleeping_devices.fetch_add(account.summary.devices(), Ordering::Relaxed);
+                sleeping.entry(slot).or_default().insert(address.clone(), account);
+            }
+        }
+        true
+    }
+
+    /// Removes a sleeping account, and returns its state.
+    pub(crate) fn take_sleeping(&self, slot: u16, address: &BareJid) -> Option<Compressed<Session>> {
+        let account = self.shard(slot).sleeping.lock().get_mut(&slot)?.remove(address)?;
+        self.uncount(&account);
+        account.machine
+    }
+
+    /// Removes a sleeping account. Its next input loads it from the store.
+    pub fn forget_sleeping(&self, slot: u16, address: &BareJid) {
+        self.take_sleeping(slot, address);
+    }
+
+    /// Removes the sleeping accounts of the slots that this node has lost.
+    pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(u16) -> bool) {
+        for shard in &self.shards {
+            let lost: Vec<_> = shard.sleeping.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
+            for (_, mut all) in lost {
+                all.extract_if(|_| true).for_each(|account| self.uncount(&account));
+            }
+        }
+    }
+
+    /// Removes these sleeping accounts, and requests the check that loads them.
+    pub(crate) fn reload_sleeping(&self, is_selected: impl Fn(&BareJid) -> bool) {
+        for shard in &self.shards {
+            for account in shard.sleeping.lock().values_mut().flat_map(|all| all.extract_if(&is_selected)) {
+                self.uncount(&account);
+                self.request_check();
+            }
+        }
+    }
+
+    fn uncount(&self, account: &SleepingAccount) {
+        self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
+    }
+
+    /// Makes the hourly check of this node's sleeping accounts due now.
+    pub fn request_check(&self) {
+        self.is_check_requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a check was requested since the last call.
+    pub(crate) fn take_check_request(&self) -> bool {
+        self.is_check_requested.swap(false, Ordering::Relaxed)
+    }
+
+    /// See [`Summary::pings`]. An account without a summary gives `None`, too.
+    pub(crate) fn pings(&self, slot: u16, address: &BareJid, date: Timestamp) -> Option<Vec<Stanza>> {
+        self.shard(slot).sleeping.lock().get(&slot)?.get(address)?.summary.pings(date)
+    }
+
+    /// Calls every entity for which the function returns a call.
+    pub fn call_each(&self, mut call: impl FnMut(&BareJid) -> Option<Call>) {
+        self.call_matching(|address, _| call(address));
+    }
+
+    /// Tells the entities that can have connections on a dead node.
+    pub(crate) fn report_death(&self, node: u64) {
+        let (bit, call) = (node_bit(node), || Call::Input(Input::NodeLost(node), DeliveryContext::default()));
+        self.call_matching(|_, it| (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call));
+    }
+
+    fn call_matching(&self, mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>) {
+        for shard in &self.shards {
+            self.call_all(shard.actors().iter_mut(), &mut call);
+        }
+    }
+
+    fn call_all<'a>(
+        &self,
+        entities: impl Iterator<Item = (&'a BareJid, &'a mut RunningEntity)>,
+        mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>,
+    ) {
+        for (address, entity) in entities {
+            if let Some(call) = call(address, entity) {
+                drop(self.send(address, entity, call, usize::MAX));
+            }
+        }
+    }
+
+    /// As [`Self::call_each`] for some slots, one after the other. So the first slot of a handover does not wait for the last.
+    pub(crate) fn call_in_slots(
+        &self,
+        is_selected: impl Fn((Role, u16)) -> bool,
+        mut call: impl FnMut((Role, u16), &BareJid) -> Option<Call>,
+    ) {
+        for shard in &self.shards {
+            let mut actors = shard.actors();
+            let mut selected: Vec<_> =
+                actors.iter_mut().filter(|(_, it)| is_selected((self.kind.role, it.slot))).collect();
+            selected.sort_unstable_by_key(|(_, entity)| entity.slot);
+            self.call_all(selected.into_iter(), |address, it| call((self.kind.role, it.slot), address));
+        }
+    }
+
+    /// Ends all entities, after the node was removed from the cluster.
+    pub fn discard_all(&self) {
+        for shard in &self.shards {
+            for (address, mut entity) in shard.actors().drain() {
+                self.count.fetch_sub(1, Ordering::Relaxed);
+                drop(self.send(&address, &mut entity, Call::Discard, usize::MAX));
+            }
+        }
+        self.forget_sleeping_in(|_| true);
+    }
+
+    /// The number of entities.
+    pub fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// The number of client sessions in all entities.
+    pub fn sessions(&self) -> usize {
+        self.sessions.load(Ordering::Relaxed)
+    }
+
+    /// The number of devices that stay in rooms without a session, in all entities and sleeping accounts.
+    pub fn sleeping_devices(&self) -> usize {
+        self.sleeping_devices.load(Ordering::Relaxed)
+    }
+
+    /// Replaces the numbers that one actor reported before.
+    pub(crate) fn recount_sessions(&self, before: SessionCount, now: SessionCount) {
+        // The sum wraps around if `now` is smaller, which subtracts the difference.
+        let difference = |now: u32, before: u32| (now as usize).wrapping_sub(before as usize);
+        self.sessions.fetch_add(difference(now.sessions, before.sessions), Ordering::Relaxed);
+        self.sleeping_devices
+            .fetch_add(difference(now.sleeping_devices, before.sleeping_devices), Ordering::Relaxed);
+    }
+
+    fn shard(&self, slot: u16) -> &Shard {
+        &self.shards[usize::from(slot) % self.shards.len()]
+    }
+}
+
+/// An [`EntityKind`] without its type: one entry of the table of kinds.
+#[derive(Clone, Copy, Debug)]
+pub struct KindInfo {
+    pub(crate) id: KindId,
+    pub(crate) name: &'static str,
+    pub(crate) role: Role,
+    pub(crate) fans_out: bool,
+    shares_connections: bool,
+    entity_for: fn(&Jid, Option<&Stanza>, &Options) -> Option<BareJid>,
+    pub(crate) apply: Apply,
+    pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
+}
+
+impl KindInfo {
+    /// The entry for this kind.
+    pub const fn of<M: EntityKind>() -> Self {
+        Self {
+            id: M::ID,
+            name: M::NAME,
+            role: M::ROLE,
+            fans_out: M::FANS_OUT,
+            shares_connections: M::SHARES_CONNECTIONS,
+            entity_for: M::entity_for,
+            apply: |replicas, panic_guard, (owner, lsn), body, time| {
+                let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
+                // The owner has an acknowledgement of this number already.
+                let is_only_journal = changes.is_empty();
+                let is_applied =
+                    replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
+                (!is_applied || !is_only_journal).then_some((address, is_applied))
+            },
+            decode: body::decode::<M>,
+        }
+    }
+}
+
+/// The table of kinds, with the entities and the replicas of each on this node.
+pub struct Kinds(Vec<EntityRegistry>);
+
+impl Kinds {
+    /// The router asks the kinds in this order.
+    ///
+    /// # Panics
+    /// Two kinds have the same number.
+    pub fn new(registries: impl Iterator<Item = EntityRegistry>) -> Self {
+        let mut kinds = Self(Vec::new());
+        for registry in registries {
+            let kind = registry.kind;
+            assert!(kinds.get(kind.id).is_none(), "the kind {} has the number of another kind", kind.name);
+            kinds.0.push(registry);
+        }
+        kinds
+    }
+
+    /// All kinds.
+    pub fn iter(&self) -> impl Iterator<Item = &EntityRegistry> {
+        self.0.iter()
+    }
+
+    /// The kind of that number. `None`: only another node has this kind.
+    pub fn get(&self, id: KindId) -> Option<&EntityRegistry> {
+        self.iter().find(|registry| registry.kind.id == id)
+    }
+
+    /// The kind of that type.
+    ///
+    /// # Panics
+    /// The kind is not in the table.
+    pub fn of<M: EntityKind>(&self) -> &EntityRegistry {
+        self.get(M::ID).expect("a kind that is in use is in the table")
+    }
+
+    /// The kind and the address of the entity that serves `to`: see [`EntityKind::entity_for`].
+    pub fn entity_for(
+        &self,
+        to: &Jid,
+        stanza: Option<&Stanza>,
+        options: &Options,
+    ) -> Option<(&EntityRegistry, BareJid)> {
+        self.iter().find_map(|registry| Some((registry, (registry.kind.entity_for)(to, stanza, options)?)))
+    }
+}
+
+/// The clients of one entity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SessionCount {
+    pub(crate) sessions: u32,
+    pub(crate) sleeping_devices: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::connection::tests::client;
+    use crate::testing;
+
+    #[actix::test]
+    async fn a_death_wakes_only_the_accounts_with_connections_on_that_node() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        let (_client, registry) = (client(&context).await, context.kinds.of::<Session>());
+        for (node, is_told) in [(8, false), (context.membership.me(), true)] {
+            registry.report_death(node);
+            assert_eq!(
+                registry.shards[0].actors().values().any(|it| !it.mailbox().unwrap().is_empty()),
+                is_told
+            );
+        }
+    }
+
+    #[actix::test]
+    async fn entities_are_called_in_the_order_of_their_slots() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        let (registry, mut called) = (context.kinds.of::<Session>(), Vec::new());
+        for slot in 0..20 {
+            let address = BareJid::new(&format!("u{slot}@capulet.lit")).unwrap();
+            assert!(registry.call(slot, &address, Call::Replicate, None, || true).is_ok());
+        }
+        registry.call_in_slots(
+            |(_, slot)| slot >= 5,
+            |(_, slot), _| {
+                called.push(slot);
+                None
+            },
+        );
+        assert_eq!(called, Vec::from_iter(5..20));
+    }
+}

@@ -1,0 +1,416 @@
+//! The replicas that this node keeps as a backup, and its own entities that lack a replica.
+
+use std::any::Any;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_cluster::map::HashMap;
+use muster_cluster::{Role, Slot};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use crate::delivery::tracker::{JournalDelta, JournalTime};
+use crate::kinds::compressed::QUIET_TIME;
+use crate::kinds::{EntityKind, KindId};
+use crate::message::body::EntitySnapshot;
+use crate::poison::panic_guard::PanicGuard;
+use crate::runtime::executor::Executor;
+
+/// With so many queued changes in a shard, the thread of the link applies them itself. The link then reads more slowly.
+const QUEUED_MAX: usize = 1_024;
+
+/// Applies received changes, and answers their owner.
+type QueuedChanges = Box<dyn FnOnce() + Send>;
+
+/// The replicas of one kind, with one shard for each actor thread.
+pub struct Replicas {
+    shards: Vec<Arc<Shard>>,
+}
+
+#[derive(Default)]
+struct Shard {
+    machines: Mutex<HashMap<BareJid, Replica>>,
+    queued: Mutex<Vec<QueuedChanges>>,
+    /// Locked while queued changes are applied, which keeps their order.
+    applying: Mutex<()>,
+    /// No replica has been stale for longer. So no search is needed until this one expires. It is locked after `machines`.
+    stale_since: Mutex<Option<Instant>>,
+    /// The time of the last change of each replica that will be compressed, or the time at which its journal can shrink.
+    to_compress: Mutex<HashMap<BareJid, Instant>>,
+}
+
+pub(crate) struct Replica {
+    /// The incarnation of the owner.
+    pub(crate) owner: u64,
+    pub(crate) slot: u16,
+    /// The epoch of the view in which the snapshot was made.
+    epoch: u64,
+    /// The number of the last applied change.
+    pub(crate) lsn: u64,
+    /// The replica. If this node handed the machine over, the snapshot also lists the nodes that keep the older replicas.
+    pub(crate) snapshot: EntitySnapshot,
+    /// Since when the view no longer requires this replica. Another node may still need it.
+    stale: Option<Instant>,
+}
+
+impl Shard {
+    fn compress_later(&self, address: &BareJid) {
+        let mut to_compress = self.to_compress.lock();
+        match to_compress.get_mut(address) {
+            Some(changed) => *changed = Instant::now(),
+            None => drop(to_compress.insert(address.clone(), Instant::now())),
+        }
+    }
+
+    /// Compresses these replicas. The entities of the thread run between two of them.
+    async fn compress(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>, time: JournalTime) {
+        for (address, _) in quiet {
+            if let Some(Replica { snapshot, .. }) = self.machines().get_mut(&address) {
+                if let Some(compressed) = snapshot.machine.compressed() {
+                    snapshot.machine = compressed;
+                }
+                if let Some(wait) = snapshot.journal.shrink(time) {
+                    self.to_compress.lock().entry(address).or_insert(Instant::now() + wait);
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn apply_queued(&self) {
+        let _applying = self.applying.lock();
+        let queued = std::mem::take(&mut *self.queued.lock());
+        queued.into_iter().for_each(|apply| apply());
+    }
+
+    /// The replicas with all changes that have arrived. So no snapshot, handover or failover overtakes a queued change.
+    fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
+        self.apply_queued();
+        self.machines.lock()
+    }
+}
+
+impl Replicas {
+    /// No replicas, on a node with so many actor threads.
+    pub fn new(threads: usize) -> Self {
+        Self { shards: (0..threads).map(|_| Arc::default()).collect() }
+    }
+
+    /// Runs `apply` on the thread of the slot, or earlier on a thread that needs the replicas.
+    /// `apply` must use no method of this type except [`Self::apply`].
+    pub fn queue(&self, executors: &[Executor], slot: u16, apply: impl FnOnce() + Send + 'static) {
+        let shard = self.shard(slot);
+        let count = {
+            let mut queued = shard.queued.lock();
+            queued.push(Box::new(apply));
+            queued.len()
+        };
+        if count == 1 {
+            let shard = shard.clone();
+            executors[usize::from(slot) % executors.len()].run(move || shard.apply_queued());
+        } else if count >= QUEUED_MAX {
+            shard.apply_queued();
+        }
+    }
+
+    /// Stores a snapshot, unless a newer one is there. Returns the nodes that can drop older replicas.
+    pub fn insert(
+        &self,
+        owner: u64,
+        (epoch, lsn): (u64, u64),
+        address: BareJid,
+        snapshot: EntitySnapshot,
+    ) -> Option<Vec<u64>> {
+        let mut machines = self.machines(&address);
+        if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
+            return None;
+        }
+        let slot = slot_of(&address);
+        if snapshot.machine.is_candidate() {
+            self.shard(slot).compress_later(&address);
+        }
+        Some(old_holders(
+            machines.insert(address, Replica { owner, slot, epoch, lsn, snapshot, stale: None }),
+        ))
+    }
+
+    /// The entity itself is on this node now. Returns the nodes that keep older replicas.
+    pub fn remove(&self, address: &BareJid) -> Vec<u64> {
+        old_holders(self.machines(address).remove(address))
+    }
+
+    /// Applies changes; `lsn` is the number of the last one. Returns whether the replica has them now. After a gap it
+    /// stays unchanged until the owner sends a snapshot. If a change fails, the replica is dropped.
+    pub fn apply<M: EntityKind>(
+        &self,
+        panic_guard: &PanicGuard,
+        of: u64,
+        address: &BareJid,
+        lsn: u64,
+        changes: Vec<M::Change>,
+        (delta, time): (JournalDelta, JournalTime),
+    ) -> bool {
+        let shard = self.shard(slot_of(address));
+        let mut machines = shard.machines.lock();
+        let follows =
+            |replica: &&mut Replica| replica.owner == of && replica.lsn + changes.len() as u64 == lsn;
+        let Some(replica) = machines.get_mut(address).filter(follows) else { return false };
+        if let Some(machine) = replica.snapshot.machine.decompressed() {
+            replica.snapshot.machine = machine;
+        }
+        let Some(machine) = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
+            return false;
+        };
+        let applied = panic_guard
+            .guard(address.as_str(), || changes.into_iter().for_each(|change| machine.apply(change)));
+        match applied {
+            Ok(()) => {
+                if replica.snapshot.machine.is_candidate() {
+                    shard.compress_later(address);
+                }
+                replica.lsn = lsn;
+                replica.snapshot.journal.apply(delta, time.with_fanout(M::FANS_OUT));
+            }
+            Err(_) => drop(machines.remove(address)),
+        }
+        applied.is_ok()
+    }
+
+    /// The replica is no longer needed. Returns the nodes that can drop older ones.
+    pub fn forget(&self, of: u64, address: &BareJid) -> Vec<u64> {
+        let mut machines = self.machines(address);
+        let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
+        old_holders(is_its.then(|| machines.remove(address)).flatten())
+    }
+
+    /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
+    pub fn compress_quiet(&self, executors: &[Executor], time: JournalTime) {
+        let now = Instant::now();
+        for (shard, executor) in self.shards.iter().zip(executors) {
+            let quiet: Vec<_> =
+                shard.to_compress.lock().extract_if(|_, at| *at + QUIET_TIME <= now).collect();
+            if !quiet.is_empty() {
+                let shard = shard.clone();
+                executor.run(move || drop(actix_rt::spawn(shard.compress(quiet, time))));
+            }
+        }
+    }
+
+    /// Drops all replicas.
+    pub fn clear(&self) {
+        self.shards.iter().for_each(|shard| shard.machines().clear());
+    }
+
+    /// Removes and returns replicas, selected by owner and slot.
+    pub(crate) fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
+        let mut taken = Vec::new();
+        for shard in &self.shards {
+            taken.extend(shard.machines().extract_if(|_, replica| wanted(replica.owner, replica.slot)));
+        }
+        taken
+    }
+
+    /// Marks replicas as stale, selected by owner and slot.
+    pub fn mark_stale(&self, is_stale: impl Fn(u64, u16) -> bool) {
+        let now = Instant::now();
+        for shard in &self.shards {
+            let mut machines = shard.machines();
+            for replica in machines.values_mut() {
+                replica.stale = is_stale(replica.owner, replica.slot).then(|| replica.stale.unwrap_or(now));
+            }
+            *shard.stale_since.lock() = machines.values().filter_map(|it| it.stale).min();
+        }
+    }
+
+    /// Drops replicas that have been stale for that time.
+    pub fn drop_stale(&self, after: Duration) {
+        let is_expired = |stale: Option<Instant>| stale.is_some_and(|since| since.elapsed() > after);
+        for shard in self.shards.iter().filter(|shard| is_expired(*shard.stale_since.lock())) {
+            let mut machines = shard.machines();
+            machines.retain(|_, replica| !is_expired(replica.stale));
+            *shard.stale_since.lock() = machines.values().filter_map(|it| it.stale).min();
+        }
+    }
+
+    /// The number of replicas whose owners are alive.
+    pub fn count_of(&self, is_alive: impl Fn(u64) -> bool) -> usize {
+        self.shards
+            .iter()
+            .map(|shard| shard.machines().values().filter(|replica| is_alive(replica.owner)).count())
+            .sum()
+    }
+
+    /// The number of replicas.
+    pub fn count(&self) -> usize {
+        self.shards.iter().map(|shard| shard.machines.lock().len()).sum()
+    }
+
+    fn shard(&self, slot: u16) -> &Arc<Shard> {
+        &self.shards[usize::from(slot) % self.shards.len()]
+    }
+
+    fn machines(&self, address: &BareJid) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
+        self.shard(slot_of(address)).machines()
+    }
+}
+
+fn old_holders(replica: Option<Replica>) -> Vec<u64> {
+    replica.map(|replica| replica.snapshot.old_holders).unwrap_or_default()
+}
+
+pub(crate) fn slot_of(address: &BareJid) -> u16 {
+    Slot::of(address.as_str().as_bytes()).0
+}
+
+/// Snapshots that are sent at once.
+pub(crate) const IN_FLIGHT_MAX: usize = 64;
+
+pub(crate) type EntityName = (KindId, BareJid);
+
+/// The entities of this node that have no replica.
+pub struct ReplicaRepair {
+    /// The number of copies that a committed change needs, including the owner's: one or two.
+    pub copies_min: u8,
+    /// The entities without a replica, by slot.
+    pub(crate) missing: Mutex<HashMap<(Role, u16), Vec<EntityName>>>,
+    pub(crate) in_flight: AtomicUsize,
+    pub(crate) waiting: Mutex<VecDeque<EntityName>>,
+}
+
+impl ReplicaRepair {
+    /// A node on which nothing is missing.
+    pub fn new(copies_min: u8) -> Self {
+        Self {
+            copies_min,
+            missing: Mutex::default(),
+            in_flight: AtomicUsize::new(0),
+            waiting: Mutex::default(),
+        }
+    }
+
+    /// The number of slots with an entity that has no replica at its backup.
+    pub fn under_replicated_slots(&self) -> usize {
+        self.missing.lock().len()
+    }
+
+    /// Whether another snapshot may be sent now.
+    pub fn has_room(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) < IN_FLIGHT_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::machine::Machine;
+    use muster_proto::session::{Change, Session};
+
+    use super::*;
+    use crate::delivery::tracker::DeliveryJournal;
+
+    #[test]
+    fn a_replica_takes_the_next_change_and_no_later_one() {
+        let (replicas, panic_guard) = (Replicas::new(4), PanicGuard::new(None));
+        let address = BareJid::new("juliet@capulet.lit").unwrap();
+        let machine = Box::new(Session::new(address.clone()));
+        replicas.insert(
+            1,
+            (1, 5),
+            address.clone(),
+            EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] },
+        );
+        let apply = |of, lsn, count| {
+            replicas.apply::<Session>(
+                &panic_guard,
+                of,
+                &address,
+                lsn,
+                vec![Change::OfflineStored(lsn); count],
+                (JournalDelta::default(), muster_proto::machine::ClusterTime(1).into()),
+            )
+        };
+        assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
+        assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
+        let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count;
+        assert_eq!(
+            kept(replicas.machines(&address)[&address].snapshot.machine.as_ref()),
+            3,
+            "it stays as it was"
+        );
+        assert!(apply(1, 9, 1));
+    }
+
+    #[test]
+    fn queued_changes_are_applied_in_order_at_the_limit_before_a_failover_and_by_their_thread() {
+        actix::System::new().block_on(async {
+            let (replicas, applied) = (Replicas::new(1), Arc::new(AtomicUsize::new(0)));
+            let queue = |number: usize| {
+                let applied = applied.clone();
+                replicas.queue(&[Executor::Local], 0, move || {
+                    assert_eq!(applied.fetch_add(1, Ordering::Relaxed), number)
+                });
+            };
+            (0..=QUEUED_MAX).for_each(queue);
+            assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX);
+            replicas.take(|_, _| true);
+            assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX + 1);
+            Executor::Local.barrier().await;
+            queue(QUEUED_MAX + 1);
+            Executor::Local.barrier().await;
+            assert_eq!(applied.load(Ordering::Relaxed), QUEUED_MAX + 2);
+        });
+    }
+
+    #[test]
+    fn a_compressed_replica_takes_the_next_change() {
+        let (replicas, address) = (Replicas::new(1), BareJid::new("juliet@capulet.lit").unwrap());
+        let mut session = Session::new(address.clone());
+        session.apply(Change::OfflineStored(1));
+        let (machine, journal) = (Box::new(session.clone()), DeliveryJournal::default());
+        replicas.insert(1, (1, 1), address.clone(), EntitySnapshot { machine, journal, old_holders: vec![] });
+        let read = || {
+            let machines = replicas.machines(&address);
+            (machines[&address].snapshot.machine.as_ref() as &dyn Any).downcast_ref::<Session>().cloned()
+        };
+        for lsn in [2, 3] {
+            let quiet = replicas.shards[0].to_compress.lock().drain().collect();
+            let time = muster_proto::machine::ClusterTime(1).into();
+            actix::System::new().block_on(replicas.shards[0].clone().compress(quiet, time));
+            assert_eq!(read(), None, "the replica is compressed");
+            let journal = (JournalDelta::default(), time);
+            let changes = vec![Change::OfflineStored(lsn)];
+            assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, journal));
+            session.apply(Change::OfflineStored(lsn));
+            assert_eq!(read().as_ref(), Some(&session));
+        }
+    }
+
+    #[test]
+    fn unused_entries_expire_unless_they_are_used_again() {
+        let replicas = Replicas::new(4);
+        for name in ["romeo@montague.lit", "juliet@capulet.lit"] {
+            let address = BareJid::new(name).unwrap();
+            let machine = Box::new(Session::new(address.clone()));
+            let snapshot =
+                EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] };
+            replicas.insert(1, (1, 1), address, snapshot);
+        }
+        let romeo = slot_of(&BareJid::new("romeo@montague.lit").unwrap());
+        let counts = |times: [Duration; 2]| {
+            times.map(|time| {
+                replicas.drop_stale(time);
+                replicas.count()
+            })
+        };
+        assert_eq!(counts([Duration::ZERO; 2]), [2, 2]);
+        replicas.mark_stale(|_, slot| slot == romeo);
+        replicas.mark_stale(|_, _| false);
+        assert_eq!(counts([Duration::ZERO; 2]), [2, 2], "wanted again");
+        replicas.mark_stale(|_, slot| slot == romeo);
+        assert_eq!(counts([Duration::MAX, Duration::ZERO]), [2, 1], "its time comes");
+        replicas.mark_stale(|_, _| true);
+        assert_eq!(counts([Duration::ZERO; 2]), [0, 0]);
+    }
+}

@@ -1,0 +1,565 @@
+//! Starts and stops the actors of a node.
+
+mod accounts;
+pub(crate) mod assembly;
+mod connections;
+mod diagnostics;
+mod domains;
+mod fitness;
+mod gauges;
+mod leaving;
+mod lists;
+mod members;
+pub(crate) mod queued_messages;
+mod reload;
+mod requests;
+mod restart;
+pub(crate) mod sites;
+mod sleeping;
+mod status;
+mod tasks;
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix_rt::Arbiter;
+use actix_rt::task::JoinHandle;
+use muster_cluster::simulation::{Environment, Pipe};
+use muster_cluster::{
+    Cluster, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
+};
+use muster_proto::domains::DomainRef;
+use muster_proto::hooks::{Feature, Features};
+use muster_proto::invitations::{Invitation, Token};
+use muster_proto::options::{Domain, Options};
+use muster_proto::room::Room;
+use muster_proto::stanza::StanzaError;
+use muster_proto::stream::{Registrant, StreamCondition, StreamError};
+use tokio::time::Instant;
+
+use self::sites::SiteSupport;
+use crate::account_providers::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
+use crate::connection::dialer::{Dialer, Federation};
+use crate::connection::fence::FENCED_TIME_MAX;
+use crate::connection::listener::ClientListener;
+use crate::connection::registry::SocketRegistry;
+use crate::connection::relay::ScramHashes;
+use crate::connection::{AcceptedStream, Connection};
+use crate::context::{ContextParts, NodeContext};
+use crate::dispatcher::Dispatcher;
+use crate::message::NodeMessage;
+use crate::other_sites::{NodeEvent, OtherSites, SiteData};
+use crate::overload::rate_limits::Admission;
+use crate::runtime::executor::Executor;
+use crate::runtime::metrics;
+use crate::services::broadcasts::follow_settings;
+use crate::storage::{self, Storage};
+use crate::system::assembly::{KindSpec, assemble};
+use crate::tasks::Tasks;
+
+/// From this number of workers on, links get threads of their own. One link then has more work than one worker.
+const LINK_THREADS_WORKERS_MIN: usize = 16;
+/// Interval at which gauges, gossip and late slots are updated.
+const TICK: Duration = Duration::from_millis(500);
+/// How long a new node may delay its readiness until its slots and all replicas have arrived.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The configuration of a node's actors.
+pub struct Setup {
+    /// Domains and limits.
+    pub options: Options,
+    /// Threads for actors, at least one.
+    pub arbiters: usize,
+    /// The node's data directory. It must exist.
+    pub data: PathBuf,
+    /// The store.
+    pub storage: storage::Config,
+    /// The providers of accounts, by domain. The store provides the accounts of all other domains.
+    pub providers: HashMap<String, Arc<dyn Accounts>>,
+    /// The sources of accounts, by domain. The store mirrors their users.
+    pub sources: HashMap<String, Vec<Arc<dyn AccountSource>>>,
+    /// Limits for credentials that are cached while their provider is unavailable.
+    pub credential_cache: CacheLimits,
+    /// The node and its cluster.
+    pub cluster: muster_cluster::Config,
+    /// How long clients stay connected while the node has no lease.
+    pub fenced_time_max: Duration,
+    /// The number of copies that a committed change needs: one or two.
+    pub copies_min: u8,
+    /// Whether logs may contain JIDs.
+    pub log_jids: bool,
+    /// How other servers are reached, if they are.
+    pub federation: Option<Federation>,
+    /// The features, in the order in which their hooks run.
+    pub features: Vec<Box<dyn Feature>>,
+    /// Additional kinds of entities. The router asks them before the built-in kinds. All nodes need the same ones.
+    pub more_kinds: Vec<KindSpec>,
+    /// The code for sites. `None`: the cluster is no site, and never becomes one.
+    pub sites: Option<SiteSupport>,
+    /// The supervisor of the node. The caller must watch [`Tasks::failure`].
+    pub tasks: Tasks,
+}
+
+/// Why the actors of a node could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The store failed.
+    #[error(transparent)]
+    Storage(#[from] storage::StartError),
+    /// The cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] muster_cluster::StartError),
+    /// The cluster is a site that must not run.
+    #[error("{0}")]
+    Site(String),
+    /// A thread could not be started.
+    #[error("a thread could not be started: {0}")]
+    Thread(#[from] std::io::Error),
+}
+
+/// The actors of a node.
+#[derive(Clone)]
+pub struct System {
+    sites: Option<Arc<dyn OtherSites>>,
+    context: Arc<NodeContext>,
+    cluster: Cluster<NodeMessage>,
+    arbiters: Arc<Vec<Arbiter>>,
+    since: Instant,
+}
+
+impl System {
+    /// Opens the store, starts the threads, and enters the cluster. Waits for an unreachable store.
+    ///
+    /// # Errors
+    /// A fault that another attempt would not solve. The error names what to fix.
+    pub async fn start(setup: Setup) -> Result<Self, StartError> {
+        Self::start_with(setup, async |_, _, _| {}).await
+    }
+
+    /// As [`System::start`]. `prepare` runs when the store is open, before the node enters the cluster.
+    ///
+    /// # Errors
+    /// As [`System::start`].
+    pub async fn start_with(
+        mut setup: Setup,
+        prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>, &mut Options),
+    ) -> Result<Self, StartError> {
+        let storage = storage::open_when_reachable(&setup.storage).await?;
+        storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
+            .await?;
+        let mirrors = setup.sources.into_iter().filter(|(_, sources)| !sources.is_empty());
+        let mirrors =
+            mirrors.map(|(domain, sources)| (domain, StoredAccounts::with_sources(storage.clone(), sources)));
+        let providers = AccountProviders::new(
+            storage.clone(),
+            mirrors.chain(setup.providers).collect(),
+            setup.credential_cache,
+        );
+        let with_provider = |domain: DomainRef| {
+            let provider = providers.capabilities(&domain.name);
+            (domain.name.clone(), Some(Domain { provider, ..Domain::clone(&domain) }))
+        };
+        setup.options.domains.apply(setup.options.domains.iter().map(with_provider));
+        if let Some(sites) = setup.sites {
+            (sites.admit)(&*storage, &setup.options.sites).await?;
+        }
+        muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
+        prepare(storage.clone(), providers.clone(), &mut setup.options).await;
+        let workers = setup.arbiters.max(1);
+        let links = if workers >= LINK_THREADS_WORKERS_MIN { workers / 2 } else { 0 };
+        let arbiters = (0..workers + links).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
+        let mut executors: Vec<_> = arbiters.iter().map(|it| Executor::Arbiter(it.handle())).collect();
+        let link_executors = executors.split_off(workers);
+        let parts = ContextParts {
+            sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits, setup.fenced_time_max)),
+            options: setup.options,
+            features: Features::new(setup.features),
+            storage: storage.clone(),
+            providers,
+            executors,
+            link_executors,
+            copies_min: setup.copies_min,
+            log_jids: setup.log_jids,
+            tasks: setup.tasks,
+        };
+        let context = assemble(parts, setup.more_kinds, setup.sites.map_or(&[], |sites| sites.kinds));
+        context.requests.register::<ScramHashes>(&context);
+        let sites = setup.sites.map(|sites| (sites.attach)(&context));
+        context.quarantine.open(&setup.data);
+        context.quarantine.refresh(storage.as_ref(), crate::runtime::clock::now()).await;
+        tasks::follow_quarantine(&context);
+        tasks::follow_wall_clock(&context);
+        if let Some(federation) = setup.federation {
+            // The context is new: nothing is set yet.
+            let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));
+        }
+        let dispatcher = Arc::new(Dispatcher::default());
+        dispatcher.open(&context);
+        context.broadcast_credential_changes();
+        let mut threads = Vec::new();
+        for executor in if links == 0 { &context.executors } else { &context.link_executors } {
+            threads.extend(executor.thread().await);
+        }
+        let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
+        context.connect(cluster.clone());
+        Ok(Self { sites, context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }
+            .spawn_tasks())
+    }
+
+    /// As [`System::start`], for a simulation. The node runs in the caller's local task set and on its thread.
+    ///
+    /// # Errors
+    /// The configuration cannot be used.
+    pub fn simulate(
+        options: Options,
+        features: Vec<Box<dyn Feature>>,
+        more_kinds: Vec<KindSpec>,
+        sites: SiteSupport,
+        config: muster_cluster::Config,
+        storage: Arc<dyn Storage>,
+        environment: Arc<dyn Environment>,
+    ) -> Result<Self, StartError> {
+        let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
+        let executors = vec![Executor::Local];
+        let parts = ContextParts {
+            sockets: Box::new(SocketRegistry::new(&executors, &options.limits, FENCED_TIME_MAX)),
+            options,
+            features: Features::new(features),
+            storage: storage.clone(),
+            providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
+            executors,
+            link_executors: Vec::new(),
+            copies_min: 1,
+            log_jids: true,
+            tasks: Tasks::default(),
+        };
+        let context = assemble(parts, more_kinds, sites.kinds);
+        context.requests.register::<ScramHashes>(&context);
+        SocketRegistry::of(&context).dialer.get_or_init(|| Dialer::simulated(environment.clone()));
+        let sites = Some((sites.attach)(&context));
+        let dispatcher = Arc::new(Dispatcher::default());
+        dispatcher.open(&context);
+        let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
+        context.connect(cluster.clone());
+        Ok(Self { sites, context, cluster, arbiters: Arc::default(), since: Instant::now() }.spawn_tasks())
+    }
+
+    pub(crate) fn context(&self) -> &Arc<NodeContext> {
+        &self.context
+    }
+
+    fn spawn_tasks(self) -> Self {
+        let (tasks, system) = (self.tasks(), self.clone());
+        tasks.critical("views", self.clone().follow_tables());
+        tasks.critical("membership", self.clone().follow_liveness());
+        tasks.critical("timers", self.clone().run_periodic_tasks());
+        tasks.serve("join", async move || system.join().await);
+        follow_settings(&self.context);
+        self.report_fitness();
+        reload::start(&self.context);
+        crate::services::block_lists::start(&self.context, self.on_owner());
+        self
+    }
+
+    /// Accepts a connection of a simulation.
+    pub fn connect(&self, pipe: Box<dyn Pipe>, listener: &Arc<ClientListener>) {
+        let peer = std::net::IpAddr::from([127, 0, 0, 1]);
+        let Some((admission, _)) = self.context.overload.rate_limits.admit(peer, false) else { return };
+        if !self.context.lifecycle.draining.load(Ordering::Relaxed) {
+            let listener = listener.clone();
+            let transport = AcceptedStream::Simulated(pipe);
+            SocketRegistry::open(&self.context, Connection { transport, listener, admission, attempt: None });
+        }
+    }
+
+    /// Admits a connection from this address, with the time for which it must wait. `None`: the address has too many
+    /// connections.
+    pub fn admit(&self, peer: SocketAddr, listener: &ClientListener) -> Option<(Admission, Duration)> {
+        let admitted = self.context.overload.rate_limits.admit(peer.ip(), listener.rate_limited);
+        if admitted.is_none() {
+            metrics::connection_refused();
+        }
+        admitted
+    }
+
+    /// Accepts a connection. Drops it if the node is draining.
+    pub fn accept(
+        &self,
+        transport: impl Into<AcceptedStream>,
+        admission: Admission,
+        listener: &Arc<ClientListener>,
+    ) {
+        if self.context.lifecycle.draining.load(Ordering::Relaxed)
+            || SocketRegistry::of(&self.context).fence.is_closed()
+        {
+            return;
+        }
+        let connection =
+            Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
+        SocketRegistry::open(&self.context, connection);
+    }
+
+    /// The number of connected clients.
+    pub fn connections(&self) -> usize {
+        SocketRegistry::of(&self.context).count()
+    }
+
+    /// The store.
+    pub fn storage(&self) -> Arc<dyn Storage> {
+        self.context.storage.clone()
+    }
+
+    /// Iterations of PBKDF2 for new passwords.
+    pub fn iterations(&self) -> u32 {
+        self.context.options.sasl_iterations
+    }
+
+    /// Counts a new connection against `limits.logins_per_second_max`. Returns the time for which it must wait.
+    pub fn accept_delay(&self) -> Duration {
+        self.context.overload.rate_limits.accept_delay(muster_cluster::clock::now())
+    }
+
+    /// The domains and limits.
+    pub fn options(&self) -> &Options {
+        &self.context.options
+    }
+
+    /// Uses other options from the next step on. They must share the registries and the secrets of the present ones.
+    /// Returns false if this process can keep no further options. Calls must not overlap.
+    pub fn replace_options(&self, options: Options) -> bool {
+        let is_replaced = self.context.options.replace(options);
+        self.context.overload.rate_limits.set_limits(&self.options().limits);
+        SocketRegistry::of(&self.context).set_limits(&self.options().limits);
+        is_replaced
+    }
+
+    /// The invitation of this token, if it is valid.
+    ///
+    /// # Errors
+    /// The error for the user who has presented the token.
+    pub async fn invitation(&self, token: &Token) -> Result<Invitation, StanzaError> {
+        self.context.invitation(token).await
+    }
+
+    /// Creates an account for an invited person, or at a domain with open registration. `from` is the IP address of the new
+    /// user.
+    ///
+    /// # Errors
+    /// The reason, for the new user.
+    pub async fn register(&self, registrant: Registrant, from: Option<IpAddr>) -> Result<(), StanzaError> {
+        self.context.register(registrant, from).await
+    }
+
+    /// Uses other certificates for new links.
+    ///
+    /// # Errors
+    /// The certificates cannot be used. The old ones stay in use.
+    pub fn reload_links(&self, material: &TlsMaterial) -> Result<(), StartError> {
+        Ok(self.cluster.reload_tls(material)?)
+    }
+
+    /// Whether the node can accept clients.
+    ///
+    /// # Errors
+    /// The reason why it cannot.
+    pub fn is_ready(&self) -> Result<(), &'static str> {
+        if self.context.lifecycle.draining.load(Ordering::Relaxed) {
+            return Err("draining");
+        }
+        if self.context.lifecycle.leaving.load(Ordering::Relaxed) {
+            return Err("about to drain: waiting until load balancers have noticed");
+        }
+        // A node stays ready without the store if its peers have lost it, too.
+        if let Some(why) = self.why_withdrawn() {
+            return Err(why);
+        }
+        if self.context.is_fenced() && self.context.membership.epoch() > 0 {
+            return Err(self.why_no_lease());
+        }
+        if !self.cluster.is_ready() || self.context.membership.epoch() == 0 {
+            return Err("not a member of the view, or isolated from most of its members");
+        }
+        // The current table may be older than the view.
+        if self.context.membership.table().owner(Role::Sessions, Slot(0)).is_none() {
+            return Err("no node owns accounts yet");
+        }
+        if !self.knows_homes() {
+            return Err("recovering: reading the home registries of the other sites");
+        }
+        if !self.context.lifecycle.settled.load(Ordering::Relaxed) {
+            if !self.is_settled() {
+                return Err("starting: receiving slots and building replicas");
+            }
+            self.context.lifecycle.settled.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Whether all slots have arrived and all nodes have their replicas, or the time limit has passed. Then the next
+    /// node may be stopped.
+    fn is_settled(&self) -> bool {
+        let status = self.cluster.status();
+        let has_copies = |seen: &MemberStatus| {
+            seen.gossip.as_ref().is_some_and(|facts| facts.load.is_replicated(status.epoch))
+        };
+        let others_have =
+            status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
+        let is_behind = self.context.membership.epoch() < status.epoch;
+        let missing = self.context.handovers.arriving_count() + self.context.repair.under_replicated_slots();
+        let is_done = !is_behind && others_have && missing == 0;
+        is_done || self.since.elapsed() > SETTLE_TIME_MAX
+    }
+
+    /// Leaves the cluster and ends the threads.
+    pub async fn stop(&self) {
+        self.tasks().stop();
+        if let Err(error) = self.cluster.leave().await {
+            tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
+        }
+        self.context.storage.close().await;
+        self.context.quarantine.close();
+        self.arbiters.iter().for_each(|arbiter| {
+            arbiter.stop();
+        });
+    }
+
+    /// Ends at once without telling other nodes, like a killed process.
+    pub fn kill(&self) {
+        self.tasks().stop();
+        self.cluster.stop();
+        self.arbiters.iter().for_each(|arbiter| {
+            arbiter.stop();
+        });
+    }
+
+    /// Requests slots as soon as the other nodes can be informed of the move.
+    async fn join(&self) {
+        self.context.sites.load(SiteData::Table).await;
+        self.stop_outdated_site();
+        self.context.sites.load(SiteData::Homes).await;
+        self.context.load_groups().await;
+        match self.cluster.join().await {
+            Ok(()) => tracing::info!("this node is a member of the cluster"),
+            Err(error) => tracing::warn!(%error, "this node could not join the cluster"),
+        }
+    }
+
+    async fn follow_tables(self) {
+        let mut tables = self.cluster.watch();
+        loop {
+            let table = tables.borrow_and_update().clone();
+            self.context.diagnostics.share_traces(&table);
+            self.context.apply_table(table, NodeContext::handle_message);
+            // Only members are told of a change, and a node that died may have told only some of them.
+            self.context.settings_outdated.request(None);
+            self.context.group_reloads.refresher.request(None);
+            if tables.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Rejoins after other nodes declared this one dead. Its former entities belong to other nodes, so it drops their
+    /// state.
+    async fn follow_liveness(self) {
+        let mut liveness = self.cluster.liveness();
+        loop {
+            let now = *liveness.borrow_and_update();
+            match now {
+                Liveness::Member => {}
+                Liveness::Stopped => return,
+                Liveness::Replaced | Liveness::Refused => {
+                    self.tasks().stop();
+                    self.context.lifecycle.draining.store(true, Ordering::Relaxed);
+                    return self.discard_state("this node was replaced; please connect again");
+                }
+                Liveness::Evicted => {
+                    tracing::warn!(
+                        "this node was declared down; it closes its client connections and joins again"
+                    );
+                    self.discard_state("this node was cut off; please connect again");
+                    match self.cluster.rejoin().await {
+                        Ok(incarnation) => self.context.membership.set_me(incarnation.0),
+                        Err(TransitionError::Stopped) => return,
+                        Err(error) => tracing::warn!(%error, "this node could not join again yet"),
+                    }
+                }
+            }
+            if liveness.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Drops all entities and replicas, and closes the client connections.
+    fn discard_state(&self, why: &str) {
+        self.context.kinds.iter().for_each(|registry| registry.discard_all());
+        self.context.deliveries.clear();
+        self.context.diagnostics.logins.clear();
+        self.context.handovers.clear();
+        self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
+        let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
+        SocketRegistry::of(&self.context).close_all(&why, usize::MAX);
+    }
+
+    async fn run_periodic_tasks(self) {
+        let mut tick = tokio::time::interval(TICK);
+        let (mut before, mut announcing) = (0, None);
+        while *self.cluster.liveness().borrow() != Liveness::Stopped {
+            tick.tick().await;
+            self.stop_outdated_site();
+            self.context.check_slot_timeouts();
+            // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
+            if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
+                let announcement = self.context.announce_handover_end();
+                announcing = announcement
+                    .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
+            }
+            self.context.drop_unclaimed_replicas();
+            let time = self.context.store_outage.journal_time(self.context.now());
+            for registry in self.context.kinds.iter() {
+                registry.activate_due();
+                registry
+                    .replicas
+                    .compress_quiet(&self.context.executors, time.with_fanout(registry.kind.fans_out));
+            }
+            self.context.report_queue_state();
+            self.context.resend_unconfirmed();
+            self.context.sites.notify(NodeEvent::Tick);
+            SocketRegistry::of(&self.context).update_fence(&self.context);
+            SocketRegistry::of(&self.context).check_idle();
+            self.context.send_missing_snapshots();
+            // Missing replicas are reported for the new view after all entities have applied it.
+            let load = Load { epoch: before, ..self.load() };
+            before = self.context.membership.epoch();
+            self.context.overload.login_admission.expire(tokio::time::Instant::now());
+            gauges::set(&self.context, load);
+            self.cluster.report_load(load);
+        }
+    }
+
+    fn load(&self) -> Load {
+        let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        let phase = match (
+            self.context.lifecycle.draining.load(Ordering::Relaxed),
+            self.context.membership.epoch(),
+        ) {
+            (true, _) => Phase::Draining,
+            (false, 0) => Phase::Starting,
+            (false, _) => Phase::Serving,
+        };
+        Load {
+            connections: number(SocketRegistry::of(&self.context).count()),
+            waiting_logins: number(self.context.overload.login_admission.waiting()),
+            sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
+            rooms: number(self.context.kinds.of::<Room>().count()),
+            lacking: number(self.context.repair.under_replicated_slots()),
+            epoch: self.context.membership.epoch(),
+            phase,
+        }
+    }
+}
