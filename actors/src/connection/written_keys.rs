@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use super::Socket;
 use crate::delivery::completion::IdempotencyKey;
 use crate::delivery::input::is_response;
-use crate::delivery::tracker::{DeliveryJournal, JournalTime, SILENT_SECONDS};
+use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS, TrackerTime};
 
-/// Two sets of keys, each with the limits of a journal.
+/// Two sets of keys, each with the limits of a tracker.
 #[derive(Default)]
 pub(super) struct WrittenKeys {
-    all: DeliveryJournal,
+    all: DeliveryTracker,
     /// The keys from dead owners. Only these count, because two continuations of one input can use the same key.
-    before_failover: DeliveryJournal,
+    before_failover: DeliveryTracker,
     /// The highest [`StanzaKey::failovers`] so far.
     failovers: u32,
     last_write: Option<Instant>,
@@ -25,7 +25,7 @@ pub(super) struct WrittenKeys {
 
 impl WrittenKeys {
     /// Records a key. Returns whether another owner, or an earlier run of a request, has sent its stanza.
-    fn record(&mut self, key: StanzaKey, is_response: bool, time: JournalTime) -> bool {
+    fn record(&mut self, key: StanzaKey, is_response: bool, time: TrackerTime) -> bool {
         let (failovers, key) = (key.failovers, IdempotencyKey { source: key.source, number: key.number });
         let is_repeated = failovers == StanzaKey::REPEATED;
         if failovers > self.failovers && !is_repeated {
@@ -47,7 +47,7 @@ impl WrittenKeys {
 impl Socket {
     /// Records a stanza for the client. Returns whether the client has got it before.
     pub(super) fn record_written(&mut self, key: StanzaKey, stanza: &Stanza) -> bool {
-        let time = self.context.store_outage.journal_time(self.context.now());
+        let time = self.context.store_outage.tracker_time(self.context.now());
         let written = self.written.get_or_insert_default();
         written.last_write = Some(Instant::now());
         written.record(key, is_response(stanza), time)
@@ -72,7 +72,7 @@ mod tests {
     fn only_a_stanza_that_another_owner_has_sent_is_a_duplicate() {
         let (mut keys, time) = (
             WrittenKeys::default(),
-            JournalTime { now: Default::default(), keeps_sources: false, fans_out: false },
+            TrackerTime { now: Default::default(), keeps_sources: false, fans_out: false },
         );
         let key = |failovers, number| StanzaKey { source: 1, number, failovers };
         let mut record = |(failovers, number)| keys.record(key(failovers, number), false, time);

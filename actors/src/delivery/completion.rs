@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::poison::Fingerprint;
 
-/// Sources that have the same quotient by this number are adjacent. A journal can keep them in one entry.
+/// Sources that have the same quotient by this number are adjacent. A tracker can keep them in one entry.
 pub const ADJACENT_SOURCES: u64 = 64;
 
 /// Identifies a message. A repeated message has the same key, and its receiver drops it.

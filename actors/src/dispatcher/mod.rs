@@ -160,7 +160,7 @@ impl NodeContext {
         self.kinds.get(kind).zip(body.take())
     }
 
-    /// Receives a machine, with its journal, from its previous owner.
+    /// Receives a machine, with its tracker, from its previous owner.
     fn receive_handover(&self, from: u64, kind: KindId, body: DecodedBody) {
         let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
@@ -204,7 +204,7 @@ fn receive_changes(context: &Arc<NodeContext>, owner: u64, lsn: u64, kind: KindI
     if context.membership.is_dead(owner) {
         return;
     }
-    let (slot, time) = (body.slot, context.store_outage.journal_time(context.now()));
+    let (slot, time) = (body.slot, context.store_outage.tracker_time(context.now()));
     let apply = move |context: &NodeContext| {
         let Some(registry) = context.kinds.get(kind) else { return };
         match (registry.kind.apply)(&registry.replicas, &context.panic_guard, (owner, lsn), body, time) {

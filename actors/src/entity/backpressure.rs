@@ -171,7 +171,7 @@ impl<M: EntityKind> EntityActor<M> {
         if context.membership.is_alone() {
             return false;
         }
-        if self.journal.all_pending().nth(PENDING_STEPS_MAX).is_some() {
+        if self.tracker.all_pending().nth(PENDING_STEPS_MAX).is_some() {
             return context.is_congested();
         }
         // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with one step at a time.

@@ -77,9 +77,9 @@ impl<M: EntityKind> EntityActor<M> {
                 self.needs_keys =
                     self.needs_keys || delivery.key.is_some() && input::outlasts_sessions(&input);
                 if delivery.key.is_some_and(|key| {
-                    self.journal.record(
+                    self.tracker.record(
                         key,
-                        self.context.store_outage.journal_time(self.context.now()).with_fanout(M::FANS_OUT),
+                        self.context.store_outage.tracker_time(self.context.now()).with_fanout(M::FANS_OUT),
                     )
                 }) && !matches!((&self.state, &input), (State::Ready(it), Input::Stanza(stanza)) if it.is_new_attempt(stanza))
                 {
@@ -155,23 +155,23 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let is_finished = self.skip_finished_request(&input, origin.0, &delivery);
         // An unfinished request is handled again, because its continuation was lost. After an outage of the
-        // store, inputs can be older than the journal's records. The room knows whether it has got such a message.
-        let is_handled_again = match delivery.key.is_some_and(|key| self.journal.is_below_window(key)) {
+        // store, inputs can be older than the tracker's records. The room knows whether it has got such a message.
+        let is_handled_again = match delivery.key.is_some_and(|key| self.tracker.is_below_window(key)) {
             true => input::is_groupchat(&input),
             false => delivery.is_request && !is_finished,
         };
         let is_known = is_finished
             || delivery.key.is_some_and(|key| match number {
-                // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
+                // The machine knows the stanzas that it has counted. The tracker knows the inputs that a previous owner
                 // handled.
-                Some(_) => self.journal.contains(key),
-                None => self.journal.record(
+                Some(_) => self.tracker.contains(key),
+                None => self.tracker.record(
                     key,
-                    self.context.store_outage.journal_time(self.context.now()).with_fanout(M::FANS_OUT),
+                    self.context.store_outage.tracker_time(self.context.now()).with_fanout(M::FANS_OUT),
                 ),
             });
         delivery.is_repeated = is_known;
-        if is_known && let Some(newest) = self.journal.all_pending().next_back() {
+        if is_known && let Some(newest) = self.tracker.all_pending().next_back() {
             let repeated = &mut self.repeated.get_or_insert_default().0;
             // Inputs are acknowledged in order, so the first one holds back the others.
             if repeated.back().is_none_or(|(last, _)| *last != (newest.number, sid)) {
@@ -209,7 +209,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Settles repeated inputs of clients when the effects of their first attempt are safe.
     pub(super) fn settle_repeated(&mut self) {
         let Some(repeated) = &mut self.repeated else { return };
-        let oldest = self.journal.all_pending().next().map(|pending| pending.number);
+        let oldest = self.tracker.all_pending().next().map(|pending| pending.number);
         let is_safe =
             |((number, _), _): &mut ((u32, u64), _)| oldest.is_none_or(|oldest| is_ahead(oldest, *number));
         while let Some((_, completion)) = repeated.0.pop_front_if(is_safe) {

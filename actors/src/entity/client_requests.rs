@@ -1,7 +1,7 @@
 //! Gives each IQ request of a connection one response (RFC 6120 §8.2.3), although the socket repeats it after a failover.
 //!
 //! A request can take several steps, and its continuation dies with the owner. So the next owner handles a request again, unless
-//! the journal has its last step. That step is recorded under a key of its own.
+//! the tracker has its last step. That step is recorded under a key of its own.
 
 use muster_proto::machine::{Effect, Input, SocketId, Step, ToSocket};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind};
@@ -47,8 +47,8 @@ pub(super) fn has_continuation<M: EntityKind>(effect: &Effect<M>) -> bool {
     }
 }
 
-/// The key under which the journal records a step with these effects.
-pub(super) fn journal_key<M: EntityKind>(
+/// The key under which the tracker records a step with these effects.
+pub(super) fn tracker_key<M: EntityKind>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
 ) -> Option<IdempotencyKey> {
@@ -85,16 +85,16 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(key) = delivery.key.filter(|_| delivery.is_request || stanza.is_none()) else {
             return false;
         };
-        if self.journal.contains(Outcome::Replicated.key(key)) {
+        if self.tracker.contains(Outcome::Replicated.key(key)) {
             return true;
         }
         let sent = Outcome::Sent.key(key);
         let Input::Client { stanza: set, .. } = input else { return false };
-        if set.kind != Kind::Iq(IqType::Set) || !self.journal.contains(sent) {
+        if set.kind != Kind::Iq(IqType::Set) || !self.tracker.contains(sent) {
             return false;
         }
         let text = "The server has handled this request, but its response was lost in a failure.";
-        if !self.journal.is_below_window(sent)
+        if !self.tracker.is_below_window(sent)
             && let Some(error) = set.error(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
         {
             // The error has the key of the response, so the socket writes only one of them.

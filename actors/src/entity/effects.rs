@@ -76,8 +76,8 @@ fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool 
     }
 }
 
-/// The approximate memory of an effect in the journal. The fan-outs of a large room share their receivers.
-fn journal_bytes<M: EntityKind>(effect: &Effect<M>) -> usize {
+/// The approximate memory of an effect in the tracker. The fan-outs of a large room share their receivers.
+fn tracker_bytes<M: EntityKind>(effect: &Effect<M>) -> usize {
     match effect {
         Effect::Fanout { stanza, to } if is_long(stanza, to) => stanza.bytes(),
         effect => backpressure::bytes(effect),
@@ -182,8 +182,8 @@ impl<M: EntityKind> EntityActor<M> {
                 .then(|| delivery.completion.clone());
             self.pending_delivery(number, input.unwrap_or_default())
         });
-        // The journal keeps all effects of the step until its writes are done.
-        let mut held_bytes = pending.map_or(0, |_| effects.iter().map(journal_bytes).sum());
+        // The tracker keeps all effects of the step until its writes are done.
+        let mut held_bytes = pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum());
         let mut fanouts = None;
         let mut names = EffectNumbering::default();
         let mut effects = effects.into_iter();
@@ -243,7 +243,7 @@ impl<M: EntityKind> EntityActor<M> {
                 let has_unique_key =
                     delivery.replies == 0 || is_response(&stanza) || stanza.facts.contains(Facts::RESULT);
                 let is_repeated = delivery.is_request && delivery.is_repeated && has_unique_key;
-                let failovers = if is_repeated { StanzaKey::REPEATED } else { self.journal.failovers() };
+                let failovers = if is_repeated { StanzaKey::REPEATED } else { self.tracker.failovers() };
                 ToSocket::KeyedStanza(StanzaKey { source, number, failovers }, stanza)
             }
             (message, _) => message,
@@ -387,7 +387,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
-        for PendingEffects { number, items, .. } in self.journal.to_repeat() {
+        for PendingEffects { number, items, .. } in self.tracker.to_repeat() {
             let delivery = self.pending_delivery(number, Completion::default());
             let mut names = EffectNumbering::default();
             let mut fanouts = None;

@@ -11,10 +11,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot.
     pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        let mut journal = self.journal_with_writes();
+        let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
-        journal.copies = None;
-        let is_nothing = machine.is_idle() && journal.is_empty();
+        tracker.copies = None;
+        let is_nothing = machine.is_idle() && tracker.is_empty();
         if is_nothing {
             self.replica.end::<M>(&self.context, &self.address);
             return self.finish_leaving(ctx);
@@ -24,14 +24,14 @@ impl<M: EntityKind> EntityActor<M> {
         let replicas = &self.context.kinds.of::<M>().replicas;
         let snapshot = EntitySnapshot {
             machine: machine.clone(),
-            journal: journal.clone(),
+            tracker: tracker.clone(),
             old_holders: self.replica.replica_holders(),
         };
         let is_kept = replicas
             .insert(to, (self.context.membership.epoch(), 0), self.address.clone(), snapshot)
             .is_some();
         let message = NodeMessage::Handover { kind: M::ID, body: DecodedBody::default() };
-        let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &journal)) else {
+        let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &tracker)) else {
             if !is_kept {
                 self.replica.end::<M>(&self.context, &self.address);
             }

@@ -98,7 +98,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn at_rest(&mut self) -> Option<&M> {
         let has_work =
             self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
-        let is_safe = self.journal.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
+        let is_safe = self.tracker.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
         let State::Ready(machine) = &self.state else { return None };
         (machine.sessions() == 0 && is_safe && !has_work).then_some(&**machine)
     }

@@ -44,11 +44,11 @@ impl<M: EntityKind> EntityActor<M> {
         true
     }
 
-    /// Whether the journal is still needed. A sleeping account does not wait for inputs that only its ended sessions took.
+    /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only its ended sessions took.
     fn expects_repetitions(&self) -> bool {
         let waits = self.needs_keys
             || self.sessions.sleeping_devices == 0
-            || self.journal.is_ahead_of(self.context.now());
+            || self.tracker.is_ahead_of(self.context.now());
         self.dedup_until
             .is_some_and(|until| waits && until > Instant::now() || self.context.store_outage.is_recent())
     }
@@ -66,6 +66,6 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the entity can be removed from memory without a loss.
     pub(super) fn is_idle(&mut self) -> bool {
         let State::Ready(machine) = &self.state else { return false };
-        machine.is_idle() && self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear()
+        machine.is_idle() && self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear()
     }
 }

@@ -42,7 +42,7 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::input;
-use crate::delivery::tracker::{DeliveryJournal, SILENT_SECONDS};
+use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS};
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
@@ -78,7 +78,7 @@ pub struct EntityActor<M: EntityKind> {
     state: State<M>,
     replica: ReplicaSender<M::Change>,
     /// Handled inputs and pending effects.
-    journal: DeliveryJournal,
+    tracker: DeliveryTracker,
     /// Inputs of clients that are not safe yet.
     unacked: UnackedInputs<Input>,
     /// Waiting requests for an acknowledgement: their time limit, session and index.
@@ -110,7 +110,7 @@ pub struct EntityActor<M: EntityKind> {
     leaving: Option<Box<(u64, Instant)>>,
     lingering: bool,
     quiet_timer: passivation::QuietTimer,
-    /// Whether the journal may have the key of an input that [outlasts sessions](input::outlasts_sessions).
+    /// Whether the tracker may have the key of an input that [outlasts sessions](input::outlasts_sessions).
     needs_keys: bool,
     /// Whether the timer that reports safe inputs runs.
     is_report_timer_set: bool,
@@ -129,7 +129,7 @@ struct UncommittedEffects<M: EntityKind> {
     effects: Vec<Effect<M>>,
     /// The context of the input that caused them.
     delivery: DeliveryContext,
-    /// Their number in the journal.
+    /// Their number in the tracker.
     pending: Option<u32>,
     /// Whether the step changed the machine.
     commits: bool,
@@ -166,12 +166,12 @@ impl<M: EntityKind> EntityActor<M> {
         Mailbox::start(executor, actor).recipient()
     }
 
-    fn inherit(&mut self, EntitySnapshot { machine, journal, old_holders }: EntitySnapshot) {
+    fn inherit(&mut self, EntitySnapshot { machine, tracker, old_holders }: EntitySnapshot) {
         let machine = machine.decompressed().unwrap_or(machine);
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
-        self.needs_keys = !journal.is_empty();
+        self.needs_keys = !tracker.is_empty();
         self.dedup_until = self.needs_keys.then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
-        (self.journal, self.replica) = (journal, ReplicaSender::new(old_holders));
+        (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
     }
 
     fn new(context: Arc<NodeContext>, address: BareJid, slot: u16, mailbox: EntityMailbox<M>) -> Self {
@@ -184,7 +184,7 @@ impl<M: EntityKind> EntityActor<M> {
             slot,
             mailbox,
             state: State::Loading(VecDeque::new()),
-            journal: DeliveryJournal::default(),
+            tracker: DeliveryTracker::default(),
             unacked: UnackedInputs::default(),
             ack_requests: VecDeque::new(),
             is_ack_timer_set: false,
@@ -303,7 +303,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Call::ReplicaNack(by, lsn, why) => {
                 if let State::Ready(machine) = &self.state {
-                    let state = (&self.address, machine.as_ref(), &self.journal);
+                    let state = (&self.address, machine.as_ref(), &self.tracker);
                     self.replica.on_nack(&self.context, self.slot, state, by, (lsn, why));
                 }
                 self.release(ctx);
@@ -315,7 +315,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Call::Encoded(number, encoded) => {
                 if let State::Ready(machine) = &self.state {
-                    let state = (&self.address, machine.as_ref(), &self.journal);
+                    let state = (&self.address, machine.as_ref(), &self.tracker);
                     self.replica.encoded(&self.context, self.slot, state, number, encoded);
                 }
                 self.release(ctx);
@@ -362,7 +362,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let retry_key = delivery.key.filter(|key| is_awaited && key.is_single());
         let Some((input, delivery)) = self.admit(input, delivery) else {
-            return retry_key.into_iter().for_each(|key| self.journal.forget(key));
+            return retry_key.into_iter().for_each(|key| self.tracker.forget(key));
         };
         let request = input::stanza(&input).filter(|stanza| is_awaited || stanza.is_request()).cloned();
         let queue = self.queue_state(&input, delivery.origin.is_some());
@@ -383,7 +383,7 @@ impl<M: EntityKind> EntityActor<M> {
             handle(machine, input, step);
         });
         if let (false, Some(request)) = (stepped, request) {
-            retry_key.into_iter().for_each(|key| self.journal.forget(key));
+            retry_key.into_iter().for_each(|key| self.tracker.forget(key));
             let error = request.error(Condition::InternalServerError);
             error.into_iter().for_each(|error| self.context.route(error, DeliveryContext::default()));
         }
@@ -427,7 +427,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
-        forget_refused(&mut self.journal, &mut delivery, &out.effects, &context);
+        forget_refused(&mut self.tracker, &mut delivery, &out.effects, &context);
         let (lsn, pending) = self.record_step(&mut out, &delivery, now, ctx);
         let commits = out.changed || out.counted;
         if M::FANS_OUT {
@@ -462,7 +462,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         if let Some(&(to, since)) = self.leaving.as_deref() {
-            let is_safe = self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear();
+            let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
             if is_safe && self.questions.is_none() || since.elapsed() >= LEAVE_WAIT_MAX {
                 self.report_all_safe(ctx);
                 if self.awaits_writes() || self.holds_local_input() {
@@ -483,7 +483,7 @@ fn of_kind<T: Any>(state: Box<dyn Any>) -> Box<T> {
 
 /// After a refusal, an API client may send its message again with the same key.
 fn forget_refused<M: EntityKind>(
-    journal: &mut DeliveryJournal,
+    tracker: &mut DeliveryTracker,
     delivery: &mut DeliveryContext,
     effects: &[Effect<M>],
     context: &Arc<NodeContext>,
@@ -493,7 +493,7 @@ fn forget_refused<M: EntityKind>(
     if delivery.origin.is_none()
         && let Some(key) = delivery.key.take_if(|key| key.is_single() && effects.iter().any(is_refusal))
     {
-        journal.forget(key);
+        tracker.forget(key);
     }
 }
 

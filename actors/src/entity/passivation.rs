@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::memory::MemoryShare;
 use super::{EntityActor, EntityKind, State};
-use crate::delivery::tracker::DeliveryJournal;
+use crate::delivery::tracker::DeliveryTracker;
 use crate::kinds::RestoreTransient;
 use crate::kinds::compressed::{self, Compressed, QUIET_TIME};
 use crate::replication::sender::ReplicaSender;
@@ -33,7 +33,7 @@ pub(super) enum QuietTimer {
 pub(super) struct PassiveState<M: EntityKind> {
     machine: Compressed<M>,
     transient: RestoreTransient<M>,
-    journal: Compressed<DeliveryJournal>,
+    tracker: Compressed<DeliveryTracker>,
     replica: ReplicaSender<M::Change>,
     dedup_until: Option<Instant>,
     needs_keys: bool,
@@ -67,7 +67,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The time at which the entity needs an actor without a call: for its timer, for its end, or to shrink its journal.
+    /// The time at which the entity needs an actor without a call: for its timer, for its end, or to shrink its tracker.
     fn next_activation(&mut self) -> Option<Instant> {
         let State::Ready(machine) = &self.state else { return None };
         let now = self.context.now();
@@ -75,7 +75,7 @@ impl<M: EntityKind> EntityActor<M> {
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
         let end = machine.is_idle().then(|| self.linger_time());
         let shrink =
-            self.journal.shrink(self.context.store_outage.journal_time(now).with_fanout(M::FANS_OUT));
+            self.tracker.shrink(self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));
         Instant::now().checked_add([timer, end, shrink].into_iter().flatten().min()?)
     }
 
@@ -97,13 +97,13 @@ impl<M: EntityKind> EntityActor<M> {
         if transient.is_none() {
             return self.passivate_later(ctx);
         }
-        let compressed = Compressed::new(machine.as_ref()).zip(Compressed::new(&self.journal));
+        let compressed = Compressed::new(machine.as_ref()).zip(Compressed::new(&self.tracker));
         context.kinds.of::<M>().passivate_if_quiet(self.slot, &self.address, &self.mailbox, || {
-            let (machine, journal) = compressed?;
+            let (machine, tracker) = compressed?;
             let state = PassiveState {
                 machine,
                 transient: transient.take()?,
-                journal,
+                tracker,
                 replica: std::mem::replace(&mut self.replica, ReplicaSender::new(vec![])),
                 dedup_until: self.dedup_until,
                 needs_keys: self.needs_keys,
@@ -125,7 +125,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn activate(&mut self, state: PassiveState<M>) {
         let mut machine = state.machine.decompress();
         (state.transient)(machine.as_mut());
-        (self.state, self.journal) = (State::Ready(machine), *state.journal.decompress());
+        (self.state, self.tracker) = (State::Ready(machine), *state.tracker.decompress());
         (self.replica, self.sessions, self.memory) = (state.replica, state.sessions, state.memory);
         (self.dedup_until, self.needs_keys) = (state.dedup_until, state.needs_keys);
         self.memory.iter_mut().for_each(|share| share.is_timer_set = false);

@@ -29,9 +29,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Refuses the pending effects that have reached their repetition limit.
     pub(super) fn refuse_poisonous_effects(&mut self) {
-        let exhausted = self.journal.all_pending().filter(|pending| pending.deaths >= EFFECT_DEATHS_MAX);
+        let exhausted = self.tracker.all_pending().filter(|pending| pending.deaths >= EFFECT_DEATHS_MAX);
         for pending in exhausted.cloned().collect::<Vec<_>>() {
-            self.journal.done(pending.number);
+            self.tracker.done(pending.number);
             for item in &pending.items {
                 if let Item::Route(stanza) = item {
                     self.context.refuse_poison(stanza, Reason::Repetitions, &DeliveryContext::default());

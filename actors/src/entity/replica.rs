@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, State, client_requests};
 use crate::delivery::completion::DeliveryContext;
-use crate::delivery::tracker::{JournalDelta, SILENT_SECONDS};
+use crate::delivery::tracker::{SILENT_SECONDS, TrackerDelta};
 use crate::runtime::mailbox::{after_mailbox, later};
 
 /// Settled effects are reported to the backup with the next change, or after this time.
@@ -22,7 +22,7 @@ const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 impl<M: EntityKind> EntityActor<M> {
     /// Pending effects are safe. The replica can forget them.
     pub(super) fn on_effects_safe(&mut self, number: u32, ctx: &mut Context<Self>) {
-        self.journal.done(number);
+        self.tracker.done(number);
         self.settle_repeated();
         self.replica.defer_done(number);
         if self.replica.unsent_done() == 1 {
@@ -32,8 +32,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Records a step in the journal, and replicates or defers its changes. Returns the number that its effects wait for,
-    /// and their number in the journal.
+    /// Records a step in the tracker, and replicates or defers its changes. Returns the number that its effects wait for,
+    /// and their number in the tracker.
     pub(super) fn record_step(
         &mut self,
         out: &mut Out<M>,
@@ -41,15 +41,15 @@ impl<M: EntityKind> EntityActor<M> {
         now: ClusterTime,
         ctx: &mut Context<Self>,
     ) -> (Lsn, Option<u32>) {
-        let (mut delta, appended) = (JournalDelta::default(), self.replica.appended());
+        let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
         if out.changed && !self.context.membership.is_alone() {
-            delta.seen = client_requests::journal_key(delivery, &out.effects);
+            delta.seen = client_requests::tracker_key(delivery, &out.effects);
             if let Some(key) = delta.seen {
-                self.journal
-                    .record(key, self.context.store_outage.journal_time(now).with_fanout(M::FANS_OUT));
+                self.tracker
+                    .record(key, self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
-            delta.pending = self.journal.add_pending(&out.effects, now);
+            delta.pending = self.tracker.add_pending(&out.effects, now);
         }
         let was_stale = self.replica.is_stale();
         if !(out.changed || out.counted) || self.defer_step(out, delivery, delta.seen).is_some() {
@@ -64,7 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Replicates the changes of a step. Returns the number that its effects wait for.
-    fn append(&mut self, changes: Vec<M::Change>, delta: JournalDelta, ctx: &mut Context<Self>) -> Lsn {
+    fn append(&mut self, changes: Vec<M::Change>, delta: TrackerDelta, ctx: &mut Context<Self>) -> Lsn {
         if M::FANS_OUT {
             self.count_growth(&changes, &delta);
         }
@@ -73,7 +73,7 @@ impl<M: EntityKind> EntityActor<M> {
         // An entity moves only while no effects wait, and a batch makes them wait longer.
         let may_wait =
             self.leaving.is_none() && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
-        let state = (&self.address, machine.as_ref(), &self.journal);
+        let state = (&self.address, machine.as_ref(), &self.tracker);
         let lsn = self.replica.append(&self.context, self.slot, state, changes, delta, may_wait);
         if !had_batch && self.replica.has_batch() {
             let flush =
@@ -93,14 +93,14 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends all unsent changes.
     pub(super) fn flush_changes(&mut self) {
         let State::Ready(machine) = &self.state else { return };
-        let state = (&self.address, machine.as_ref(), &self.journal);
+        let state = (&self.address, machine.as_ref(), &self.tracker);
         self.replica.flush(&self.context, self.slot, state);
     }
 
     /// Sends the unsent changes outside of a step.
     fn flush_if(&mut self, is_due: bool, ctx: &mut Context<Self>) {
         if is_due && let State::Ready(machine) = &self.state {
-            let state = (&self.address, machine.as_ref(), &self.journal);
+            let state = (&self.address, machine.as_ref(), &self.tracker);
             self.replica.flush_done(&self.context, self.slot, state);
             // If the backup is unreachable, the changes can be committed without it.
             self.release(ctx);
@@ -112,14 +112,14 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn replicate(&mut self) {
         let State::Ready(machine) = &self.state else { return };
         let nobody_waits = self.held.is_empty();
-        if machine.is_idle() && self.journal.is_empty() {
+        if machine.is_idle() && self.tracker.is_empty() {
             // Nothing needs a replica, and the node that keeps one may be about to leave.
             if nobody_waits {
                 self.replica.end::<M>(&self.context, &self.address);
             }
             return;
         }
-        let state = (&self.address, machine.as_ref(), &self.journal);
+        let state = (&self.address, machine.as_ref(), &self.tracker);
         if self.leaving.is_some() {
             return self.replica.handle_deaths(&self.context, self.slot, state);
         }

@@ -9,7 +9,7 @@ use muster_proto::stanza::Kind;
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, Input, State, input};
-use crate::delivery::tracker::JournalDelta;
+use crate::delivery::tracker::TrackerDelta;
 
 /// The size at which messages and presence are refused, in eighths of the largest message of a link.
 const FULL_EIGHTHS: usize = 5;
@@ -45,7 +45,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Adds a step to the estimate.
-    pub(super) fn count_growth(&mut self, changes: &[M::Change], delta: &JournalDelta) {
+    pub(super) fn count_growth(&mut self, changes: &[M::Change], delta: &TrackerDelta) {
         let size = &mut self.postponed.get_or_insert_default().size;
         match self.context.membership.is_alone() {
             true => *size = SnapshotSize::default(),
@@ -59,10 +59,10 @@ impl<M: EntityKind> EntityActor<M> {
         let (size, max) = (&mut self.postponed.get_or_insert_default().size, FULL_EIGHTHS * eighth);
         let is_outdated = |at: Instant| size.growth > eighth / 2 || at.elapsed() >= MEASURE_INTERVAL;
         if size.measured_at.is_none_or(|at| size.bytes + size.growth > max && is_outdated(at)) {
-            size.bytes = encoded_len(&(machine, &self.journal));
+            size.bytes = encoded_len(&(machine, &self.tracker));
             (size.measured_at, size.growth) = (Some(Instant::now()), 0);
         }
-        let is_full = size.bytes > max || self.journal.pending_receivers() > PENDING_RECEIVERS_MAX;
+        let is_full = size.bytes > max || self.tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
         size.full_since = is_full.then(|| size.full_since.unwrap_or_else(Instant::now));
         size.full_since.is_some_and(|since| since.elapsed() < WAIT_MAX)
     }

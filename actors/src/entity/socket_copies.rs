@@ -45,25 +45,25 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn update_copy_holders(&mut self) -> Option<Option<Box<CopyHolders>>> {
         let State::Ready(machine) = &self.state else { return None };
         // The list also tells the next owner that held presence can be missing. So it stays until the last session ends.
-        let is_needed = match self.journal.copies {
+        let is_needed = match self.tracker.copies {
             Some(_) => machine.sessions() > 0,
             None => !self.context.membership.is_alone() && machine.managed_clients().next().is_some(),
         };
         if !is_needed {
-            return self.journal.copies.take().map(|_| None);
+            return self.tracker.copies.take().map(|_| None);
         }
         let clients = || machine.managed_clients().filter(|client| self.can_hold_copy(client));
-        if self.journal.copies.as_ref().is_some_and(|known| clients().eq(known.clients.iter().copied())) {
+        if self.tracker.copies.as_ref().is_some_and(|known| clients().eq(known.clients.iter().copied())) {
             return None;
         }
         let holders = CopyHolders { owner: self.context.membership.me(), clients: clients().collect() };
-        self.journal.copies = Some(Box::new(holders));
-        Some(self.journal.copies.clone())
+        self.tracker.copies = Some(Box::new(holders));
+        Some(self.tracker.copies.clone())
     }
 
     /// Replicates the deferred changes if a new backup node is safer than one of the holders.
     pub(super) fn check_copy_holders(&mut self, ctx: &mut Context<Self>) {
-        if !self.journal.copies.iter().flat_map(|it| &it.clients).all(|client| self.can_hold_copy(client)) {
+        if !self.tracker.copies.iter().flat_map(|it| &it.clients).all(|client| self.can_hold_copy(client)) {
             self.step(ctx, DeliveryContext::default(), M::record_input);
         }
     }
@@ -75,7 +75,7 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: &DeliveryContext,
         seen: Option<IdempotencyKey>,
     ) -> Option<()> {
-        let (State::Ready(machine), Some(holders)) = (&self.state, &self.journal.copies) else { return None };
+        let (State::Ready(machine), Some(holders)) = (&self.state, &self.tracker.copies) else { return None };
         if self.leaving.is_some()
             || out.changed && !out.effects.iter().all(|it| matches!(it, Effect::Socket(..)))
         {
@@ -160,7 +160,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// The sockets whose nodes must still answer.
     pub(super) fn missing_copies(&self) -> impl Iterator<Item = SocketId> {
         let membership = &self.context.membership;
-        let sockets = self.journal.copies.iter().flat_map(|it| &it.clients).map(|client| client.1);
+        let sockets = self.tracker.copies.iter().flat_map(|it| &it.clients).map(|client| client.1);
         sockets.filter(|it| {
             it.node != membership.me() && !membership.is_dead(it.node) && self.received_copy(*it).is_none()
         })
@@ -168,7 +168,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Requests the missing copies. Returns whether the links have taken all requests.
     pub(super) fn request_copies(&mut self) -> bool {
-        let Some(dead_owner) = self.journal.copies.as_ref().map(|it| it.owner) else { return false };
+        let Some(dead_owner) = self.tracker.copies.as_ref().map(|it| it.owner) else { return false };
         self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);
         self.missing_copies().all(|socket| {
             let request =
@@ -177,17 +177,17 @@ impl<M: EntityKind> EntityActor<M> {
         })
     }
 
-    /// Adds the copies to the inherited machine and its journal. Returns the work for a later step.
+    /// Adds the copies to the inherited machine and its tracker. Returns the work for a later step.
     pub(super) fn apply_copies(&mut self) -> Option<Then<M, ()>> {
-        let (holders, context) = (self.journal.copies.take()?, &self.context);
+        let (holders, context) = (self.tracker.copies.take()?, &self.context);
         let copy_of = |socket: SocketId| match socket.node == context.membership.me() {
             true => Some(context.sockets.seal_copy(socket, holders.owner)),
             false => self.received_copy(socket).cloned(),
         };
         let copies: Vec<_> = holders.clients.iter().map(|&(sid, socket)| (sid, copy_of(socket))).collect();
-        let time = context.store_outage.journal_time(context.now());
+        let time = context.store_outage.tracker_time(context.now());
         for &(source, number) in copies.iter().flat_map(|(_, copy)| copy).flat_map(|copy| &copy.keys) {
-            self.journal.record(IdempotencyKey { source, number }, time);
+            self.tracker.record(IdempotencyKey { source, number }, time);
         }
         let State::Inherited(machine, _) = &mut self.state else { return None };
         Some(machine.recover(copies, &context.features))
@@ -195,14 +195,14 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The sessions that have got this input from a dead owner.
     pub(super) fn delivered_before(&self, delivery: &DeliveryContext) -> Vec<u64> {
-        let (State::Ready(machine), Some(key), 1..) = (&self.state, delivery.key, self.journal.failovers())
+        let (State::Ready(machine), Some(key), 1..) = (&self.state, delivery.key, self.tracker.failovers())
         else {
             return Vec::new();
         };
         let now = self.context.now();
         machine
             .session_ids()
-            .filter(|sid| self.journal.contains_at(key_for_session(key, *sid), now))
+            .filter(|sid| self.tracker.contains_at(key_for_session(key, *sid), now))
             .collect()
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::{EntityActor, EntityKind, Input, input};
 use crate::delivery::completion::{Completion, DeliveryContext};
-use crate::delivery::tracker::DeliveryJournal;
+use crate::delivery::tracker::DeliveryTracker;
 use crate::runtime::executor::PollFn;
 use crate::storage::{Batch, Pending, Retry};
 
@@ -118,14 +118,14 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The journal for a new owner. It has all unconfirmed writes, also those of steps without changes.
-    pub(super) fn journal_with_writes(&self) -> DeliveryJournal {
-        let mut journal = self.journal.clone();
+    /// The tracker for a new owner. It has all unconfirmed writes, also those of steps without changes.
+    pub(super) fn tracker_with_writes(&self) -> DeliveryTracker {
+        let mut tracker = self.tracker.clone();
         if let Some(accepted) = &self.writes {
             let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
-            journal.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
+            tracker.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
         }
-        journal
+        tracker
     }
 
     /// The new owner repeats the unconfirmed writes. Their inputs wait until the store answers this node's attempt.

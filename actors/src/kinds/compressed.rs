@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 256 * 1024;
 /// The same limit in [records](EntityKind::records).
 const RECORDS_MAX: usize = 500;
 
-/// The replicated state of a machine, or its journal.
+/// The replicated state of a machine, or its tracker.
 pub struct Compressed<M>(Box<[u8]>, PhantomData<fn() -> M>);
 
 /// Whether this machine is compressed when it becomes quiet.

@@ -7,17 +7,17 @@ use std::any::Any;
 use jid::BareJid;
 use muster_cluster::{Body, BodyError, Cluster, Incarnation, Slot};
 
-use crate::delivery::tracker::{DeliveryJournal, JournalDelta};
+use crate::delivery::tracker::{DeliveryTracker, TrackerDelta};
 use crate::kinds::compressed::{self, Compressed};
 use crate::kinds::{EntityKind, KindId};
 use crate::message::NodeMessage;
 
 /// The body of [`NodeMessage::Snapshot`], [`NodeMessage::Handover`] and [`NodeMessage::Orphan`].
-pub type MachineBody<M> = (BareJid, Box<M>, DeliveryJournal);
+pub type MachineBody<M> = (BareJid, Box<M>, DeliveryTracker);
 /// A [`MachineBody`] at its sender.
-pub type MachineRef<'a, M> = (&'a BareJid, &'a M, &'a DeliveryJournal);
+pub type MachineRef<'a, M> = (&'a BareJid, &'a M, &'a DeliveryTracker);
 /// The body of [`NodeMessage::Changes`].
-pub type ChangesBody<C> = (BareJid, Vec<C>, JournalDelta);
+pub type ChangesBody<C> = (BareJid, Vec<C>, TrackerDelta);
 
 /// A received [`ChangesBody`], or an address with its [`EntitySnapshot`]. It is empty in a message that this node sends.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub trait AnyMachine: Any + Send {
         cluster: &Cluster<NodeMessage>,
         to: u64,
         address: &BareJid,
-        journal: &DeliveryJournal,
+        tracker: &DeliveryTracker,
     ) -> bool;
 
     /// The incarnations of the nodes that have the machine's connections. A compressed machine has none.
@@ -75,10 +75,10 @@ impl<M: EntityKind> AnyMachine for M {
         cluster: &Cluster<NodeMessage>,
         to: u64,
         address: &BareJid,
-        journal: &DeliveryJournal,
+        tracker: &DeliveryTracker,
     ) -> bool {
         let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
-        cluster.send_with(Incarnation(to), message, &(address, self, journal)).is_ok()
+        cluster.send_with(Incarnation(to), message, &(address, self, tracker)).is_ok()
     }
 
     fn socket_nodes(&self) -> Vec<u64> {
@@ -100,9 +100,9 @@ impl<M: EntityKind> AnyMachine for Compressed<M> {
         cluster: &Cluster<NodeMessage>,
         to: u64,
         address: &BareJid,
-        journal: &DeliveryJournal,
+        tracker: &DeliveryTracker,
     ) -> bool {
-        M::send_orphan(&self.decompress(), cluster, to, address, journal)
+        M::send_orphan(&self.decompress(), cluster, to, address, tracker)
     }
 
     fn decompressed(&self) -> Option<Box<dyn AnyMachine>> {
@@ -133,8 +133,8 @@ pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<De
         let changes: ChangesBody<M::Change> = body.decode()?;
         return Ok(DecodedBody { slot: slot_of(&changes.0), content: Some(Box::new(changes)) });
     }
-    let (address, machine, journal): MachineBody<M> = body.decode()?;
-    let snapshot = EntitySnapshot { machine, journal, old_holders: vec![] };
+    let (address, machine, tracker): MachineBody<M> = body.decode()?;
+    let snapshot = EntitySnapshot { machine, tracker, old_holders: vec![] };
     Ok(DecodedBody { slot: slot_of(&address), content: Some(Box::new((address, snapshot))) })
 }
 
@@ -142,8 +142,8 @@ pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<De
 pub struct EntitySnapshot {
     /// The machine.
     pub machine: Box<dyn AnyMachine>,
-    /// The journal of its previous owner.
-    pub journal: DeliveryJournal,
+    /// The tracker of its previous owner.
+    pub tracker: DeliveryTracker,
     /// Nodes that keep an older replica until the new backup has one.
     pub old_holders: Vec<u64>,
 }

@@ -284,7 +284,7 @@ impl NodeMessage {
     }
 }
 
-/// Whether an entity of this cluster keeps the stanza in its journal. Otherwise its confirmation opens the window of a connection.
+/// Whether an entity of this cluster keeps the stanza in its tracker. Otherwise its confirmation opens the window of a connection.
 pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
     let Some(from) = &stanza.from else { return false };
     let is_for_many = match stanza.kind {
@@ -335,7 +335,7 @@ impl RoutedMessage {
         }
     }
 
-    /// Whether a client usually waits for the confirmation. Otherwise only the journal of the sending entity does.
+    /// Whether a client usually waits for the confirmation. Otherwise only the tracker of the sending entity does.
     pub(crate) fn is_awaited(&self, options: &Options) -> bool {
         match self {
             Self::Input(_, _, Input::Stanza(stanza)) => {

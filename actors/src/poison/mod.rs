@@ -1,6 +1,6 @@
 //! Contains poison messages: inputs whose handling ends the process, for example by exhausting its memory.
 //!
-//! Sockets, nodes, journals, clients and other servers all repeat inputs that a dead owner has not confirmed. Two mechanisms
+//! Sockets, nodes, trackers, clients and other servers all repeat inputs that a dead owner has not confirmed. Two mechanisms
 //! end that:
 //!
 //! - **Repetition limits.** The holder of a stanza counts the owners that died before they confirmed it. This needs no restart and no store,

@@ -18,7 +18,7 @@ use super::quarantine::RETENTION_MS;
 use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
-use crate::delivery::tracker::DeliveryJournal;
+use crate::delivery::tracker::DeliveryTracker;
 use crate::kinds::EntityKind;
 use crate::message::body::EntitySnapshot;
 use crate::runtime::clock::now;
@@ -195,11 +195,11 @@ fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
         actix::System::new().block_on(async {
             let (context, mut client) = node_with_romeo(false).await;
             let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
-            let mut journal = DeliveryJournal::default();
-            journal.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
-            (1..deaths).for_each(|_| journal.count_death());
+            let mut tracker = DeliveryTracker::default();
+            tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
+            (1..deaths).for_each(|_| tracker.count_death());
             let machine = Box::new(Session::new(juliet.clone()));
-            let replica = EntitySnapshot { machine, journal, old_holders: vec![] };
+            let replica = EntitySnapshot { machine, tracker, old_holders: vec![] };
             context.kinds.of::<Session>().inherit(slot(juliet.as_str()).0, &juliet, replica);
             context.resume_pending(&[(Session::ID, juliet)]);
             exchange(&mut client, "", expected).await;

@@ -41,7 +41,7 @@ impl NodeContext {
                 registry.replicas.take(|owner, slot| slots.contains(&slot) && self.membership.is_dead(owner));
             for (address, Replica { owner, lsn, snapshot, .. }) in orphans {
                 let send =
-                    |cluster| snapshot.machine.send_orphan(cluster, new_owner, &address, &snapshot.journal);
+                    |cluster| snapshot.machine.send_orphan(cluster, new_owner, &address, &snapshot.tracker);
                 if !self.cluster().is_some_and(send) {
                     failed.insert(slot_of(&address));
                     registry.replicas.insert(owner, (0, lsn), address, snapshot);

@@ -52,10 +52,10 @@ impl Encoding {
         context: &Arc<NodeContext>,
         to: u64,
         message: NodeMessage,
-        (address, machine, journal): MachineRef<'_, M>,
+        (address, machine, tracker): MachineRef<'_, M>,
     ) -> Self {
         let number = LAST.fetch_add(1, Ordering::Relaxed);
-        let body = (address.clone(), machine.clone(), journal.clone());
+        let body = (address.clone(), machine.clone(), tracker.clone());
         let (address, epoch) = (address.clone(), context.membership.epoch());
         let context = context.clone();
         actix_rt::spawn(async move {

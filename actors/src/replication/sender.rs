@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::delivery::tracker::JournalDelta;
+use crate::delivery::tracker::TrackerDelta;
 use crate::kinds::EntityKind;
 use crate::message::body::{DecodedBody, MachineRef};
 use crate::message::{NodeMessage, ReplicaError};
@@ -145,7 +145,7 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// Moves the changes and the pending effects of a step to the batch, if they may wait there.
-    fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &mut JournalDelta) -> bool {
+    fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &mut TrackerDelta) -> bool {
         if !self.is_complete || delta.copies.is_some() {
             return false;
         }
@@ -166,7 +166,7 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         state: MachineRef<'_, M>,
         mut changes: Vec<C>,
-        mut delta: JournalDelta,
+        mut delta: TrackerDelta,
         may_wait: bool,
     ) -> Lsn {
         // Changes that were committed with one copy stay committed. The new changes wait for the second copy.
@@ -215,7 +215,7 @@ impl<C: Serialize> ReplicaSender<C> {
             slot,
             at,
             state,
-            (lsn, vec![], JournalDelta::default()),
+            (lsn, vec![], TrackerDelta::default()),
             self.log.committed(),
         );
     }
@@ -251,7 +251,7 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         at: u64,
         state: MachineRef<'_, M>,
-        (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, JournalDelta),
+        (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, TrackerDelta),
         committed: Lsn,
     ) {
         if let Some(unsent) = self.unsent.take() {

@@ -4,7 +4,7 @@
 //! or while further inputs waited. Their effects wait for the backup as usual (group commit).
 
 use crate::delivery::completion::IdempotencyKey;
-use crate::delivery::tracker::{JournalDelta, PendingEffects};
+use crate::delivery::tracker::{PendingEffects, TrackerDelta};
 
 /// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
@@ -103,7 +103,7 @@ impl<C> Unsent<C> {
     }
 
     /// Puts everything before the changes of a later step.
-    pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut JournalDelta) {
+    pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut TrackerDelta) {
         drop(changes.splice(..0, self.changes));
         delta.seen_earlier = self.seen;
         delta.pending_earlier = self.pending;
@@ -116,7 +116,7 @@ mod tests {
     use muster_proto::machine::ClusterTime;
 
     use super::*;
-    use crate::delivery::tracker::DeliveryJournal;
+    use crate::delivery::tracker::DeliveryTracker;
 
     #[test]
     fn one_frame_has_all_changes_in_order_and_the_keys_of_all_steps() {
@@ -135,11 +135,11 @@ mod tests {
         let mut changes = vec![5];
         assert!(!unsent.batch(&mut changes, Some(keys[2]), 1), "the batch is full");
 
-        let mut delta = JournalDelta { seen: Some(keys[2]), ..JournalDelta::default() };
+        let mut delta = TrackerDelta { seen: Some(keys[2]), ..TrackerDelta::default() };
         unsent.prepend_to(&mut changes, &mut delta);
         assert_eq!(changes, [1, 2, 3, 4, 5]);
         assert_eq!(delta.done, [7]);
-        let mut replica = DeliveryJournal::default();
+        let mut replica = DeliveryTracker::default();
         replica.apply(delta, ClusterTime(1));
         assert!(!replica.is_settled());
         assert!(keys.into_iter().all(|key| replica.contains(key)));

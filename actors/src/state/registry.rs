@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::input;
 use crate::delivery::store_outage::StoreOutage;
-use crate::delivery::tracker::JournalTime;
+use crate::delivery::tracker::TrackerTime;
 use crate::kinds::compressed::Compressed;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::NodeMessage;
@@ -46,7 +46,7 @@ const OUTAGE_MAILBOX_MAX: usize = 65_536;
 /// Starts the actor for an address and its slot.
 type Start = Box<dyn Fn(&Executor, BareJid, u16, InitialState) -> Recipient<Call> + Send + Sync>;
 /// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
-type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
+type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, TrackerTime) -> Option<(BareJid, bool)>;
 
 /// The state with which an actor starts.
 pub enum InitialState {
@@ -340,7 +340,7 @@ impl EntityRegistry {
 
     /// Starts an entity from the replica of a dead owner, unless it is running already.
     pub fn inherit(&self, slot: u16, address: &BareJid, mut snapshot: EntitySnapshot) {
-        snapshot.journal.count_death();
+        snapshot.tracker.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(RunningEntity::is_alive) {
@@ -555,10 +555,10 @@ impl KindInfo {
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
                 // The owner has an acknowledgement of this number already.
-                let is_only_journal = changes.is_empty();
+                let is_only_tracker = changes.is_empty();
                 let is_applied =
                     replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
-                (!is_applied || !is_only_journal).then_some((address, is_applied))
+                (!is_applied || !is_only_tracker).then_some((address, is_applied))
             },
             decode: body::decode::<M>,
         }

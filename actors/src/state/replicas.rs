@@ -12,7 +12,7 @@ use muster_cluster::{Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::delivery::tracker::{JournalDelta, JournalTime};
+use crate::delivery::tracker::{TrackerDelta, TrackerTime};
 use crate::kinds::compressed::QUIET_TIME;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::body::EntitySnapshot;
@@ -38,7 +38,7 @@ struct Shard {
     applying: Mutex<()>,
     /// No replica has been stale for longer. So no search is needed until this one expires. It is locked after `machines`.
     stale_since: Mutex<Option<Instant>>,
-    /// The time of the last change of each replica that will be compressed, or the time at which its journal can shrink.
+    /// The time of the last change of each replica that will be compressed, or the time at which its tracker can shrink.
     to_compress: Mutex<HashMap<BareJid, Instant>>,
 }
 
@@ -66,13 +66,13 @@ impl Shard {
     }
 
     /// Compresses these replicas. The entities of the thread run between two of them.
-    async fn compress(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>, time: JournalTime) {
+    async fn compress(self: Arc<Self>, quiet: Vec<(BareJid, Instant)>, time: TrackerTime) {
         for (address, _) in quiet {
             if let Some(Replica { snapshot, .. }) = self.machines().get_mut(&address) {
                 if let Some(compressed) = snapshot.machine.compressed() {
                     snapshot.machine = compressed;
                 }
-                if let Some(wait) = snapshot.journal.shrink(time) {
+                if let Some(wait) = snapshot.tracker.shrink(time) {
                     self.to_compress.lock().entry(address).or_insert(Instant::now() + wait);
                 }
             }
@@ -151,7 +151,7 @@ impl Replicas {
         address: &BareJid,
         lsn: u64,
         changes: Vec<M::Change>,
-        (delta, time): (JournalDelta, JournalTime),
+        (delta, time): (TrackerDelta, TrackerTime),
     ) -> bool {
         let shard = self.shard(slot_of(address));
         let mut machines = shard.machines.lock();
@@ -172,7 +172,7 @@ impl Replicas {
                     shard.compress_later(address);
                 }
                 replica.lsn = lsn;
-                replica.snapshot.journal.apply(delta, time.with_fanout(M::FANS_OUT));
+                replica.snapshot.tracker.apply(delta, time.with_fanout(M::FANS_OUT));
             }
             Err(_) => drop(machines.remove(address)),
         }
@@ -187,7 +187,7 @@ impl Replicas {
     }
 
     /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
-    pub fn compress_quiet(&self, executors: &[Executor], time: JournalTime) {
+    pub fn compress_quiet(&self, executors: &[Executor], time: TrackerTime) {
         let now = Instant::now();
         for (shard, executor) in self.shards.iter().zip(executors) {
             let quiet: Vec<_> =
@@ -308,7 +308,7 @@ mod tests {
     use muster_proto::session::{Change, Session};
 
     use super::*;
-    use crate::delivery::tracker::DeliveryJournal;
+    use crate::delivery::tracker::DeliveryTracker;
 
     #[test]
     fn a_replica_takes_the_next_change_and_no_later_one() {
@@ -319,7 +319,7 @@ mod tests {
             1,
             (1, 5),
             address.clone(),
-            EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] },
+            EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] },
         );
         let apply = |of, lsn, count| {
             replicas.apply::<Session>(
@@ -328,7 +328,7 @@ mod tests {
                 &address,
                 lsn,
                 vec![Change::OfflineStored(lsn); count],
-                (JournalDelta::default(), muster_proto::machine::ClusterTime(1).into()),
+                (TrackerDelta::default(), muster_proto::machine::ClusterTime(1).into()),
             )
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
@@ -368,8 +368,8 @@ mod tests {
         let (replicas, address) = (Replicas::new(1), BareJid::new("juliet@capulet.lit").unwrap());
         let mut session = Session::new(address.clone());
         session.apply(Change::OfflineStored(1));
-        let (machine, journal) = (Box::new(session.clone()), DeliveryJournal::default());
-        replicas.insert(1, (1, 1), address.clone(), EntitySnapshot { machine, journal, old_holders: vec![] });
+        let (machine, tracker) = (Box::new(session.clone()), DeliveryTracker::default());
+        replicas.insert(1, (1, 1), address.clone(), EntitySnapshot { machine, tracker, old_holders: vec![] });
         let read = || {
             let machines = replicas.machines(&address);
             (machines[&address].snapshot.machine.as_ref() as &dyn Any).downcast_ref::<Session>().cloned()
@@ -379,9 +379,9 @@ mod tests {
             let time = muster_proto::machine::ClusterTime(1).into();
             actix::System::new().block_on(replicas.shards[0].clone().compress(quiet, time));
             assert_eq!(read(), None, "the replica is compressed");
-            let journal = (JournalDelta::default(), time);
+            let tracker = (TrackerDelta::default(), time);
             let changes = vec![Change::OfflineStored(lsn)];
-            assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, journal));
+            assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, tracker));
             session.apply(Change::OfflineStored(lsn));
             assert_eq!(read().as_ref(), Some(&session));
         }
@@ -394,7 +394,7 @@ mod tests {
             let address = BareJid::new(name).unwrap();
             let machine = Box::new(Session::new(address.clone()));
             let snapshot =
-                EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] };
+                EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
             replicas.insert(1, (1, 1), address, snapshot);
         }
         let romeo = slot_of(&BareJid::new("romeo@montague.lit").unwrap());

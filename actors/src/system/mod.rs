@@ -520,7 +520,7 @@ impl System {
                     .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }
             self.context.drop_unclaimed_replicas();
-            let time = self.context.store_outage.journal_time(self.context.now());
+            let time = self.context.store_outage.tracker_time(self.context.now());
             for registry in self.context.kinds.iter() {
                 registry.activate_due();
                 registry

@@ -17,7 +17,7 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// The number of open entries, and the distance of their numbers. A journal recognises late entries within this distance.
+/// The number of open entries, and the distance of their numbers. A delivery tracker recognises late entries within this distance.
 const OPEN_MAX: u64 = 64;
 /// No further entry is routed while the open ones have this size.
 const OPEN_BYTES_MAX: usize = 256 * 1024;

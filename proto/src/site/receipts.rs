@@ -1,6 +1,6 @@
 //! The stored ids of messages from other sites.
 //!
-//! A journal is in memory, so it recognises no repeated entry after a restart of the whole site. Therefore an account or a room
+//! A delivery tracker is in memory, so it recognises no repeated entry after a restart of the whole site. Therefore an account or a room
 //! stores the id of the entry in the batch that stores its message. It keeps one id for each site and partition.
 
 use super::link::Cursor;

@@ -6,7 +6,7 @@
 //! These rules apply from the first release on. Until then a record may change in place, together with its golden file.
 //!
 //! # What crosses links
-//! Messages, snapshots of machines, their changes, and the journal are positional: the bytes carry no field names. To change
+//! Messages, snapshots of machines, their changes, and the delivery tracker are positional: the bytes carry no field names. To change
 //! such a type, raise [`NEXT`] once per release and mark each addition with the number of [`VERSION`]:
 //!
 //! - **A new field** gets `#[serde(default, with = "Since::<N>")]`. An older node is not sent the field. Read from an older

@@ -411,7 +411,7 @@ impl InboxTask {
         if is_backlog {
             content.stamp(written_at, &local.options);
         }
-        // A journal compares the lower half of the number, which wraps around.
+        // A delivery tracker compares the lower half of the number, which wraps around.
         let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);

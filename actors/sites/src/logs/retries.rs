@@ -1,6 +1,6 @@
 //! Orders and notices that their outbox could not take. Each node offers them again, one at a time and in their order.
 //!
-//! An attempt has a key of its own, because the journal of the outbox can have recorded the key of the refused one.
+//! An attempt has a key of its own, because the delivery tracker of the outbox can have recorded the key of the refused one.
 //!
 //! A queue drops no entry. While a queue is full, the sources of such entries wait or fail: see [`muster_actors::other_sites::SiteHandle::are_retries_full`].
 
@@ -46,7 +46,7 @@ impl RetryQueue {
         self.entries.len() >= ENTRIES_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A journal can have recorded its key.
+    /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A delivery tracker can have recorded its key.
     fn can_leave_to_sender(&self, delivery: &DeliveryContext) -> bool {
         let is_waiting = |key| self.entries.iter().any(|(_, waiting)| waiting.key == Some(key));
         delivery.is_forwarded && delivery.key.is_none_or(is_waiting)

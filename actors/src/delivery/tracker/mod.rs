@@ -1,4 +1,4 @@
-//! The journal of an entity: inputs that it has handled, and effects that are not safe yet. The backup holds a copy.
+//! The delivery tracker of an entity: inputs that it has handled, and effects that are not safe yet. The backup holds a copy.
 
 mod receivers;
 
@@ -34,18 +34,18 @@ const FANOUT_SOURCES_MAX: usize = 65_536;
 const BEHIND_MAX: u32 = 86_400_000;
 /// The numbers of a source that is silent for longer are void: one week. After 24 days, a new number would seem to be old.
 const VALID_SECONDS: u32 = 7 * 86_400;
-/// For so many numbers below the highest, the journal knows whether they have arrived.
+/// For so many numbers below the highest, the tracker knows whether they have arrived.
 const WINDOW: u32 = 64;
-/// A journal without pending effects keeps room for at most so many steps.
+/// A tracker without pending effects keeps room for at most so many steps.
 const IDLE_CAPACITY_MAX: usize = 16;
 
 /// Handled inputs and pending effects of an entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeliveryJournal {
+pub struct DeliveryTracker {
     /// Sorted by [`range_of`]. An account may have received messages from hundreds of rooms, and each input needs a look-up.
     sources: Vec<Source>,
     all_pending: VecDeque<PendingEffects>,
-    large: Option<Box<LargeJournal>>,
+    large: Option<Box<LargeTracker>>,
     last: u32,
     /// The number of owners that have died with this entity.
     failovers: u32,
@@ -57,9 +57,9 @@ pub struct DeliveryJournal {
     steps: u64,
 }
 
-/// The parts of a journal that only a large room needs.
+/// The parts of a tracker that only a large room needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct LargeJournal {
+struct LargeTracker {
     receivers: [ReceiverLog; 3],
     /// The sources beyond [`SOURCES_MAX`], by name.
     sources: BTreeMap<u64, Source>,
@@ -67,7 +67,7 @@ struct LargeJournal {
     prune_at: usize,
 }
 
-impl LargeJournal {
+impl LargeTracker {
     fn add_source(&mut self, new: Source, keeps_sources: bool) {
         if self.sources.len() >= self.prune_at {
             let is_recent = |it: &Source| u64::from(new.at.saturating_sub(it.at)) <= SILENT_SECONDS;
@@ -98,25 +98,25 @@ pub struct CopyHolders {
     pub clients: Box<[Client]>,
 }
 
-/// The time at which a journal records an input.
+/// The time at which a tracker records an input.
 #[derive(Clone, Copy)]
-pub struct JournalTime {
+pub struct TrackerTime {
     /// The cluster time.
     pub now: ClusterTime,
     /// Silent sources are not removed now.
     pub keeps_sources: bool,
-    /// The journal belongs to an entity that fans out, and keeps more sources.
+    /// The tracker belongs to an entity that fans out, and keeps more sources.
     pub fans_out: bool,
 }
 
-impl JournalTime {
+impl TrackerTime {
     /// This time for an entity whose kind has that value of `FANS_OUT`.
     pub fn with_fanout(self, fans_out: bool) -> Self {
         Self { fans_out, ..self }
     }
 }
 
-impl From<ClusterTime> for JournalTime {
+impl From<ClusterTime> for TrackerTime {
     fn from(now: ClusterTime) -> Self {
         Self { now, keeps_sources: false, fans_out: false }
     }
@@ -140,7 +140,7 @@ struct Source {
 /// The effects of a step that are not safe yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingEffects {
-    /// Their number in the journal.
+    /// Their number in the tracker.
     pub number: u32,
     /// Messages to others, and writes to the store.
     #[serde(serialize_with = "wire::known")]
@@ -157,13 +157,13 @@ pub enum Item {
     Fanout(Stanza, Vec<Jid>),
     Order(BareJid, Order),
     Store(Vec<Write>),
-    /// A fan-out of a large room. Only a [`JournalDelta`] has the difference here; a journal keeps it apart.
+    /// A fan-out of a large room. Only a [`TrackerDelta`] has the difference here; a tracker keeps it apart.
     LongFanout(Stanza, Difference),
 }
 
-/// The change of a journal, which is sent to the backup with the changes of the machine.
+/// The change of a tracker, which is sent to the backup with the changes of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JournalDelta {
+pub struct TrackerDelta {
     /// The inputs that the earlier steps of a batch have handled, oldest first.
     pub seen_earlier: Vec<IdempotencyKey>,
     /// The effects of these steps.
@@ -174,7 +174,7 @@ pub struct JournalDelta {
     pub pending: Option<PendingEffects>,
     /// Numbers of effects that are safe.
     pub done: Vec<u32>,
-    /// The new value of [`DeliveryJournal::copies`].
+    /// The new value of [`DeliveryTracker::copies`].
     pub copies: Option<Option<Box<CopyHolders>>>,
 }
 
@@ -246,7 +246,7 @@ impl PendingEffects {
     }
 }
 
-impl DeliveryJournal {
+impl DeliveryTracker {
     /// Records the effects of a step, if any of them must survive.
     pub fn add_pending<M: Machine>(
         &mut self,
@@ -257,7 +257,7 @@ impl DeliveryJournal {
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
         }
-        // Numbers follow the clock in milliseconds, so they rise even after the journal was empty. They rise by one, so
+        // Numbers follow the clock in milliseconds, so they rise even after the tracker was empty. They rise by one, so
         // that messages that overtake each other stay within the window.
         let clock = u32::try_from(now.0 & u64::from(u32::MAX)).unwrap_or_default();
         let next = self.last.wrapping_add(1);
@@ -305,10 +305,10 @@ impl DeliveryJournal {
         self.all_pending.iter()
     }
 
-    /// Frees spare capacity. A room can stay quiet for days, so its journal also removes silent sources.
+    /// Frees spare capacity. A room can stay quiet for days, so its tracker also removes silent sources.
     /// Returns the time after which another call can free more.
-    pub fn shrink(&mut self, time: JournalTime) -> Option<Duration> {
-        let has_many = |journal: &Self| time.fans_out && journal.sources.len() >= PRUNE_THRESHOLD;
+    pub fn shrink(&mut self, time: TrackerTime) -> Option<Duration> {
+        let has_many = |tracker: &Self| time.fans_out && tracker.sources.len() >= PRUNE_THRESHOLD;
         if has_many(self) && !time.keeps_sources {
             self.remove_silent(seconds(time.now));
         }
@@ -321,7 +321,7 @@ impl DeliveryJournal {
         self.sources.retain(|source| u64::from(now.saturating_sub(source.at)) <= SILENT_SECONDS);
     }
 
-    /// Whether a new journal would repeat numbers of this one, because a burst of steps has overtaken the clock.
+    /// Whether a new tracker would repeat numbers of this one, because a burst of steps has overtaken the clock.
     pub fn is_ahead_of(&self, now: ClusterTime) -> bool {
         self.last != 0 && self.last.wrapping_sub(now.0 as u32) < BEHIND_MAX
     }
@@ -346,7 +346,7 @@ impl DeliveryJournal {
         self.large.as_ref().map_or(0, |large| large.receivers[receivers::MESSAGES].pending_count())
     }
 
-    /// Whether the journal is empty.
+    /// Whether the tracker is empty.
     pub fn is_empty(&self) -> bool {
         self.sources.is_empty() && self.all_pending.is_empty()
     }
@@ -367,15 +367,15 @@ impl DeliveryJournal {
         self.source(key.source).is_some_and(|source| source.is_valid(now)) && self.contains(key)
     }
 
-    /// Whether the input is so old that the journal has no record of it. Such an input counts as handled.
+    /// Whether the input is so old that the tracker has no record of it. Such an input counts as handled.
     pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
         self.source(key.source)
             .is_some_and(|source| is_ahead(source.highest, key.number.wrapping_add(WINDOW)))
     }
 
     /// Whether the input was handled before. If not, it is recorded.
-    pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
-        let time: JournalTime = time.into();
+    pub fn record(&mut self, key: IdempotencyKey, time: impl Into<TrackerTime>) -> bool {
+        let time: TrackerTime = time.into();
         let at = seconds(time.now);
         let (name, members) = (key.source, bit_of(key.source));
         let source = match self.index_of(name) {
@@ -400,7 +400,7 @@ impl DeliveryJournal {
     }
 
     /// Adds one source that no entry has.
-    fn add_source(&mut self, new: Source, time: JournalTime) {
+    fn add_source(&mut self, new: Source, time: TrackerTime) {
         let equal = self.find_adjacent(new.name, |it| (it.highest, it.below) == (new.highest, new.below));
         if let Some(entry) = equal.and_then(|place| self.sources.get_mut(place)) {
             entry.members |= new.members;
@@ -464,8 +464,8 @@ impl DeliveryJournal {
     }
 
     /// Applies a change on the backup.
-    pub fn apply(&mut self, delta: JournalDelta, time: impl Into<JournalTime>) {
-        let time: JournalTime = time.into();
+    pub fn apply(&mut self, delta: TrackerDelta, time: impl Into<TrackerTime>) {
+        let time: TrackerTime = time.into();
         for key in delta.seen_earlier.into_iter().chain(delta.seen) {
             self.record(key, time);
         }
@@ -547,38 +547,38 @@ mod tests {
 
     #[test]
     fn a_quiet_room_forgets_only_silent_sources() {
-        let after = |seconds: u64| JournalTime::from(ClusterTime(NOW.0 + seconds * 1_000)).with_fanout(true);
-        let mut journal = DeliveryJournal::default();
-        assert!((0..20).all(|source| !journal.record(key(source, 1), after(source / 19))));
-        assert!(journal.shrink(after(SILENT_SECONDS)).is_some());
-        assert!(journal.shrink(JournalTime { keeps_sources: true, ..after(SILENT_SECONDS + 1) }).is_some());
-        assert_eq!(journal.shrink(after(SILENT_SECONDS + 1)), None);
-        assert!(journal.contains(key(19, 1)) && journal.sources.capacity() == 1);
+        let after = |seconds: u64| TrackerTime::from(ClusterTime(NOW.0 + seconds * 1_000)).with_fanout(true);
+        let mut tracker = DeliveryTracker::default();
+        assert!((0..20).all(|source| !tracker.record(key(source, 1), after(source / 19))));
+        assert!(tracker.shrink(after(SILENT_SECONDS)).is_some());
+        assert!(tracker.shrink(TrackerTime { keeps_sources: true, ..after(SILENT_SECONDS + 1) }).is_some());
+        assert_eq!(tracker.shrink(after(SILENT_SECONDS + 1)), None);
+        assert!(tracker.contains(key(19, 1)) && tracker.sources.capacity() == 1);
     }
 
     #[test]
     fn the_stanzas_of_one_step_share_an_entry() {
-        let mut journal = DeliveryJournal::default();
+        let mut tracker = DeliveryTracker::default();
         let keys = || (0..130).flat_map(|actor| (0..20).map(move |name| key(1, 7).for_effect(actor, name)));
-        assert!(keys().all(|key| !journal.record(key, NOW)) && keys().all(|key| journal.record(key, NOW)));
-        assert_eq!((journal.sources.len(), journal.sources.capacity()), (130, 3 * GROWTH_MAX));
+        assert!(keys().all(|key| !tracker.record(key, NOW)) && keys().all(|key| tracker.record(key, NOW)));
+        assert_eq!((tracker.sources.len(), tracker.sources.capacity()), (130, 3 * GROWTH_MAX));
     }
 
     #[test]
     fn sources_that_share_an_entry_stay_independent() {
         for round in 0..100_u8 {
-            let (mut shared, mut separate) = (DeliveryJournal::default(), DeliveryJournal::default());
+            let (mut shared, mut separate) = (DeliveryTracker::default(), DeliveryTracker::default());
             for step in 0..100 {
                 let [source, number, action, ..] = muster_cluster::hash64(&[round, step]).to_be_bytes();
                 let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
-                let apply = |journal: &mut DeliveryJournal, key| {
+                let apply = |tracker: &mut DeliveryTracker, key| {
                     if action < 64 {
-                        journal.forget(key);
+                        tracker.forget(key);
                     }
                     (
-                        journal.contains(key),
-                        journal.is_below_window(key),
-                        action > 32 && journal.record(key, NOW),
+                        tracker.contains(key),
+                        tracker.is_below_window(key),
+                        action > 32 && tracker.record(key, NOW),
                     )
                 };
                 assert_eq!(
@@ -591,69 +591,69 @@ mod tests {
 
     #[test]
     fn repeated_deliveries_are_detected_after_reordering() {
-        let mut journal = DeliveryJournal::default();
-        let mut see = |number| journal.record(key(1, number), NOW);
+        let mut tracker = DeliveryTracker::default();
+        let mut see = |number| tracker.record(key(1, number), NOW);
         assert_eq!([3, 3, 1, 1, 2, 2].map(&mut see), [false, true, false, true, false, true]);
         assert_eq!([67, 4, 4, 3, 2].map(&mut see), [false, false, true, true, true]);
         assert_eq!([200, 136, 135].map(&mut see), [false, false, true], "too old to be new");
-        assert!(!journal.record(key(2, 3), NOW), "of another source");
+        assert!(!tracker.record(key(2, 3), NOW), "of another source");
     }
 
     #[test]
     fn sources_are_found_in_whatever_order_they_came() {
-        let mut journal = DeliveryJournal::default();
+        let mut tracker = DeliveryTracker::default();
         let sources = [5, 9, 1, 7, 3, 8, 0, 6, 2, 4];
-        assert!(sources.iter().all(|source| !journal.record(key(*source, 1), NOW)));
+        assert!(sources.iter().all(|source| !tracker.record(key(*source, 1), NOW)));
         assert!(
             sources
                 .iter()
-                .all(|source| journal.contains(key(*source, 1)) && !journal.contains(key(*source, 2)))
+                .all(|source| tracker.contains(key(*source, 1)) && !tracker.contains(key(*source, 2)))
         );
-        assert!(sources.iter().all(|source| journal.record(key(*source, 1), NOW)));
+        assert!(sources.iter().all(|source| tracker.record(key(*source, 1), NOW)));
     }
 
     #[test]
     fn a_very_large_room_recognises_a_repeated_input_of_each_occupant() {
-        let (mut journal, time) = (DeliveryJournal::default(), JournalTime::from(NOW).with_fanout(true));
-        assert!((0..50_000).all(|source| !journal.record(key(source, 1), time)));
-        assert!((0..50_000).all(|source| journal.contains(key(source, 1))));
-        assert!((50_000..80_000).all(|source| !journal.record(key(source, 1), time)));
-        assert!(journal.large.unwrap().sources.len() <= FANOUT_SOURCES_MAX + SOURCES_MAX);
+        let (mut tracker, time) = (DeliveryTracker::default(), TrackerTime::from(NOW).with_fanout(true));
+        assert!((0..50_000).all(|source| !tracker.record(key(source, 1), time)));
+        assert!((0..50_000).all(|source| tracker.contains(key(source, 1))));
+        assert!((50_000..80_000).all(|source| !tracker.record(key(source, 1), time)));
+        assert!(tracker.large.unwrap().sources.len() <= FANOUT_SOURCES_MAX + SOURCES_MAX);
     }
 
     #[test]
     fn numbers_wrap_around() {
-        let mut journal = DeliveryJournal::default();
-        let mut see = |number| journal.record(key(1, number), NOW);
+        let mut tracker = DeliveryTracker::default();
+        let mut see = |number| tracker.record(key(1, number), NOW);
         assert_eq!([u32::MAX, 0, 1, u32::MAX, 0].map(&mut see), [false, false, false, true, true]);
     }
 
     #[test]
     fn an_input_after_a_silent_month_is_new() {
-        let (mut journal, month) = (DeliveryJournal::default(), 30 * 86_400_000_u32);
+        let (mut tracker, month) = (DeliveryTracker::default(), 30 * 86_400_000_u32);
         let (next, later) = (key(1, month), ClusterTime(NOW.0 + u64::from(month)));
-        journal.record(key(1, 0), NOW);
-        assert!(journal.contains_at(key(1, 0), NOW) && !journal.contains_at(next, later));
-        assert_eq!([journal.record(next, later), journal.record(next, later)], [false, true]);
+        tracker.record(key(1, 0), NOW);
+        assert!(tracker.contains_at(key(1, 0), NOW) && !tracker.contains_at(next, later));
+        assert_eq!([tracker.record(next, later), tracker.record(next, later)], [false, true]);
     }
 
     #[test]
     fn only_silent_sources_are_forgotten() {
-        let mut journal = DeliveryJournal::default();
+        let mut tracker = DeliveryTracker::default();
         for source in 0..100 {
-            journal.record(key(source, 1), ClusterTime(NOW.0 + source * 20_000));
+            tracker.record(key(source, 1), ClusterTime(NOW.0 + source * 20_000));
         }
-        assert!(journal.sources.len() < 80);
-        assert!((70..100).all(|source| journal.record(key(source, 1), ClusterTime(NOW.0 + 2_000_000))));
+        assert!(tracker.sources.len() < 80);
+        assert!((70..100).all(|source| tracker.record(key(source, 1), ClusterTime(NOW.0 + 2_000_000))));
         for source in 0..5_000 {
-            journal.record(key(source, 1), NOW);
+            tracker.record(key(source, 1), NOW);
         }
-        assert_eq!(journal.sources.len(), SOURCES_MAX);
+        assert_eq!(tracker.sources.len(), SOURCES_MAX);
     }
 
     #[test]
-    fn a_replica_that_applies_the_deltas_has_the_same_journal() {
-        let (mut owner, mut copy) = (DeliveryJournal::default(), DeliveryJournal::default());
+    fn a_replica_that_applies_the_deltas_has_the_same_tracker() {
+        let (mut owner, mut copy) = (DeliveryTracker::default(), DeliveryTracker::default());
         let route = |body: &str| {
             Effect::<Session>::Route(
                 Stanza::message(MessageType::Chat)
@@ -666,7 +666,7 @@ mod tests {
             owner.record(key(1, number), NOW);
             let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
             copy.apply(
-                JournalDelta { seen, pending, done: std::mem::take(&mut done), ..JournalDelta::default() },
+                TrackerDelta { seen, pending, done: std::mem::take(&mut done), ..TrackerDelta::default() },
                 NOW,
             );
             assert_eq!(owner, copy);

@@ -1,4 +1,4 @@
-//! The long lists of receivers in the journal of a room. Each list is kept and replicated as its difference from the previous one.
+//! The long lists of receivers in the tracker of a room. Each list is kept and replicated as its difference from the previous one.
 //!
 //! So the backup node gets the address of an occupant once, and a pending message has the same size in a room of any size.
 
@@ -24,7 +24,7 @@ pub(super) fn log_of(stanza: &Stanza) -> usize {
     }
 }
 
-/// Whether a journal keeps the receivers of this fan-out as a difference.
+/// Whether a tracker keeps the receivers of this fan-out as a difference.
 pub fn is_long(stanza: &Stanza, to: &[Jid]) -> bool {
     to.len() >= LONG_MIN && (log_of(stanza) == MESSAGES || stanza.facts.contains(Facts::MUC_USER))
 }
@@ -133,7 +133,7 @@ mod tests {
     use muster_proto::machine::{ClusterTime, Effect};
     use muster_proto::room::Room;
 
-    use super::super::{DeliveryJournal, Item, JournalDelta, fanouts_of};
+    use super::super::{DeliveryTracker, Item, TrackerDelta, fanouts_of};
     use super::*;
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
         let jid = |number: usize| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap();
         let (stanza, now) = (Stanza::message(MessageType::Groupchat), ClusterTime(1));
         let mut to: Vec<Jid> = (0..1_000).map(jid).collect();
-        let (mut owner, mut replica) = (DeliveryJournal::default(), DeliveryJournal::default());
+        let (mut owner, mut replica) = (DeliveryTracker::default(), DeliveryTracker::default());
         let mut expected = Vec::new();
         for step in 0..30_usize {
             if step % 4 > 0 {
@@ -152,7 +152,7 @@ mod tests {
             let pending = owner.add_pending(&[effect], now);
             assert!(step == 0 || encoded_len(&pending) < 100);
             let number = pending.as_ref().unwrap().number;
-            replica.apply(JournalDelta { pending, ..JournalDelta::default() }, now);
+            replica.apply(TrackerDelta { pending, ..TrackerDelta::default() }, now);
             let (done, repeated) = match step % 3 {
                 0 => (number, None),
                 1 => (fanouts_of(number), Some(vec![])),
@@ -165,10 +165,10 @@ mod tests {
                 owner = bench::decode(&bench::payload(&replica).unwrap()).unwrap();
             }
         }
-        for journal in [owner, replica] {
-            assert!(encoded_len(&journal) < 2 * encoded_len(&to));
-            assert_eq!(journal.pending_receivers(), 10_000);
-            assert!(journal.to_repeat().into_iter().flat_map(|it| it.items).eq(expected.clone()));
+        for tracker in [owner, replica] {
+            assert!(encoded_len(&tracker) < 2 * encoded_len(&to));
+            assert_eq!(tracker.pending_receivers(), 10_000);
+            assert!(tracker.to_repeat().into_iter().flat_map(|it| it.items).eq(expected.clone()));
         }
     }
 }

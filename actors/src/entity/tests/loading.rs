@@ -24,7 +24,7 @@ use super::says;
 use crate::connection::tests::{client, hears};
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
-use crate::delivery::tracker::DeliveryJournal;
+use crate::delivery::tracker::DeliveryTracker;
 use crate::handover::HandoverReport;
 use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
@@ -267,7 +267,7 @@ fn bare(address: &str) -> BareJid {
 fn juliet_from_another_node() -> (u16, EntitySnapshot) {
     let mut machine = Box::new(Session::new(bare(JULIET)));
     machine.apply(muster_proto::session::Change::Exists);
-    let snapshot = EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] };
+    let snapshot = EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
     (Slot::of(JULIET.as_bytes()).0, snapshot)
 }
 
@@ -287,7 +287,7 @@ fn presence_reaches_an_account_during_its_failover() {
 async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
     let (node, (slot, mut snapshot)) = (Node::start().await, juliet_from_another_node());
     let (sessions, juliet) = (node.context.kinds.of::<Session>(), bare(JULIET));
-    snapshot.journal.record(IdempotencyKey::new(1, 1, 1), node.context.now());
+    snapshot.tracker.record(IdempotencyKey::new(1, 1, 1), node.context.now());
     sessions.inherit(slot, &juliet, snapshot);
     sessions.call_if_running(slot, &juliet, Call::Resume);
     tokio::time::pause();

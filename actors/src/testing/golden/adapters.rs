@@ -25,7 +25,7 @@ enum Change {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Journal {
+struct Changes {
     #[serde(serialize_with = "known")]
     changes: Vec<Change>,
 }
@@ -57,13 +57,13 @@ fn a_field_that_has_a_name_is_always_there() {
 
 #[test]
 fn a_new_variant_cannot_be_written_for_an_older_node_and_a_list_leaves_it_out() {
-    let journal = || Journal { changes: vec![Change::One(1), Change::Two(2), Change::One(3)] };
+    let record = || Changes { changes: vec![Change::One(1), Change::Two(2), Change::One(3)] };
     {
         let _older = VersionGuard::new(VERSION - 1);
         assert!(payload(&Change::Two(2)).is_none() && payload(&Change::One(2)).is_some());
         let changes = vec![Change::One(1), Change::One(3)];
-        assert_eq!(decode(&payload(&journal()).unwrap()), Some(Journal { changes }));
+        assert_eq!(decode(&payload(&record()).unwrap()), Some(Changes { changes }));
     }
     let _newer = VersionGuard::new(VERSION);
-    assert_eq!(decode(&payload(&journal()).unwrap()), Some(journal()));
+    assert_eq!(decode(&payload(&record()).unwrap()), Some(record()));
 }

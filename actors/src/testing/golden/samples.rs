@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 
 use super::Record;
 use crate::delivery::completion::IdempotencyKey;
-use crate::delivery::tracker::{DeliveryJournal, Difference, Item, JournalDelta, PendingEffects};
+use crate::delivery::tracker::{DeliveryTracker, Difference, Item, PendingEffects, TrackerDelta};
 use crate::kinds::EntityKind;
 use crate::message::batch::{Acks, Batch, ClientAck};
 use crate::message::body::DecodedBody;
@@ -151,8 +151,8 @@ pub(super) fn items() -> Vec<Item> {
     items
 }
 
-fn delta() -> JournalDelta {
-    JournalDelta {
+fn delta() -> TrackerDelta {
+    TrackerDelta {
         pending_earlier: vec![],
         seen_earlier: key().into_iter().collect(),
         seen: key(),
@@ -165,10 +165,10 @@ fn delta() -> JournalDelta {
     }
 }
 
-fn journal() -> DeliveryJournal {
-    let mut journal = DeliveryJournal::default();
-    journal.apply(delta(), AT);
-    journal
+fn tracker() -> DeliveryTracker {
+    let mut tracker = DeliveryTracker::default();
+    tracker.apply(delta(), AT);
+    tracker
 }
 
 fn managed() -> SmQueue {
@@ -446,7 +446,7 @@ pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> 
     let mut all = Vec::new();
     for (index, change) in changes.into_iter().enumerate() {
         machine.apply(change.clone());
-        let delta = if index == 0 { delta() } else { JournalDelta::default() };
+        let delta = if index == 0 { delta() } else { TrackerDelta::default() };
         let message = NodeMessage::Changes { epoch, lsn, kind, body: body() };
         all.push(Record::new(message, (address.clone(), vec![change], delta)));
     }
@@ -455,7 +455,7 @@ pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> 
         NodeMessage::Handover { kind, body: body() },
         NodeMessage::Orphan { kind, body: body() },
     ];
-    all.extend(messages.map(|message| Record::new(message, (address.clone(), machine.clone(), journal()))));
+    all.extend(messages.map(|message| Record::new(message, (address.clone(), machine.clone(), tracker()))));
     all
 }
 

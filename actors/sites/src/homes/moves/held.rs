@@ -32,7 +32,7 @@ use crate::homes::records::{NodeRequest, partition_of};
 use crate::logs::SiteNotice;
 use crate::{Homes, LocalSite};
 
-/// The entries that are delivered at once. The window of a journal has this size.
+/// The entries that are delivered at once. The window of a delivery tracker has this size.
 const ENTRIES_PER_PAGE: usize = 64;
 /// The usual size of the entries of one notice, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
