@@ -22,8 +22,10 @@ $(if $(word 2,$(abspath $(TARGET))),$(error The path "$(abspath $(TARGET))" cont
 # The latest development build of the server: from `make up` without optimisation, or from the tests with optimisation.
 QUICK   := $(TARGET)/quick/muster
 CHAOS   := $(TARGET)/debug/muster-chaos
-RELEASE := $(TARGET)/release/muster
-BENCH   := $(TARGET)/release/muster-bench
+# The profile of `make build`. `make release` uses `published`.
+PROFILE := release
+RELEASE := $(TARGET)/$(PROFILE)/muster
+BENCH   := $(TARGET)/$(PROFILE)/muster-bench
 TOOLS   := $(TARGET)/tools
 # The files of the chat, which builds of the server put into it.
 WEB     := $(abspath $(TARGET))/web
@@ -71,12 +73,12 @@ needs-postgres:
 
 .PHONY: build
 build: needs web ## Build the server for production, target/release/muster, and its load generator
-	cargo build --release --locked -p muster -p muster-bench
+	cargo build --profile $(PROFILE) --locked -p muster -p muster-bench
 
 # BENCH= names a load generator that is already built.
 .PHONY: generator
 generator: needs
-	$(if $(filter file,$(origin BENCH)),cargo build --release --locked -p muster -p muster-bench --bin muster-bench)
+	$(if $(filter file,$(origin BENCH)),cargo build --profile $(PROFILE) --locked -p muster -p muster-bench --bin muster-bench)
 
 # The files of a release. MUSTER= names a program that is already built, in place of the release build.
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
@@ -117,9 +119,9 @@ deb: release-program $(CARGO_DEB) ## Build the Debian package in target/dist; DE
 	$(CARGO_DEB) -p muster --no-build --no-strip --compress-system --output $(DEB) $(DEB_OPTIONS)
 
 .PHONY: release
-release: audit ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
+release: audit ## Build the fastest program, and its archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
 	rm -rf $(DIST)
-	$(MAKE) --no-print-directory archive deb image chart
+	$(MAKE) --no-print-directory PROFILE=published archive deb image chart
 	cd $(DIST) && sha256sum muster* >SHA256SUMS
 
 # Gather the files of the chat for browsers.
@@ -168,7 +170,7 @@ down: ## Stop what `make up DETACH=1` started in DIR
 # With BUILT=1 the parts do not call cargo for their programs, because that call would wait for the compiler of another part.
 .PHONY: test
 test: ## Run all tests except the separate ones in docs/testing.md
-	@BUILT=1 tests/run needs-all needs-clients+test-programs test-chaos+test-clients+test-when-idle test-units+test-integration test-upgrades
+	@BUILT=1 tests/run needs-all needs-clients+test-programs test-chaos+test-clients+test-when-idle test-units+test-integration
 
 .PHONY: test-fast
 test-fast: ## The same without long simulations, chaos, and the clients of other projects
@@ -178,14 +180,26 @@ test-fast: ## The same without long simulations, chaos, and the clients of other
 test-long: $(addprefix long-,$(T)) ## Run the separate test or benchmark T, or list them without T; MUSTER= names another binary
 	@$(if $(T),true,sed -nE 's/^long-([a-z-]+):.*## /\1\t/p' tests/long.mk | sort | expand -t 18)
 
+# The directories of the crates that `make t` tests. By default: the features, and the scenes.
+IN := proto/features tests
+package = -p $(or $(shell sed -n '2s/^name = "\(.*\)"$$/\1/p' $(1)/Cargo.toml),$(error IN=$(1) is not the directory of a crate))
+
 .PHONY: t
-t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
-	$(TEST) $(PLAIN) -q --lib -- $(T)
-	$(TEST) $(PLAIN) -q --test scenes -- $(T) --skip ::node --skip ::cluster
+t: needs web ## Run the tests whose names contain T in the crates IN, without lints: make t T=blocking, make t IN=actors T=handover
+	@set -o pipefail; cargo test --locked $(PLAIN) -p muster-dependencies $(foreach crate,$(IN),$(call package,$(crate))) --tests -q -- $(T) | \
+	  awk '{ print; fflush() } /^running [1-9]/ { ran = 1 } END { if (!ran) print "No test ran in $(IN). Check T and IN."; exit !ran }'
 
 # The parts of `make test`. Each can be run by itself.
 .PHONY: needs-all
-needs-all: needs web manifests check-format
+needs-all: needs web manifests check-format check-upgrades
+
+# The records between nodes, and the stored data. A change of these files needs the long test of upgrades, which writes their sums.
+GOLDEN := sha256sum actors/src/testing/golden/*.txt proto/features/src/tests/golden/*.txt
+
+.PHONY: check-upgrades
+check-upgrades:
+	@$(GOLDEN) | cmp -s - tests/upgrades.sha256 || \
+	  { echo "A golden file has changed. Run make test-long T=upgrades, and commit tests/upgrades.sha256." >&2; exit 1; }
 
 .PHONY: needs-clients
 needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
@@ -196,14 +210,11 @@ test-programs: needs web
 	$(BUILD) $(OPTIMISED) --bin muster --bin muster-chaos --bin muster-sabotaged
 	$(LINK_QUICK)
 
-.PHONY: next-version
-next-version: needs web
-	cargo build --workspace --locked $(NEXT_VERSION) --bin muster-next --test upgrades
-
+# Real nodes go first. With a still lower priority, any other busy program would stop this part.
 .PHONY: test-when-idle
 test-when-idle:
-	nice -n 19 $(TEST) $(OPTIMISED) --lib --test '*' --no-run
-	nice -n 19 $(MAKE) --no-print-directory next-version test-simulation
+	nice -n 5 $(TEST) $(OPTIMISED) --lib --test '*' --no-run
+	nice -n 5 $(MAKE) --no-print-directory test-simulation
 
 .PHONY: test-units
 test-units: needs web needs-ldap needs-redis needs-postgres
@@ -238,12 +249,6 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
 	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --outage-seconds 6 --load pairs,rooms,churn
-
-# Upgrade and downgrade a real cluster, and play SEEDS (20) histories with two versions.
-.PHONY: test-upgrades
-test-upgrades: $(if $(BUILT),,test-programs next-version)
-	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
-	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test upgrades
 
 .PHONY: test-clients
 test-clients: test-interop test-browser
@@ -294,7 +299,7 @@ check-format: needs
 	cargo fmt --all --check && rustfmt --check $(FEATURE_FILES)
 
 .PHONY: check
-check: check-format web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
+check: check-format check-upgrades web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
 	$(CLIPPY) cargo check --workspace --all-targets --locked
 	$(TEST) $(PLAIN) -q --test tidy
 	$(CLIPPY) RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --examples --no-deps --document-private-items --locked

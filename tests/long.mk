@@ -1,5 +1,15 @@
 # The tests and benchmarks that `make test` leaves out. `make test-long T=NAME` runs the target long-NAME.
 
+.PHONY: next-version
+next-version: needs web
+	cargo build --workspace --locked $(NEXT_VERSION) --bin muster-next --test simulation
+
+.PHONY: long-upgrades
+long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and play SEEDS=20 histories with two versions
+	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
+	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades
+	$(GOLDEN) >tests/upgrades.sha256
+
 .PHONY: long-package
 long-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root.
 	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \

@@ -1,4 +1,4 @@
-# One job for each part of `make test`, one for the README on each bare Debian, one for the image and the chart, and one for the oldest supported Rust.
+# One job for each part of `make test` and for upgrades, one for the README on each bare Debian, one for the image and the chart, and one for the oldest supported Rust.
 name: CI
 
 on:
@@ -35,7 +35,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [test-programs, test-units, test-integration, test-simulation, test-chaos, test-upgrades SEEDS=100, test-interop, test-browser]
+        part: [test-programs, test-units, test-integration, test-simulation, test-chaos, test-long T=upgrades SEEDS=100, test-interop, test-browser]
     # The tests install Chromium, Prosody and other programs from Debian 12.
     container:
       image: rust:1-bookworm

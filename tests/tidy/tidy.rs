@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod builds;
 mod core_names;
 mod documents;
 mod layers;
@@ -135,18 +136,6 @@ fn begins_function(line: &str) -> bool {
             || *word == "crate)"
     });
     words.next() == Some("fn")
-}
-
-#[test]
-fn the_workflow_has_a_job_for_each_part_of_make_test() {
-    let read = |path| std::fs::read_to_string(root().join(path)).unwrap();
-    let (makefile, workflow) = (read("Makefile"), read(".github/workflows/ci.yml"));
-    let line = |start: &str| makefile.lines().find_map(|line| line.strip_prefix(start)).unwrap();
-    let parts = line("\t@BUILT=1 tests/run needs-all")
-        .replace("test-clients", line("test-clients:"))
-        .replace("test-when-idle", line("\tnice -n 19 $(MAKE) --no-print-directory"));
-    let missing = parts.split([' ', '+']).filter(|part| part.starts_with("test") && !workflow.contains(part));
-    assert_none(missing.map(|part| format!("ci.yml has no job for `make {part}`")).collect());
 }
 
 #[test]
