@@ -1,10 +1,10 @@
-//! The muster binary: everything it does is in the library.
+//! The muster binary: `muster_cli` has its commands.
 
 mod embedded;
 
 use std::process::ExitCode;
 
-use muster::cli::{parser, run};
+use muster_cli::{parser, run};
 
 /// Sessions consist of many small objects with a long life. jemalloc stores them more compactly than the allocator of
 /// the system, is faster, and returns free memory. `.cargo/config.toml` contains its options.

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use muster::cli::{parser, run};
+use muster_cli::{parser, run};
 
 fn main() -> ExitCode {
     let arguments = parser().get_matches();

@@ -39,7 +39,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use muster::{Config, Node, Running};
+use muster_cli::serve::{Node, Running};
+use muster_config::Config;
 use muster_kit::client::Client;
 use muster_kit::{eventually, free_address, free_port};
 use serde_json::{Value, json};

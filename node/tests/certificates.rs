@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::{Command as Program, Stdio};
 use std::time::Duration;
 
-use muster::config::Kind;
-use muster::{Command, Config, Node};
+use muster_cli::serve::{Command, Node};
+use muster_config::{Config, Kind};
 use muster_kit::client::Client;
 use muster_kit::client::pipe::Tls;
 use muster_kit::{free_address, wait_until};

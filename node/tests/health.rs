@@ -6,8 +6,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use muster::config::Kind;
-use muster::{Config, Node};
+use muster_cli::serve::Node;
+use muster_config::{Config, Kind};
 use muster_kit::free_address;
 
 #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 // Links the declarations of all crates of the server.
-use muster as _;
+use muster_cli as _;
 
 #[test]
 fn every_metric_is_in_the_documentation() {

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster::config::Kind;
-use muster::{Config, Node, Running};
 use muster_actors::Accounts;
+use muster_cli::serve::{Node, Running};
+use muster_config::{Config, Kind};
 use muster_kit::client::Client;
 use muster_proto::accounts::Selection;
 use muster_proto::sasl::Credentials;

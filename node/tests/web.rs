@@ -14,8 +14,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use muster::config::Kind;
-use muster::{Config, Node, Running};
+use muster_cli::serve::{Node, Running};
+use muster_config::{Config, Kind};
 use muster_kit::free_address;
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 

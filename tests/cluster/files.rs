@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster::config::Kind;
+use muster_config::Kind;
 use muster_tests::stage::Nodes;
 use muster_tests::{Player, Stage};
 

@@ -1,6 +1,6 @@
 //! The API and the pages of two sites.
 
-use muster::config::Kind;
+use muster_config::Kind;
 use muster_kit::poll_until;
 use muster_tests::stage::Nodes;
 use serde_json::{Value, json};

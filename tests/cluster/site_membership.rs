@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster::{Node, Running};
+use muster_cli::serve::{Node, Running};
 use muster_kit::client::LocalpartSuffix;
 use muster_kit::poll_until;
 use muster_tests::stage::Nodes;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster::Command;
+use muster_cli::serve::Command;
 use muster_tests::Stage;
 use muster_tests::stage::{Nodes, PASSWORD};
 

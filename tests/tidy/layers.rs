@@ -1,12 +1,9 @@
-//! The order of the modules in `node` and `actors`, and the places of methods. `--nocapture` prints the figures.
+//! The order of the modules in `actors`, and the places of methods. `--nocapture` prints the figures.
 
 use std::collections::HashMap;
 
 use crate::mechanisms::server_sources;
-use crate::{assert_none, begins_function, root, sources};
-
-/// The directories of `node/src`. Each imports only from those before it.
-const NODE_LAYERS: &[&str] = &["config", "runtime", "admin", "http", "cli"];
+use crate::{assert_none, begins_function, root};
 
 /// The modules of `actors/src`. Each imports only from those before it.
 const ACTORS_LAYERS: &[&str] = &[
@@ -101,26 +98,12 @@ fn check_layers(files: &[(String, String)], directory: &str, layers: &[&str], ex
 }
 
 #[test]
-fn the_layers_of_node_import_in_one_direction() {
-    let text = "use crate::config::Config; use crate::http::Site; use super::super::cli; use crate::Node;";
-    assert_eq!(upward_imports(NODE_LAYERS, "admin/users.rs", text), ["http", "Node", "cli"]);
-    assert_eq!(
-        upward_imports(NODE_LAYERS, "admin/a/b.rs", "pub(in crate::admin) pub(in crate::cli)"),
-        ["cli"]
-    );
-    check_layers(
-        &sources(),
-        "node/src/",
-        NODE_LAYERS,
-        &["lib.rs", "main.rs", "embedded.rs", "next.rs", "sabotaged.rs"],
-    );
-}
-
-#[test]
 fn the_layers_of_actors_import_in_one_direction() {
     let text = "use crate::context::NodeContext; use crate::connection::Socket;";
     assert_eq!(upward_imports(ACTORS_LAYERS, "router.rs", text), ["connection"]);
     assert_eq!(upward_imports(ACTORS_LAYERS, "overload/mod.rs", text), ["context", "connection"]);
+    let text = "use super::super::system; use crate::System; pub(in crate::connection) struct A;";
+    assert_eq!(upward_imports(ACTORS_LAYERS, "entity/a.rs", text), ["System", "connection", "system"]);
     check_layers(&server_sources(), "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
 }
 

@@ -22,7 +22,7 @@ const SINGLE_SWAPS: &[&str] = &[
     "proto/src/accounts/stored.rs",
     "proto/src/site/homes/stored.rs",
     "node/import/writer/src/target.rs",
-    "node/src/admin/totp.rs",
+    "node/admin/src/totp.rs",
 ];
 
 /// The code that reads the system's date directly: for certificates, files, reports and comparisons of clocks.
@@ -31,14 +31,14 @@ const DATE_READERS: &[&str] = &[
     "actors/storage/src/clock.rs",
     "node/dev/",
     "node/directory/ldap/",
-    "node/src/admin/doctor/",
-    "node/src/admin/member_events.rs",
-    "node/src/admin/traffic.rs",
-    "node/src/runtime/acme/",
-    "node/src/runtime/certificates/",
-    "node/src/runtime/credentials/",
-    "node/src/runtime/file_store/",
-    "node/src/runtime/metrics.rs",
+    "node/admin/src/doctor/",
+    "node/admin/src/member_events.rs",
+    "node/admin/src/traffic.rs",
+    "node/runtime/src/acme/",
+    "node/runtime/src/certificates/",
+    "node/runtime/src/credentials/",
+    "node/runtime/src/file_store/",
+    "node/runtime/src/metrics.rs",
 ];
 
 /// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
@@ -50,20 +50,20 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     (".with(Codec::BYTES)", &["proto/store/"], "`Typed::raw`"),
     ("Write::swap(", SINGLE_SWAPS, "`Document::update`"),
     // Tasks.
-    ("time::interval(", &["cluster/", "actors/src/system", "node/src/cli/"], "`Tasks::every`"),
+    ("time::interval(", &["cluster/", "actors/src/system", "node/cli/src/"], "`Tasks::every`"),
     ("system.ring(", &[], "`System::on_owner`"),
     // These tasks check the ownership inside a step, which is long or covers many domains.
     (
         ".owns_name(",
         &[
             "actors/src/system",
-            "node/src/admin/users.rs",
-            "node/src/admin/domains/erasure.rs",
-            "node/src/runtime/directories.rs",
+            "node/admin/src/users.rs",
+            "node/admin/src/domains/erasure.rs",
+            "node/runtime/src/directories.rs",
         ],
         "`System::on_owner`",
     ),
-    (".owns_name_among(", &["node/src/runtime/acme/"], "`Tasks::on_owner`"),
+    (".owns_name_among(", &["node/runtime/src/acme/"], "`Tasks::on_owner`"),
     ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
     (".inject_panic(", &[], "it only in tests"),
     // Requests.
@@ -104,9 +104,9 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("counter!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
     ("gauge!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
     ("histogram!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("ureq::", &["node/src/runtime/http_client/"], "`runtime::http_client`"),
-    ("HttpServer::new", &["node/src/http/server.rs"], "`http::server`"),
-    ("HttpService::build", &["node/src/http/server.rs"], "`http::server`"),
+    ("ureq::", &["node/runtime/src/http_client/"], "`muster_runtime::http_client`"),
+    ("HttpServer::new", &["node/routes/src/lib.rs"], "`muster_http::serve`"),
+    ("HttpService::build", &["node/http/src/server.rs"], "`muster_http::serve`"),
     ("struct SiteToken", &[], "`JoinToken` with a `Purpose`"),
     ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
     ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
@@ -126,7 +126,7 @@ const SPAWNS: &[(&str, usize)] = &[
     // The driver watches its permanent tasks, and the node watches the driver.
     ("cluster/", 19),
     // The command waits for these threads.
-    ("node/src/cli/", 4),
+    ("node/cli/src/", 4),
     // The monitor of a server catches the panics of its probes.
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
@@ -134,9 +134,10 @@ const SPAWNS: &[(&str, usize)] = &[
     ("actors/src/", 16),
     ("actors/storage/", 2),
     ("node/import/", 1),
-    ("node/src/admin/", 2),
-    ("node/src/http/", 13),
-    ("node/src/runtime/", 8),
+    ("node/admin/src/", 2),
+    ("node/http/src/", 1),
+    ("node/routes/src/", 12),
+    ("node/runtime/src/", 8),
     ("", 0),
 ];
 

@@ -163,6 +163,9 @@ fn every_file_says_what_it_is() {
 const IO: &[&str] =
     &["tokio", "actix", "actix-rt", "openssl", "tokio-openssl", "redis", "rusqlite", "tokio-postgres"];
 
+/// The libraries that the crates of a node reach only through other crates.
+const BACK_ENDS: &[&str] = &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3"];
+
 /// The crates that each crate may import, and those that it must not.
 const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto/jid", &[], &["tokio", "minidom", "rxml"]),
@@ -184,22 +187,92 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &["muster-metrics", "muster-proto", "muster-cluster", "muster-storage"],
         &["chitchat", "bincode", "actix-web", "clap", "toml", "redis", "rusqlite", "tokio-postgres"],
     ),
+    ("node", &["muster-actors", "muster-features", "muster-cli", "muster-routes"], BACK_ENDS),
     (
-        "node",
+        "node/config",
+        &["muster-actors", "muster-cluster", "muster-features", "muster-ldap", "muster-proto"],
+        BACK_ENDS,
+    ),
+    (
+        "node/runtime",
         &[
+            "muster-actors",
+            "muster-cluster",
+            "muster-config",
+            "muster-features",
+            "muster-ldap",
             "muster-metrics",
             "muster-proto",
-            "muster-features",
-            "muster-cluster",
-            "muster-actors",
-            "muster-dev",
-            "muster-import",
-            "muster-import-writer",
-            "muster-ldap",
             "muster-sites",
             "muster-sync",
         ],
-        &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3", "mysql"],
+        BACK_ENDS,
+    ),
+    (
+        "node/admin",
+        &[
+            "muster-actors",
+            "muster-cluster",
+            "muster-config",
+            "muster-dev",
+            "muster-features",
+            "muster-import-writer",
+            "muster-ldap",
+            "muster-proto",
+            "muster-runtime",
+            "muster-sites",
+            "muster-sync",
+        ],
+        BACK_ENDS,
+    ),
+    (
+        "node/http",
+        &[
+            "muster-actors",
+            "muster-cluster",
+            "muster-config",
+            "muster-metrics",
+            "muster-proto",
+            "muster-runtime",
+        ],
+        BACK_ENDS,
+    ),
+    (
+        "node/routes",
+        &[
+            "muster-actors",
+            "muster-admin",
+            "muster-cluster",
+            "muster-config",
+            "muster-dev",
+            "muster-features",
+            "muster-http",
+            "muster-metrics",
+            "muster-proto",
+            "muster-runtime",
+            "muster-sites",
+            "muster-sync",
+        ],
+        BACK_ENDS,
+    ),
+    (
+        "node/cli",
+        &[
+            "muster-actors",
+            "muster-admin",
+            "muster-cluster",
+            "muster-config",
+            "muster-dev",
+            "muster-http",
+            "muster-import",
+            "muster-import-writer",
+            "muster-ldap",
+            "muster-proto",
+            "muster-routes",
+            "muster-runtime",
+            "muster-sites",
+        ],
+        BACK_ENDS,
     ),
     ("node/import", &[], &["actix", "actix-rt", "redis"]),
     (
@@ -212,7 +285,15 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
     (
         "tests",
-        &["muster", "muster-actors", "muster-sites", "muster-kit", "muster-features", "muster-proto"],
+        &[
+            "muster-cli",
+            "muster-config",
+            "muster-actors",
+            "muster-sites",
+            "muster-kit",
+            "muster-features",
+            "muster-proto",
+        ],
         &[],
     ),
     (
@@ -261,12 +342,12 @@ fn crates_import_only_what_the_arrows_allow() {
 const PLACES: [(&str, &[&str], &str); 5] = [
     (
         "target: \"muster::audit",
-        &["proto/src/audit.rs", "node/src/runtime/log.rs"],
+        &["proto/src/audit.rs", "node/runtime/src/log.rs"],
         "`audit!` adds the credential and the site",
     ),
     (
         "ureq::",
-        &["node/src/runtime/http_client", "node/tests/", "tests/", "chaos/"],
+        &["node/runtime/src/http_client", "node/tests/", "tests/", "chaos/"],
         "every answer needs limits",
     ),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
@@ -307,8 +388,8 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "accounts/providers.rs",
         // These work on the store while no node and no provider runs.
         "node/import/writer/",
-        "admin/backup/",
-        "cli/backup.rs",
+        "node/admin/src/backup/",
+        "node/cli/src/backup.rs",
         // These maintain the store's copy of the accounts of another system.
         "accounts/mirror.rs",
         "node/directory/sync/",

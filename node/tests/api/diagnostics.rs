@@ -1,7 +1,7 @@
 //! The login history and traces, with real clients on three nodes.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use muster::config::Kind;
+use muster_config::Kind;
 
 use super::*;
 

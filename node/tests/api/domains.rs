@@ -1,6 +1,6 @@
 //! Domains that are added at run time, with real clients: on three nodes, through a crash and a restart, and with quotas.
 
-use muster::config::Kind;
+use muster_config::Kind;
 use muster_proto::domains::{DOMAIN_CHANGES, DOMAINS};
 use muster_proto::ns;
 use muster_proto::pubsub::{PUBSUB_NODES, PUBSUB_USAGE};

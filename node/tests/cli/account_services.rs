@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use muster::config::Kind;
-use muster::{Node, Running};
+use muster_cli::serve::{Node, Running};
+use muster_config::Kind;
 use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
 

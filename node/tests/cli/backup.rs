@@ -9,7 +9,7 @@ fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
 }
 
-fn start(scene: &Scene) -> muster::Running {
+fn start(scene: &Scene) -> muster_cli::serve::Running {
     let running = Node::start(scene.config()).unwrap();
     assert!(running.wait_until_ready(Duration::from_secs(60)));
     running

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use muster::config::Kind;
-use muster::{Node, Running};
+use muster_cli::serve::{Node, Running};
+use muster_config::Kind;
 use muster_dev::child::Process;
 use muster_dev::slapd::{self, Ports, Slapd};
 use muster_kit::client::Client;

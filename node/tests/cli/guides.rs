@@ -6,7 +6,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use muster::config::Kind;
+use muster_config::Kind;
 use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
 use muster_dev::slapd::{self, Ports, Slapd};

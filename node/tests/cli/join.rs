@@ -4,7 +4,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
-use muster::Running;
+use muster_cli::serve::Running;
 use openssl::ssl::{SslAcceptor, SslConnector, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
 
@@ -54,7 +54,7 @@ impl Scene {
     }
 
     fn link(&self) -> std::net::SocketAddr {
-        self.config().listeners(muster::config::Kind::Link).next().unwrap().address
+        self.config().listeners(muster_config::Kind::Link).next().unwrap().address
     }
 
     /// Whether the link listener accepts a certificate. It answers a refused one with an alert, and garbage by closing.
@@ -224,6 +224,6 @@ fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
     );
 
     a.edit("[node]", "[limits]\nresume_seconds_max = 7\n[node]");
-    first.send(muster::Command::Reload);
+    first.send(muster_cli::serve::Command::Reload);
     wait_until(|| limit(&second) == 7);
 }

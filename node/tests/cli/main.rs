@@ -26,7 +26,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use muster::{Config, Node};
+use muster_cli::serve::Node;
+use muster_config::Config;
 use muster_kit::{free_address, free_port, wait_until};
 
 struct Scene {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster::Node;
+use muster_cli::serve::Node;
 use pulldown_cmark::{Event, Options, Parser, Tag};
 
 use super::{Scene, embedded};

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use muster::Running;
+use muster_cli::serve::Running;
 
 use super::*;
 

@@ -31,7 +31,7 @@ fn commands() -> Vec<(String, Command)> {
         };
         all.into_iter().flat_map(with_children).collect()
     }
-    let mut parser = muster::cli::parser();
+    let mut parser = muster_cli::parser();
     parser.build();
     below("muster", &parser)
 }
@@ -83,16 +83,16 @@ fn every_operation_has_a_command() {
     offered.extend(WITHOUT_COMMAND.map(str::to_owned));
     let all: BTreeSet<_> = operations(&openapi()).map(|(call, _)| call).collect();
     let different = Vec::from_iter(all.symmetric_difference(&offered));
-    assert!(different.is_empty(), "the API and node/src/cli/commands.rs differ in {different:?}");
+    assert!(different.is_empty(), "the API and node/cli/src/commands.rs differ in {different:?}");
 }
 
 #[test]
 fn every_command_has_help_and_an_example_that_parses() {
-    let (mut faults, mut parser) = (Vec::new(), muster::cli::parser());
+    let (mut faults, mut parser) = (Vec::new(), muster_cli::parser());
     for (name, command) in commands() {
         let examples = help_lines(&command, "  ");
         if command.get_about().is_none() || examples.is_empty() && !command.is_subcommand_required_set() {
-            faults.push(format!("{name} needs a description, and an example in node/src/cli/commands.rs"));
+            faults.push(format!("{name} needs a description, and an example in node/cli/src/commands.rs"));
         }
         if command.is_subcommand_required_set() && !command.has_subcommands() {
             faults.push(format!("{name} has a row, but does not exist"));

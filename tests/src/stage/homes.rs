@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
-use muster::Running;
+use muster_cli::serve::Running;
 use muster_kit::client::Pipe;
 use muster_sites::HasSite;
 

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use muster::config::Kind;
-use muster::{Config, Node, Running};
+use muster_cli::serve::{Node, Running};
+use muster_config::{Config, Kind};
 use muster_kit::client::mask::DOMAINS;
 use muster_kit::client::pipe::Tcp;
 use muster_kit::client::{LocalpartSuffix, Pipe};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
 
-use muster::Running;
+use muster_cli::serve::Running;
 use muster_kit::poll_until;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

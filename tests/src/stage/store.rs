@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use muster::cli;
 use muster_actors::System;
 use muster_actors::storage::{self, Storage};
+use muster_cli as cli;
 use muster_kit::poll_until;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 impl Nodes {
     /// The actors of a node. Panics if it does not run.
     pub fn system(&self, number: usize) -> System {
-        self.with_node(number, muster::Running::system).flatten().expect("the node runs")
+        self.with_node(number, muster_cli::serve::Running::system).flatten().expect("the node runs")
     }
 
     /// Opens the store for one function. No node needs to run.

@@ -1,7 +1,7 @@
 //! Multiplies the accounts and rooms of a backup. Restoring the result is much cheaper than creating each account through XMPP.
 //!
 //! A copy differs from its original only in the numbers of names such as `user000017` and `room3`.
-//! `node/src/admin/backup/format.rs` describes the format.
+//! `node/admin/src/backup/format.rs` describes the format.
 
 use std::io::{BufWriter, Write};
 use std::ops::Range;

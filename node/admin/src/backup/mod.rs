@@ -1,0 +1,128 @@
+//! Backups: one file with the records of the store, the secret of the server and the uploaded files. `docs/backup.md`
+//! describes them.
+//!
+//! A restore uses ordinary writes. A marker in the store keeps nodes out until the last one.
+
+mod create;
+pub mod files;
+mod format;
+pub mod history;
+mod restore;
+mod secret;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use muster_actors::storage::{Position, Record, ScanError};
+use muster_proto::store::{StoreError, catalogue};
+
+pub use create::create;
+pub(crate) use format::Header;
+pub use format::MAGIC;
+use format::{Item, Reader};
+pub use restore::{Choices, restore};
+pub use secret::Outcome as SecretOutcome;
+
+use muster_runtime::acme;
+
+/// The number of collections in one backup.
+const COLLECTIONS_MAX: usize = 256;
+
+/// The reason why a backup was not written, verified or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The file is not a backup of Muster.
+    #[error("it is not a backup of Muster. `muster import` reads the data of other servers")]
+    Foreign,
+    /// The file is damaged or incomplete.
+    #[error("it is damaged or incomplete ({0}). Use another copy")]
+    Damaged(String),
+    /// A newer version has written the file.
+    #[error("a newer version of Muster has written it. Use that version, or a later one")]
+    Newer,
+    /// A condition that the operator must change. The text says how.
+    #[error("{0}")]
+    Refused(String),
+    /// The store of uploaded files has failed.
+    #[error("uploaded files: {0}")]
+    Files(String),
+    /// The output cannot be written.
+    #[error("the output cannot be written: {0}")]
+    Output(#[from] io::Error),
+    /// The records of the store cannot be listed.
+    #[error(transparent)]
+    Scan(#[from] ScanError),
+    /// The store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+fn refused(reason: impl ToString) -> BackupError {
+    BackupError::Refused(reason.to_string())
+}
+
+/// The summary of the content of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The header of the file.
+    pub header: Header,
+    /// The number of documents, fields and entries in each collection.
+    pub records: BTreeMap<String, u64>,
+    /// The number of uploaded files.
+    pub files: u64,
+    /// The size of these files.
+    pub file_bytes: u64,
+    /// The secret from which the server derives all others.
+    pub secret: Option<muster_cluster::Secret>,
+    /// One sentence for each part that the backup lacks.
+    pub left_out: Vec<String>,
+    /// SHA-256 of the file without its last 32 bytes.
+    pub checksum: [u8; 32],
+}
+
+impl Summary {
+    fn add(&mut self, item: &Item<'_>) {
+        match item {
+            Item::Secret(secret) => self.secret = Some(muster_cluster::Secret(secret.to_vec())),
+            Item::Record(record) => match self.records.get_mut(record.collection) {
+                Some(count) => *count += 1,
+                None => drop(self.records.insert(record.collection.to_owned(), 1)),
+            },
+            Item::File { bytes, .. } => {
+                (self.files, self.file_bytes) = (self.files + 1, self.file_bytes.saturating_add(*bytes));
+            }
+            Item::LeftOut(text) => self.left_out.push((*text).to_owned()),
+        }
+    }
+}
+
+/// Whether a record means something only to the nodes that have written it. A table of a newer version does not.
+fn is_of_processes(record: &Record<'_>) -> bool {
+    match (record.collection, record.position) {
+        (name, Position::Field(field)) if name == acme::CERTIFICATES.name => {
+            acme::is_of_processes(record.owner, field)
+        }
+        (name, _) => catalogue::find(name).is_some_and(|table| !table.backup),
+    }
+}
+
+/// Reads a whole backup, and checks its structure and its checksum.
+///
+/// # Errors
+/// The input is no backup, is damaged, or is too new.
+pub fn verify(input: impl Read) -> Result<Summary, BackupError> {
+    /// A backup has a few of these sentences.
+    const LEFT_OUT_MAX: usize = 64;
+    let (mut reader, header) = Reader::open(input)?;
+    let mut summary = Summary { header, ..Summary::default() };
+    while let Some(item) = reader.next()? {
+        summary.add(&item);
+        if summary.records.len() > COLLECTIONS_MAX || summary.left_out.len() > LEFT_OUT_MAX {
+            return Err(BackupError::Damaged("it has too many collections or notes".to_owned()));
+        }
+    }
+    Ok(Summary { checksum: reader.finish()?, ..summary })
+}

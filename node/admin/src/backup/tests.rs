@@ -1,0 +1,350 @@
+//! Backups and restores between stores of SQLite. The contract of the stores covers the scan of the others.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write as _};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use muster_actors::storage::restore_marker::RestoreMarker;
+use muster_actors::storage::{self, Batch, StartError, Storage};
+use muster_proto::archive::HISTORY;
+use muster_proto::domains::{DOMAINS, DomainState};
+use muster_proto::hooks::{FEATURES, Features, States};
+use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS};
+use muster_proto::store::{Key, Write, catalogue};
+use muster_proto::upload::FileLocation;
+
+use super::format::Writer;
+use super::*;
+use muster_config::{Config, KeyFile};
+use muster_runtime::data_dir::write_private;
+use muster_runtime::domains::DomainRecord;
+use muster_runtime::setup;
+
+const EVERYTHING: Choices = Choices { files: true, secret: true };
+const SECRET: &[u8] = b"the secret of the old server";
+const IN_DIRECTORY: &str = "store = \"directory\"\ndirectory = \"files\"\n";
+
+struct Server {
+    directory: tempfile::TempDir,
+    config: Config,
+    storage: Arc<dyn Storage>,
+}
+
+impl Server {
+    async fn new(upload: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let text = format!(
+            "[node]\ndata = \".\"\n[storage]\npath = \"db\"\nsynchronous = \"normal\"\n[[domain]]\nname = \"capulet.lit\"\n\
+             [[listener]]\nkind = \"http\"\naddress = \"127.0.0.1:1\"\n[upload]\nurl = \"https://upload.capulet.lit\"\n{upload}"
+        );
+        write_private(&directory.path().join("s3.secret"), b"secret").unwrap();
+        let config = Config::parse(&directory.path().join("muster.toml"), &text, &[]).unwrap();
+        Self { storage: storage::open(&config.storage).await.unwrap(), directory, config }
+    }
+
+    /// A server with a secret, an uploaded file, and a record in each collection.
+    async fn filled() -> Self {
+        let server = Self::new(IN_DIRECTORY).await;
+        write_private(&server.config.secret_file(), SECRET).unwrap();
+        let file = server.file();
+        std::fs::create_dir_all(file.parent().unwrap()).and_then(|()| std::fs::write(file, "rose")).unwrap();
+        let shapes =
+            catalogue::all().map(|table| table.name).chain(["of-a-newer-version"]).flat_map(|name| {
+                [
+                    Write::Put(Key::new(name, "document"), vec![0, 255]),
+                    Write::SetField(Key::new(name, "map"), "field\n李".into(), vec![]),
+                    Write::Append(Key::new(name, "log"), 7, location().path().into()),
+                ]
+            });
+        server.storage.write(Batch::unfenced(shapes.collect())).await.unwrap();
+        server
+    }
+
+    fn file(&self) -> std::path::PathBuf {
+        self.config.upload.directory.join(location().day().to_string()).join(location().file())
+    }
+
+    async fn backup(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let summary = create(&self.config, true, &mut bytes).await.unwrap();
+        assert_eq!(verify(&bytes[..]).unwrap(), summary);
+        bytes
+    }
+
+    async fn restore(&self, backup: &[u8]) -> Result<SecretOutcome, BackupError> {
+        restore(&self.config, &*self.storage, &verify(backup)?, EVERYTHING, backup).await
+    }
+
+    async fn records(&self) -> BTreeSet<(String, String)> {
+        let mut found = BTreeSet::new();
+        let mut visit = |record: Record<'_>| {
+            found.insert((record.collection.to_owned(), format!("{record:?}")));
+            ControlFlow::Continue(())
+        };
+        storage::scan(&self.config.storage, &mut visit).await.unwrap();
+        found
+    }
+
+    async fn start(&self) -> Result<(), StartError> {
+        RestoreMarker::admit(&*self.storage, &setup::auth_secret(&self.config).unwrap_or_default()).await
+    }
+}
+
+fn location() -> FileLocation {
+    let today = muster_proto::upload::day(muster_actors::now()) / 10 * 10;
+    FileLocation::new(&today.to_string(), &"A".repeat(24), "a rose-1.png").unwrap()
+}
+
+#[tokio::test]
+async fn every_collection_is_restored_except_those_of_processes() {
+    let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
+    assert_eq!(
+        new.restore(&old.backup().await).await.unwrap(),
+        SecretOutcome::Written(new.config.secret_file())
+    );
+    let (before, after) = (old.records().await, new.records().await);
+    let missing: BTreeSet<_> = before.difference(&after).map(|(name, _)| name.as_str()).collect();
+    // docs/backup.md tells operators what a backup leaves out.
+    assert_eq!(
+        Vec::from_iter(missing),
+        [
+            "audit-log",
+            "backup-runs",
+            "block-list",
+            "block-list-revisions",
+            "conversation-order",
+            "conversation-totals",
+            "crashes",
+            "file-settings",
+            "join-tokens",
+            "journal-backlogs",
+            "list-entries",
+            "list-state",
+            "list-terms",
+            "lock",
+            "room-occupants"
+        ]
+    );
+    assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));
+    assert_eq!(std::fs::read(new.file()).unwrap(), b"rose");
+    assert_eq!(setup::auth_secret(&new.config).unwrap(), SECRET);
+    new.start().await.unwrap();
+}
+
+/// Whether a record has the shape and the types of its table. Two tables leave the type to their readers.
+fn decodes(record: Record<'_>) -> bool {
+    let (shape, field) = match record.position {
+        Position::Document => (catalogue::Shape::Document, ""),
+        Position::Field(field) => (catalogue::Shape::Map, field),
+        Position::Entry(_) => (catalogue::Shape::Log, ""),
+    };
+    let Record { collection, value, .. } = record;
+    catalogue::find(collection).is_some_and(|table| table.shape == shape && (table.decodes)(field, value))
+        && (collection != FEATURES.name || States::decodes(field, value))
+        && (collection != DOMAINS.name || serde_json::from_slice::<DomainRecord>(value).is_ok())
+}
+
+/// Build b734912e wrote the file, and no later build may replace it. Its secrets belong to no server.
+#[tokio::test]
+async fn the_oldest_supported_backup_is_restored() {
+    use muster_proto::accounts::stored::CREDENTIALS;
+    use muster_proto::runtime_settings::{LiveSettings, SETTINGS};
+    use muster_proto::store::{CLUSTER, Codec};
+    use muster_proto::{invitations::Token, room, sasl};
+    use serde_json::json;
+    // The features register the types of their states.
+    drop(Features::new(muster_features::all()));
+    let (new, hall) = (Server::new(IN_DIRECTORY).await, "hall@conference.localhost");
+    new.restore(include_bytes!("golden/oldest.backup")).await.unwrap();
+    new.start().await.unwrap();
+    let mut count = 0;
+    let mut visit = |record: Record<'_>| {
+        if record.collection != "lock" {
+            assert!(decodes(record), "{}: {}", record.collection, String::from_utf8_lossy(record.value));
+            count += 1;
+        }
+        ControlFlow::Continue(())
+    };
+    storage::scan(&new.config.storage, &mut visit).await.unwrap();
+    assert_eq!(count, 158);
+
+    let store = &*new.storage;
+    let keys = CREDENTIALS.get("juliet@localhost").read(store).await.unwrap();
+    assert!(sasl::is_password("pw", keys.as_ref(), 10_000));
+    assert!(CREDENTIALS.get("paris@localhost").read(store).await.unwrap().unwrap().disabled);
+    let stored = room::ROOM.get(hall).read(store).await.unwrap();
+    assert_eq!(json!(stored)["config"]["password"], "rose");
+    let ban = room::AFFILIATIONS.get(hall, &"tybalt@localhost".parse().unwrap()).read(store).await.unwrap();
+    assert_eq!(json!(ban)["affiliation"], "outcast");
+    let domain = DOMAINS.with(Codec::<DomainRecord>::JSON).get(CLUSTER, "mantua.example");
+    assert_eq!(domain.read(store).await.unwrap().unwrap().state, DomainState::Suspended);
+    let token = Token::parse("6183f2acc8f42ea27a835ad6", "localhost").unwrap();
+    let invitation = INVITATIONS.get("localhost", &token.id).read(store).await.unwrap().unwrap();
+    assert_eq!(invitation.name.as_deref(), Some("friar@localhost"));
+    let live = LiveSettings::default();
+    live.replace(
+        "localhost",
+        live.revision("localhost"),
+        SETTINGS.raw().all("localhost").read(store).await.unwrap(),
+    );
+    let settings = live.for_domain("localhost");
+    assert!(settings.blocked.contains("spammer@localhost") && !settings.blocks_all());
+    assert!(settings.allowed.contains("verona.example") && settings.admins.contains("benvolio@localhost"));
+}
+
+#[tokio::test]
+async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
+    use muster_proto::invitations::Token;
+    let token = Token::new("capulet.lit".parse().unwrap(), [7; 12]);
+    let (mut backup, new) = (Vec::new(), Server::new(IN_DIRECTORY).await);
+    let mut writer = Writer::begin(&mut backup, &Header::default()).unwrap();
+    for (collection, field, value) in [
+        (INVITATIONS.name, token.to_string(), "{}".to_owned()),
+        (ISSUED_INVITATIONS.name, format!("capulet.lit/{token}"), "{}".to_owned()),
+        (RESERVATIONS.name, "a@capulet.lit".to_owned(), format!(r#"{{"id":"{token}","expires":1}}"#)),
+    ] {
+        let (position, value) = (Position::Field(&field), value.as_bytes());
+        writer.item(&Item::Record(Record { collection, owner: "capulet.lit", position, value })).unwrap();
+    }
+    writer.finish().unwrap();
+    new.restore(&backup).await.unwrap();
+    let mut stored = String::new();
+    let mut visit = |record: Record<'_>| {
+        stored += &format!("{:?} {}", record.position, String::from_utf8_lossy(record.value));
+        ControlFlow::Continue(())
+    };
+    storage::scan(&new.config.storage, &mut visit).await.unwrap();
+    assert_eq!([token.to_string(), token.id].map(|text| stored.matches(&text).count()), [0, 3]);
+}
+
+#[tokio::test]
+async fn a_backup_says_that_a_file_is_missing() {
+    let server = Server::filled().await;
+    let has_note = |backup: Vec<u8>| {
+        verify(&backup[..]).unwrap().left_out.iter().any(|text| text.contains("not found: 1."))
+    };
+    assert!(!has_note(server.backup().await));
+    std::fs::remove_dir_all(&server.config.upload.directory).unwrap();
+    assert!(has_note(server.backup().await));
+}
+
+#[tokio::test]
+async fn every_changed_byte_and_every_truncation_is_found() {
+    let backup = Server::filled().await.backup().await;
+    for at in 0..backup.len() {
+        let mut changed = backup.clone();
+        changed[at] ^= 1 << (at % 8);
+        assert!(verify(&changed[..]).is_err() && verify(&backup[..at]).is_err(), "byte {at}");
+    }
+    assert!(matches!(verify(&[&backup[..], b"\n"].concat()[..]), Err(BackupError::Damaged(_))));
+    assert!(matches!(verify(&b"SQLite format 3\0"[..]), Err(BackupError::Foreign)));
+    assert!(matches!(verify(&b"muster backup 2\n"[..]), Err(BackupError::Newer)));
+}
+
+#[test]
+fn hostile_items_and_newer_records_are_refused_in_spite_of_a_correct_checksum() {
+    let verified = |records, kind, parts: [&[u8]; 4]| {
+        let mut bytes = Vec::new();
+        let mut writer = Writer::begin(&mut bytes, &Header { records, ..Header::default() }).unwrap();
+        writer.parts(kind, parts).and_then(|()| writer.finish()).unwrap();
+        verify(&bytes[..])
+    };
+    let file =
+        |path: &str| verified(1, b'U', [b"", b"", &[0; 8], path.replace("ID", &"A".repeat(24)).as_bytes()]);
+    assert_eq!(file("1/ID/a.png").unwrap().files, 1);
+    for path in
+        ["/etc/passwd", "../ID/a", "1/../a", "1/ID/..", "1/ID/..%2F..%2Fa", "1/ID/a%00", "incoming/ID/a"]
+    {
+        assert!(matches!(file(path), Err(BackupError::Damaged(_))), "{path}");
+    }
+    assert!(
+        verified(1, b'D', [b"a", b"", b"", b""]).is_ok()
+            && verified(1, b'D', [b"a:b", b"", b"", b""]).is_err()
+    );
+    assert!(verified(1, b'E', [b"a", b"", &[255; 8], b""]).is_err());
+    assert!(verified(1, b'L', [b"", b"", b"", b"\x1b[2J"]).is_err());
+    assert!(matches!(verified(u8::MAX, b'D', [b"a", b"", b"", b""]), Err(BackupError::Newer)));
+}
+
+#[tokio::test]
+async fn a_store_with_any_data_is_refused_and_stays_unchanged() {
+    let backup = Server::filled().await.backup().await;
+    let new = Server::new(IN_DIRECTORY).await;
+    let message = Write::Append(HISTORY.key("hall@conference.capulet.lit"), 1, vec![]);
+    new.storage.write(Batch::unfenced(vec![message])).await.unwrap();
+    let before = new.records().await;
+    let error = new.restore(&backup).await.unwrap_err().to_string();
+    assert!(error.contains("not empty: it has history of hall@"), "{error}");
+    assert!(new.records().await == before && !new.config.secret_file().exists() && !new.file().exists());
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_keeps_nodes_out_until_it_is_repeated() {
+    let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
+    let backup = old.backup().await;
+    let summary = verify(&backup[..]).unwrap();
+    let cut = restore(&new.config, &*new.storage, &summary, EVERYTHING, &backup[..backup.len() - 1]).await;
+    assert!(cut.unwrap_err().to_string().contains("incomplete"));
+    assert!(matches!(new.start().await, Err(StartError::IncompleteRestore)));
+    assert!(create(&new.config, true, std::io::sink()).await.is_err());
+    let other = Server::new(IN_DIRECTORY).await.backup().await;
+    assert!(new.restore(&other).await.unwrap_err().to_string().contains("another backup"));
+    new.restore(&backup).await.unwrap();
+    new.start().await.unwrap();
+    assert!(new.restore(&backup).await.unwrap_err().to_string().contains("not empty"));
+}
+
+#[tokio::test]
+async fn the_secret_goes_into_a_key_file_and_a_node_with_the_replaced_one_is_refused() {
+    let (backup, mut new) = (Server::filled().await.backup().await, Server::new(IN_DIRECTORY).await);
+    let (path, key) = (new.directory.path().join("cluster.key"), [b'k'; 200]);
+    new.config.cluster.key_file = Some(path.clone());
+    write_private(&path, &key).unwrap();
+    new.restore(&backup).await.unwrap();
+    let file = KeyFile::read(&path).unwrap();
+    assert_eq!((&file.primary.0[..], &file.auth.unwrap().0[..]), (&key[..], SECRET));
+    new.start().await.unwrap();
+    write_private(&path, &key).unwrap();
+    assert!(matches!(new.start().await, Err(StartError::ReplacedSecret)));
+}
+
+#[tokio::test]
+async fn files_go_to_a_bucket_and_come_back_and_its_errors_end_a_backup() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let codes =
+        ["NoSuchKey", "AccessDenied", "SignatureDoesNotMatch"].map(|code| format!("<Code>{code}</Code>"));
+    let answers =
+        [200, 200, 404, 403, 403].into_iter().zip([String::new(), "rose".into()].into_iter().chain(codes));
+    let bucket = std::thread::spawn(move || {
+        let serve = |(status, body): (u16, String)| {
+            let mut tcp = BufReader::new(listener.accept().unwrap().0);
+            let head: String =
+                tcp.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+            let sent =
+                io::read_to_string(tcp.by_ref().take(if head.starts_with("PUT") { 4 } else { 0 })).unwrap();
+            let length = body.len();
+            write!(
+                tcp.get_mut(),
+                "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+            )
+            .unwrap();
+            head + &sent
+        };
+        answers.map(serve).collect::<Vec<_>>()
+    });
+    let upload = format!(
+        "store = \"s3\"\nbucket_url = \"http://{address}\"\naccess_key = \"a\"\nsecret_key_file = \"s3.secret\"\n"
+    );
+    let server = Server::new(&upload).await;
+    server.restore(&Server::filled().await.backup().await).await.unwrap();
+    // Only the entry of the log names a file.
+    let summary = async || create(&server.config, true, io::sink()).await;
+    assert_eq!(summary().await.unwrap().file_bytes, 4);
+    assert_eq!(summary().await.unwrap().files, 0);
+    assert!(summary().await.unwrap().left_out[0].contains("AccessDenied"));
+    assert!(summary().await.unwrap_err().to_string().contains("SignatureDoesNotMatch"));
+    let put = bucket.join().unwrap().remove(0);
+    assert!(put.starts_with(&format!("PUT /{}?", location().path())) && put.ends_with("rose"), "{put}");
+}

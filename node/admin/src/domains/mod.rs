@@ -1,0 +1,159 @@
+//! Operations of administrators on domains: add, change, suspend, resume and remove. Each ends when all nodes know its result.
+
+pub mod administrators;
+pub mod erasure;
+mod patch;
+
+use muster_actors::System;
+use muster_proto::accounts::AccountError;
+use muster_proto::domains::DomainState;
+use muster_proto::options::Options;
+use muster_proto::store::StoreError;
+use serde_json::{Map, Value};
+
+use super::rpc::{self, query_all};
+use muster_runtime::domains::{DomainRecord, StoredDomains};
+
+/// The number of domains of a cluster.
+const DOMAINS_MAX: usize = 20_000;
+
+/// The error of an operation on a domain.
+#[derive(Debug, thiserror::Error)]
+pub enum DomainError {
+    /// A name or a setting is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// A name is taken, or the domain or the cluster is in the wrong state.
+    #[error("{0}")]
+    Conflict(String),
+    /// The domain does not exist.
+    #[error("{0} is not a domain of this server")]
+    Unknown(String),
+    /// The operation cannot be completed now.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<AccountError> for DomainError {
+    fn from(error: AccountError) -> Self {
+        Self::Unavailable(match error {
+            AccountError::Busy => {
+                "another change of the domains is in progress; please try again in a minute".into()
+            }
+            error => error.to_string(),
+        })
+    }
+}
+
+impl From<StoreError> for DomainError {
+    fn from(error: StoreError) -> Self {
+        AccountError::from(error).into()
+    }
+}
+
+/// The normal form of a domain's name (RFC 7622 §3.2).
+pub fn normal_name(text: &str) -> Result<String, DomainError> {
+    let name = jid::BareJid::new(text).ok().filter(|jid| jid.node().is_none());
+    let invalid =
+        || DomainError::Invalid(format!("{text:?} is not the name of a domain, such as example.org"));
+    name.map(|name| name.to_string()).ok_or_else(invalid)
+}
+
+/// Whether a group can grant this room: its service is hosted here, and is not being removed.
+pub fn is_hosted_room(options: &Options, room: &jid::BareJid) -> bool {
+    options.conference(room.domain().as_str()).is_some_and(|domain| domain.state != DomainState::Removing)
+}
+
+/// The domains of a running cluster. All names are in their normal form.
+pub struct DomainAdmin<'a> {
+    /// The actors of this node.
+    pub system: System,
+    /// This node's copy of the stored domains.
+    pub stored: &'a StoredDomains,
+}
+
+impl DomainAdmin<'_> {
+    /// Adds a domain with these settings.
+    pub async fn add(&self, name: &str, settings: Map<String, Value>) -> Result<(), DomainError> {
+        // A node may not have read the removal of an earlier domain with this name yet.
+        query_all(&self.system, &rpc::ReadDomains).await;
+        let options = self.system.options();
+        self.change(name, |old| match old {
+            Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
+            _ if options.domain(name).is_some() => {
+                Err(DomainError::Conflict(format!("{name} exists already")))
+            }
+            _ if options.domains.count() >= DOMAINS_MAX => Err(DomainError::Conflict(format!(
+                "a cluster can have {DOMAINS_MAX} domains; remove one first"
+            ))),
+            _ => {
+                let new = DomainRecord { created: muster_actors::now().0, ..DomainRecord::default() };
+                patch::apply(self.stored, name, new, settings).map(Some)
+            }
+        })
+        .await
+    }
+
+    /// Changes settings by a JSON merge patch (RFC 7396).
+    pub async fn set(&self, name: &str, changes: Map<String, Value>) -> Result<(), DomainError> {
+        self.edit(name, |old| patch::apply(self.stored, name, old, changes)).await
+    }
+
+    /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot be undone.
+    pub async fn set_state(&self, name: &str, state: DomainState) -> Result<(), DomainError> {
+        if state == DomainState::Removing && self.stored.record(name).is_some_and(|old| old.state == state) {
+            return Ok(());
+        }
+        let options = self.system.options();
+        if state == DomainState::Removing && options.domain(name).is_some_and(|it| options.holds_part_of(&it))
+        {
+            return Err(DomainError::Conflict(muster_proto::archive::HELD.into()));
+        }
+        self.edit(name, |mut record| {
+            if state == DomainState::Removing {
+                // A source must not create accounts again.
+                record.settings.remove("accounts");
+                record.settings.remove("push");
+                record.secrets.clear();
+            }
+            Ok(DomainRecord { state, ..record })
+        })
+        .await
+    }
+
+    /// Changes the record of a stored domain that is not being removed.
+    pub async fn edit(
+        &self,
+        name: &str,
+        edit: impl FnOnce(DomainRecord) -> Result<DomainRecord, DomainError>,
+    ) -> Result<(), DomainError> {
+        self.change(name, |old| match old {
+            Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
+            Some(old) => edit(old).map(Some),
+            None if self.system.options().domain(name).is_some() => Err(DomainError::Conflict(format!(
+                "{name} is a [[domain]] of the configuration file, so it cannot be suspended or removed while the nodes run"
+            ))),
+            None => Err(DomainError::Unknown(name.to_owned())),
+        })
+        .await
+    }
+
+    async fn change(
+        &self,
+        name: &str,
+        edit: impl FnOnce(Option<DomainRecord>) -> Result<Option<DomainRecord>, DomainError>,
+    ) -> Result<(), DomainError> {
+        self.stored.change(&self.system, name, edit).await?;
+        self.notify().await;
+        Ok(())
+    }
+
+    /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the changes by themselves.
+    async fn notify(&self) -> bool {
+        query_all(&self.system, &rpc::ReadDomains).await.values().all(|answer| *answer == Some(true))
+    }
+}
+
+fn is_removing(name: &str) -> DomainError {
+    DomainError::Conflict(format!("{name} is being removed; it can be added again when its data is erased"))
+}

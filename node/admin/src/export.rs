@@ -1,0 +1,157 @@
+//! The export of whole domains as XEP-0227: as one document, or as one file for each account, which Prosody reads.
+
+use std::fs::OpenOptions;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use jid::BareJid;
+use muster_features::account::export::Receiver;
+use muster_proto::export::{self, DOCUMENT, KeyEncoding};
+use muster_proto::sasl::{Credentials, ITERATIONS, Keys};
+
+use super::archives::{ArchiveError, Archives};
+
+/// The configuration of `prosody-migrator` in an exported directory.
+pub const MIGRATOR_FILE: &str = "migrator.cfg.lua";
+/// The number of accounts that a [`Sample`] names.
+const NAMES_MAX: usize = 10;
+
+/// Counts accounts, and names the first ones.
+#[derive(Default, serde::Serialize)]
+pub struct Sample {
+    /// The number of accounts.
+    pub count: u64,
+    /// The addresses of the first accounts.
+    pub names: Vec<String>,
+}
+
+impl Sample {
+    fn add(&mut self, account: &str) {
+        self.count += 1;
+        self.names.extend((self.names.len() < NAMES_MAX).then(|| account.to_owned()));
+    }
+}
+
+/// The accounts of an export.
+#[derive(Default, serde::Serialize)]
+pub struct Report {
+    /// The number of exported accounts.
+    pub accounts: u64,
+    /// Their keys are left out, because the other server would let them log in.
+    pub disabled: Sample,
+    /// They have no SCRAM keys.
+    pub without_keys: Sample,
+    /// They have keys only for other hashes than SHA-1.
+    pub without_sha1: Sample,
+    /// Their addresses are too long for the name of a file.
+    pub skipped: Sample,
+}
+
+/// An export in progress.
+pub struct Export<'a> {
+    /// The reader of the accounts' data.
+    pub archives: &'a Archives,
+    /// The domains to export.
+    pub domains: &'a [String],
+    /// The encoding of SCRAM keys.
+    pub encoding: KeyEncoding,
+    /// The accounts that were exported so far.
+    pub report: Report,
+    /// Is called after each account.
+    pub on_account: &'a dyn Fn(),
+}
+
+impl Export<'_> {
+    /// Writes one document with all accounts.
+    pub async fn write_document(&mut self, out: &mut dyn Write) -> Result<(), ArchiveError> {
+        out.write_all(DOCUMENT[0])?;
+        for domain in self.domains {
+            let [begin, end] = export::host(domain);
+            out.write_all(&begin)?;
+            for name in self.archives.providers.all(domain).await? {
+                if let Some((account, credentials)) = self.account(&name).await? {
+                    self.write_user(&account, &credentials, out).await?;
+                }
+            }
+            out.write_all(&end)?;
+        }
+        out.write_all(DOCUMENT[1])?;
+        Ok(out.flush()?)
+    }
+
+    /// Writes `ADDRESS.xml` for each account, and [`MIGRATOR_FILE`].
+    pub async fn write_files(&mut self, directory: &Path) -> Result<(), ArchiveError> {
+        let create = |name: &str| {
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(directory.join(name))
+                .map(BufWriter::new)
+        };
+        for domain in self.domains {
+            let [begin, end] = export::host(domain);
+            let (begin, end) = ([DOCUMENT[0], &begin].concat(), [&end, DOCUMENT[1]].concat());
+            for name in self.archives.providers.all(domain).await? {
+                let Some((account, credentials)) = self.account(&name).await? else { continue };
+                let mut file = match create(&format!("{account}.xml")) {
+                    Err(error) if error.kind() == io::ErrorKind::InvalidFilename => {
+                        self.report.skipped.add(&name);
+                        continue;
+                    }
+                    file => file?,
+                };
+                file.write_all(&begin)?;
+                self.write_user(&account, &credentials, &mut file).await?;
+                file.write_all(&end).and_then(|()| file.flush())?;
+            }
+        }
+        let hosts: String =
+            self.domains.iter().map(|domain| format!("\t\t[\"{domain}\"] = stores;\n")).collect();
+        let settings = format!(
+            "-- For `prosody-migrator --keep-going`, which reads the XML files from the data directory of Prosody.\n\
+             local stores = {{ \"accounts\", \"roster\", \"vcard\", \"private\", \"pep-pubsub\", \"archive-archive\" }}\n\
+             input {{\n\ttype = \"xep0227\";\n\thosts = {{\n{hosts}\t}};\n}}\n\
+             output {{ type = \"internal\" }}\n"
+        );
+        let mut file = create(MIGRATOR_FILE)?;
+        Ok(file.write_all(settings.as_bytes()).and_then(|()| file.flush())?)
+    }
+
+    /// `None`: the account was removed during the export.
+    async fn account(&self, name: &str) -> Result<Option<(BareJid, Credentials)>, ArchiveError> {
+        let account = BareJid::stored(name).map_err(|_| ArchiveError::Address(name.to_owned()))?;
+        Ok(self.archives.providers.exists(&account).await?.map(|credentials| (account, credentials)))
+    }
+
+    async fn write_user(
+        &mut self,
+        account: &BareJid,
+        credentials: &Credentials,
+        out: &mut dyn Write,
+    ) -> Result<(), ArchiveError> {
+        match credentials {
+            Credentials { disabled: true, .. } => self.report.disabled.add(account.as_str()),
+            _ if !credentials.has_keys() => self.report.without_keys.add(account.as_str()),
+            Credentials { sha1: None, .. } => self.report.without_sha1.add(account.as_str()),
+            _ => {}
+        }
+        let may_log_in = credentials.has_keys() && !credentials.disabled;
+        let keys =
+            export::keys(&if may_log_in { credentials.clone() } else { unknown_password() }, self.encoding);
+        self.archives.export_user(account, &keys, Receiver::Server, out).await?;
+        self.report.accounts += 1;
+        (self.on_account)();
+        Ok(())
+    }
+}
+
+/// Random keys, which no password matches. Other servers do not create an account without keys, so its name would be free.
+fn unknown_password() -> Credentials {
+    let [salt, stored_key, server_key] = rand::random::<[[u8; 20]; 3]>().map(Vec::from);
+    Credentials {
+        sha1: Some(Keys { salt, iterations: ITERATIONS, stored_key, server_key }),
+        ..Credentials::default()
+    }
+}

@@ -1,0 +1,325 @@
+//! Warnings about the cluster for operators, each with the action that resolves it.
+
+use std::collections::BTreeMap;
+
+use muster_actors::tasks::TaskStatus;
+use muster_actors::{FailingAppServer, Status, System};
+use muster_cluster::State;
+use muster_proto::push::PushFailure;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::settings;
+use muster_config::{CertificateFiles, Config};
+use muster_runtime::certificates::{self, Certificates, Problem, Source};
+use muster_runtime::domains::StoredDomains;
+use muster_runtime::metrics;
+
+/// The share of used file descriptors that causes a warning, in percent.
+const DESCRIPTORS_WARN: u64 = 80;
+/// A task causes a warning when it has been failing for this number of milliseconds.
+const TASK_FAILING_WARN: u64 = 5 * 60 * 1_000;
+
+/// The state that a node reports of itself.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct NodeHealth {
+    version: String,
+    /// Why the node accepts no clients; null if it does.
+    ready: Option<String>,
+    #[schema(inline)]
+    certificates: Vec<Certificate>,
+    /// The problems of those certificates.
+    #[serde(default)]
+    certificate_warnings: Vec<Finding>,
+    warnings: Vec<String>,
+    /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the time `at` of the last failure.
+    #[serde(default)]
+    #[schema(value_type = Object)]
+    push: BTreeMap<String, FailingAppServer>,
+    /// A hash of the settings that should be the same at all nodes.
+    settings: String,
+    /// The background tasks.
+    #[schema(inline)]
+    tasks: Vec<TaskStatus>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Certificate {
+    file: String,
+    #[serde(rename = "for")]
+    purpose: String,
+    until: String,
+    days: i32,
+}
+
+/// The subject of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub enum Check {
+    Cluster,
+    Dns,
+    Certificates,
+    Ports,
+    Federation,
+    Turn,
+    Clocks,
+    Store,
+    Uploads,
+    Directory,
+    Sites,
+}
+
+/// One result of a check.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Finding {
+    pub check: Check,
+    pub level: Severity,
+    pub what: String,
+    /// The action that resolves it; empty if none is needed.
+    pub fix: String,
+}
+
+impl Check {
+    /// A finding of this check.
+    pub fn finding(self, level: Severity, what: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding { check: self, level, what: what.into(), fix: fix.into() }
+    }
+}
+
+/// The result of a check, the worst first. Only probes give `skipped` and `ok`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub enum Severity {
+    Error,
+    Warning,
+    Skipped,
+    Ok,
+}
+
+impl From<Problem> for Finding {
+    fn from(Problem { is_error, what, fix }: Problem) -> Self {
+        Check::Certificates.finding(if is_error { Severity::Error } else { Severity::Warning }, what, fix)
+    }
+}
+
+impl Certificate {
+    fn new(certificate: &certificates::Certificate, purpose: String) -> Self {
+        let until = certificate.leaf.not_after().to_string();
+        Self { file: certificate.origin(), purpose, until, days: certificate.days_left() }
+    }
+}
+
+/// The certificates of the domains without the temporary ones, and that of the links.
+fn expiries(config: &Config, certificates: &Certificates) -> Vec<Certificate> {
+    let mut all = Vec::new();
+    for (domain, certificate) in certificates.in_use() {
+        let purpose = if certificates.domains.len() == 1 { "clients" } else { &domain.name };
+        if certificate.source != Source::Temporary {
+            all.push(Certificate::new(&certificate, purpose.to_owned()));
+        }
+    }
+    if let Some((certificate, key)) = config.cluster.certificate.clone().zip(config.cluster.key.clone()) {
+        let of_links = certificates::Certificate::read(&CertificateFiles { certificate, key });
+        all.extend(of_links.map(|certificate| Certificate::new(&certificate, "other nodes".to_owned())));
+    }
+    all
+}
+
+pub(crate) fn of_node(
+    system: &System,
+    config: &Config,
+    certificates: &Certificates,
+    domains: &StoredDomains,
+) -> NodeHealth {
+    let mut warnings = domains.problems();
+    warnings.extend(domains.settings.status().warnings());
+    let tasks = system.tasks().status();
+    for TaskStatus { name, failing_since, last_error, .. } in &tasks {
+        if failing_since.is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0) {
+            let error = last_error.as_deref().unwrap_or_default();
+            warnings.push(format!(
+                "the task {name} keeps failing ({error}): see docs/operations.md#background-tasks"
+            ));
+        }
+    }
+    if system.has_found_lost_writes() {
+        warnings.push(
+            "the store has lost acknowledged writes: see docs/storage.md#the-store-goes-back-in-time"
+                .to_owned(),
+        );
+    }
+    let (open, limit) = metrics::descriptors();
+    if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
+        warnings.push(format!(
+            "{open} of {limit} file descriptors are open: raise the limit (LimitNOFILE), or add a node"
+        ));
+    }
+    NodeHealth {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ready: system.is_ready().err().map(str::to_owned),
+        certificates: expiries(config, certificates),
+        certificate_warnings: certificates.problems().into_iter().map(Finding::from).collect(),
+        warnings,
+        push: system.failing_app_servers(),
+        settings: settings::fingerprint(config),
+        tasks,
+    }
+}
+
+fn warning(level: Severity, what: String, fix: &str) -> Finding {
+    Check::Cluster.finding(level, what, fix)
+}
+
+/// Whether two nodes of one version have different settings. Versions are not compared, because they can have different keys.
+fn settings_differ(nodes: &[&NodeHealth]) -> bool {
+    nodes
+        .iter()
+        .any(|one| nodes.iter().any(|other| one.version == other.version && one.settings != other.settings))
+}
+
+/// The problems of certificates. A problem that only some nodes have names them.
+fn certificate_warnings(nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
+    let answers =
+        || nodes.iter().filter_map(|(node, health)| Some((node, &health.as_ref()?.certificate_warnings)));
+    let mut all = Vec::new();
+    for problem in answers().flat_map(|(_, problems)| problems) {
+        let affected = answers().filter(|(_, problems)| problems.contains(problem));
+        let affected: Vec<_> = affected.map(|(node, _)| node.as_str()).collect();
+        let mut problem = problem.clone();
+        if affected.len() < answers().count() {
+            problem.what = format!("{}: {}", affected.join(", "), problem.what);
+        }
+        if !all.contains(&problem) {
+            all.push(problem);
+        }
+    }
+    all
+}
+
+/// One warning for each app server to which push notifications fail.
+fn push_warnings(nodes: &[&NodeHealth]) -> Vec<Finding> {
+    let mut reports: Vec<_> = nodes.iter().flat_map(|node| &node.push).collect();
+    reports.sort_by_key(|(_, server)| server.at);
+    let mut servers = BTreeMap::new();
+    for (domain, server) in reports {
+        let earlier = servers.get(domain).map_or(0, |(_, failures)| *failures);
+        servers.insert(domain, (server.reason, earlier + server.failures));
+    }
+    let describe = |(domain, (reason, failures))| {
+        let (why, fix) = push_advice(reason);
+        let what = format!("Push notifications to {domain} are not delivered: {why}. Failures: {failures}.");
+        warning(Severity::Warning, what, fix)
+    };
+    servers.into_iter().map(describe).collect()
+}
+
+/// The cause of a failure, and the action that resolves it.
+fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
+    let retried =
+        "Notifications are repeated for a day. If this persists, contact the operator of the app server.";
+    match reason {
+        PushFailure::NoRoute => (
+            "federation is off or excludes this domain",
+            "Phones are not woken for messages and calls. Turn federation on and allow this domain: see docs/push.md.",
+        ),
+        PushFailure::Unreachable => (
+            "the app server cannot be reached",
+            "Check DNS, outgoing connections (port 5269, or 443 for your own app) and the certificate of your domain. Notifications are repeated for a day.",
+        ),
+        PushFailure::Error => ("the app server answers with errors", retried),
+        PushFailure::Timeout => ("the app server does not answer", retried),
+        PushFailure::Abandoned => {
+            ("the app server has failed for a day", "Contact the operator of the app server.")
+        }
+        PushFailure::Rejected => (
+            "the service rejects the settings or a device token",
+            "Check the table push of the domain; the log has the answer. Registrations stay, and notifications are repeated for a day.",
+        ),
+        PushFailure::Refused => (
+            "the app server refuses registrations",
+            "A single refusal is normal after a user has removed the app. If there are many, contact the operator of the app server.",
+        ),
+    }
+}
+
+/// Warnings about the cluster, and those of its nodes.
+pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    if !status.register_reachable {
+        let fix = "Sessions continue. Check the store and the network to it; logins of new users and changes wait until then.";
+        warnings.push(warning(Severity::Error, "The store is unavailable.".to_owned(), fix));
+    }
+    for seen in &status.nodes {
+        let member = &seen.seen.member;
+        if member.state == State::Down {
+            let what = format!("{} is down. Its accounts and rooms have moved to other nodes.", member.node);
+            let fix = "Start it again on its machine: systemctl start muster. Its log says why it ended. If it is permanently gone, \
+                       remove it on the page Cluster, or with: muster node remove.";
+            let is_running = seen
+                .seen
+                .gossip
+                .as_ref()
+                .is_some_and(|it| it.alive && it.fitness > muster_cluster::Fitness::Normal);
+            let fix = if is_running {
+                "It has withdrawn, and its /ready names the cause. It returns after the repair."
+            } else {
+                fix
+            };
+            warnings.push(warning(Severity::Error, what, fix));
+        }
+        let lacking = seen.seen.gossip.as_ref().map_or(0, |gossip| gossip.load.lacking);
+        if lacking > 0 {
+            let what = format!("{lacking} slots of {} have no replica.", member.node);
+            let fix =
+                "Wait until the replicas are built before you stop a node. If this persists, add a node.";
+            warnings.push(warning(Severity::Warning, what, fix));
+        }
+    }
+    let up = status.nodes.iter().filter(|seen| seen.seen.member.state == State::Up).count();
+    if up == 1 && status.nodes.len() > 1 {
+        let fix = "Start another node: if this one dies now, its sessions end.";
+        warnings.push(warning(Severity::Error, "Only one node is left.".to_owned(), fix));
+    }
+    let answers: Vec<_> = nodes.values().flatten().collect();
+    warnings.extend(push_warnings(&answers));
+    warnings.extend(certificate_warnings(nodes));
+    if settings_differ(&answers) {
+        let fix = "Users get different answers from different nodes. The page Settings shows what differs. Change the files, and start \
+                   the nodes again, one after the other.";
+        warnings.push(warning(Severity::Warning, "The nodes have different settings.".to_owned(), fix));
+    }
+    for (node, health) in nodes {
+        let Some(health) = health else {
+            let fix = "It may run an older version, or be shutting down. Check its log.";
+            warnings.push(warning(Severity::Warning, format!("{node} does not answer."), fix));
+            continue;
+        };
+        if let Some(why) = &health.ready {
+            let fix = "Load balancers send no clients there until it is ready.";
+            warnings.push(warning(Severity::Warning, format!("{node} accepts no clients: {why}."), fix));
+        }
+        for text in &health.warnings {
+            warnings.push(warning(Severity::Warning, format!("{node}: {text}."), ""));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_of_one_version_should_agree() {
+        let node = |version: &str, settings: &str| NodeHealth {
+            version: version.into(),
+            settings: settings.into(),
+            ..NodeHealth::default()
+        };
+        assert!(!settings_differ(&[&node("1", "x"), &node("1", "x"), &node("2", "y")]));
+        assert!(settings_differ(&[&node("1", "x"), &node("2", "x"), &node("1", "y")]));
+    }
+}

@@ -1,0 +1,181 @@
+//! Invitations that an operator creates, through a node or directly in the store.
+
+use jid::BareJid;
+use muster_actors::AccountService;
+use muster_actors::storage::{Batch, Storage};
+use muster_proto::accounts::{AccountEnvironment, AccountError};
+use muster_proto::datetime;
+use muster_proto::domains::DomainRef;
+use muster_proto::groups::{self, GroupId};
+use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, OPEN_OF_ADMIN_MAX, Token};
+use muster_proto::machine::Timestamp;
+use muster_proto::options::Options;
+use muster_proto::store::{Map, StoreError, Write};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::users::UserError;
+
+const DAY: u64 = 24 * 60 * 60 * 1_000;
+/// Longest life of an invitation, in days.
+const DAYS_MAX: u16 = 365;
+
+/// The request for an invitation.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct NewInvitation {
+    /// The user name that the new user gets.
+    pub name: Option<String>,
+    /// The account that becomes a contact of the new user.
+    pub from: Option<String>,
+    /// The domain, if there are several.
+    pub domain: Option<String>,
+    /// The ids of the shared groups that the new user joins. They must not grant a role or come from a directory.
+    #[serde(default)]
+    pub groups: Vec<String>,
+    /// The number of days for which the invitation is valid.
+    pub days: u16,
+}
+
+/// The links of an invitation.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Links {
+    /// The `xmpp:` URI, for apps.
+    pub uri: String,
+    /// The URL of the landing page, if the domain has a `web_url`.
+    pub page: Option<String>,
+    /// The expiry time of the links.
+    pub expires: String,
+}
+
+/// Creates an invitation to register an account. The invitation ends when its `issuer`, an administrator, loses access.
+///
+/// # Errors
+/// The request names an unknown domain, account or group, or reserves the name of an existing account.
+pub async fn create(
+    host: &AccountService,
+    request: &NewInvitation,
+    issuer: Option<&BareJid>,
+) -> Result<Links, UserError> {
+    let (providers, options) = (&host.providers, host.options());
+    let (domain, owner, name) = addresses(options, request)?;
+    let storage = providers.storage();
+    for (jid, must_exist) in [(name.as_ref(), false), (request.from.is_some().then_some(&owner), true)] {
+        let Some(jid) = jid else { continue };
+        match (options.foreign_home(jid).is_some() || providers.exists(jid).await?.is_some(), must_exist) {
+            (true, false) => return Err(UserError::taken(options, jid.clone())),
+            (false, true) => return Err(UserError::Unknown(jid.clone())),
+            _ => {}
+        }
+    }
+    for id in &request.groups {
+        match groups::get(host, &GroupId::new(&domain.name, id)).await? {
+            Some(group) if group.takes_invited_users() => {}
+            Some(_) => return Err(UserError::ClosedGroup(id.clone())),
+            None => return Err(UserError::UnknownGroup(id.clone())),
+        }
+    }
+    if let Some(name) = &name {
+        host.claim_name(name).await.map_err(|error| match error {
+            AccountError::Elsewhere(_) => UserError::taken(options, name.clone()),
+            error => UserError::Unavailable(name.clone(), error),
+        })?;
+    }
+    let now = muster_actors::now();
+    let invitation = Invitation {
+        expires: Timestamp(now.0 + u64::from(request.days.clamp(1, DAYS_MAX)) * DAY),
+        account: true,
+        contact: request.from.is_some(),
+        name: name.map(|name| name.to_string()),
+        groups: request.groups.iter().cloned().collect(),
+        used_by: None,
+        resource: Some(String::new()),
+    };
+    let token = Token::new(owner, rand::random());
+    let mut writes = remove_expired(storage, INVITATIONS, &token.owner, now).await?;
+    writes.extend(invitation.creation_writes(&token));
+    if let Some(issuer) = issuer {
+        writes.extend(remove_expired(storage, ISSUED_INVITATIONS, issuer, now).await?);
+        writes.push(ISSUED_INVITATIONS.set(issuer, &token.path(), &invitation));
+    }
+    storage.write(Batch::unfenced(writes)).await?;
+    let (uri, page) = (invitation.uri(&token), token.web_page(&domain));
+    Ok(Links { uri, page, expires: datetime::stamp(invitation.expires) })
+}
+
+/// The domain of a new invitation, its owner, and the address that it reserves.
+pub fn addresses(
+    options: &Options,
+    request: &NewInvitation,
+) -> Result<(DomainRef, BareJid, Option<BareJid>), UserError> {
+    let owner = match &request.from {
+        Some(from) => account(from, options)?,
+        None => {
+            BareJid::new(&domain(request, options)?.name).map_err(|error| malformed("the domain", &error))?
+        }
+    };
+    let domain = options.domain(owner.domain().as_str());
+    let domain = domain.ok_or_else(|| UserError::Domain(owner.domain().to_string()))?;
+    let name = match &request.name {
+        Some(name) => Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?),
+        None => None,
+    };
+    Ok((domain, owner, name))
+}
+
+/// The valid and the used invitations of an account or a domain, without those that have expired.
+pub async fn list(storage: &dyn Storage, owner: &BareJid) -> Result<Vec<(Token, Invitation)>, StoreError> {
+    let mut all = INVITATIONS.all(owner).read(storage).await?;
+    all.retain(|(_, invitation)| invitation.expires > muster_actors::now());
+    Ok(all.into_iter().map(|(id, invitation)| (Token::stored(owner.clone(), id), invitation)).collect())
+}
+
+/// Finds the invitation of a token, or of its digest, in one of these domains.
+pub async fn find(
+    storage: &dyn Storage,
+    domains: &[String],
+    token: &str,
+) -> Result<Option<(Token, Invitation)>, StoreError> {
+    let parse = |domain: &String| Token::parse(token, domain).or_else(|| Token::parse_stored(token, domain));
+    for token in domains.iter().filter_map(parse) {
+        if let Some(found) = INVITATIONS.get(&token.owner, &token.id).read(storage).await? {
+            return Ok(Some((token, found)));
+        }
+    }
+    Ok(None)
+}
+
+/// The writes that remove expired invitations. Fails if the owner has too many valid ones.
+async fn remove_expired(
+    storage: &dyn Storage,
+    table: Map<str, Invitation>,
+    owner: &BareJid,
+    now: Timestamp,
+) -> Result<Vec<Write>, UserError> {
+    let all = table.all(owner).read(storage).await?;
+    let (old, open): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, it)| it.expires <= now);
+    if open.len() >= OPEN_OF_ADMIN_MAX {
+        return Err(UserError::TooManyInvitations(owner.clone(), open.len()));
+    }
+    Ok(old.into_iter().map(|(id, _)| table.remove(owner, &id)).collect())
+}
+
+fn malformed(text: &str, error: &jid::Error) -> UserError {
+    UserError::Jid(text.to_owned(), format!(" ({error})"))
+}
+
+fn account(text: &str, options: &Options) -> Result<BareJid, UserError> {
+    let jid = BareJid::new(text).map_err(|error| malformed(text, &error))?;
+    match (jid.node(), options.domain(jid.domain().as_str())) {
+        (Some(_), Some(_)) => Ok(jid),
+        (None, _) => Err(UserError::Jid(text.to_owned(), String::new())),
+        (_, None) => Err(UserError::Domain(jid.domain().to_string())),
+    }
+}
+
+fn domain(request: &NewInvitation, options: &Options) -> Result<DomainRef, UserError> {
+    match (&request.domain, options.domains.first().filter(|_| options.domains.count() == 1)) {
+        (None, Some(only)) => Ok(only),
+        (None, _) => Err(UserError::AmbiguousDomain),
+        (Some(name), _) => options.domain(name).ok_or_else(|| UserError::Domain(name.clone())),
+    }
+}

@@ -1,0 +1,54 @@
+//! Administrative operations and the state of the dashboard. The HTTP API and the command line both call them.
+
+pub mod archives;
+pub mod backup;
+pub mod cluster_settings;
+pub mod directories;
+pub mod doctor;
+pub mod domains;
+pub mod export;
+pub mod exposure;
+pub mod health;
+pub mod invitations;
+pub mod join;
+pub mod link;
+pub mod logins;
+pub mod member_events;
+pub mod password_links;
+pub mod queued_messages;
+pub mod rotation;
+pub mod rpc;
+pub mod sessions;
+pub mod settings;
+pub mod site_calls;
+pub mod sites;
+pub mod totp;
+pub mod traces;
+pub mod traffic;
+pub mod users;
+
+use std::sync::{Arc, OnceLock};
+
+use muster_runtime::credentials::Credentials;
+use muster_runtime::directories::Directories;
+
+/// The state that one node keeps in memory for administrators.
+#[derive(Default)]
+pub struct AdminState {
+    /// The metrics of the last hour.
+    traffic: traffic::Traffic,
+    /// Recent events of the cluster's members.
+    events: member_events::Events,
+    /// The sessions with the most queued messages.
+    queued_messages: queued_messages::QueuedMessagesCache,
+    /// The keys and certificates of links. A stand-alone node has none.
+    pub credentials: OnceLock<Arc<Credentials>>,
+    /// The highest number of a rotation of the server secret that the node has seen.
+    secret_rotation: std::sync::atomic::AtomicU64,
+    /// The domains that this node synchronises with their directories.
+    pub directories: Arc<Directories>,
+    /// The listener for sites, and the lag of the standby.
+    pub site: Arc<muster_runtime::sites::SiteRuntime>,
+    /// The sessions of the dashboard.
+    pub sessions: sessions::SessionStore,
+}

@@ -1,0 +1,116 @@
+//! Calls of the HTTP server of one site to that of another. They cross the link as JSON, and the called site limits their rights.
+
+use std::net::IpAddr;
+
+use jid::BareJid;
+use muster_actors::AccountService;
+use muster_actors::other_sites::is_moving;
+use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::options::Options;
+use muster_proto::site::trust::Senders;
+use muster_proto::site::{Location, SiteId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// A call, with the type of its result.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Call {
+    /// A request to the API or for a page. Gives an `HttpReply`.
+    Http(Origin, HttpCall),
+    /// A login to the dashboard with an address, a password and a code. Gives an `HttpReply` whose body is the token of the session.
+    LogIn(Origin, BareJid, String, Option<String>),
+    /// Ends a single sign-on for this page. Gives an `HttpReply` whose body is the secret of the session.
+    SignOn(Origin, Identity, Value),
+    /// Gives the validity of the session with this token.
+    CheckSession(String),
+    /// Ends the session with this token.
+    EndSession(String),
+    /// Gives the fingerprint of an account's credentials for this token, or null without an account.
+    Fingerprint(BareJid, String),
+    /// The called site copies the changes of the primary site, and its nodes apply them.
+    CopyChanges,
+    /// A step of a rotation of the server secret. Only the primary site may send it.
+    Rotation(muster_runtime::credentials::Rotation),
+    /// The same for the certificates of the sites. Gives a public key, or an empty text.
+    SiteRotation(super::sites::rotation::SiteRotation),
+}
+
+/// The client of the calling site.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Origin {
+    /// `None`: the client uses the Unix socket.
+    pub address: Option<IpAddr>,
+    /// Whether the client uses TLS.
+    pub is_secure: bool,
+    /// The header `User-Agent`.
+    pub software: Option<String>,
+    /// The calling site, which the called site takes from the certificate. `None`: this site.
+    #[serde(skip)]
+    pub site: Option<SiteId>,
+}
+
+/// An HTTP request.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct HttpCall {
+    /// The method, in upper case.
+    pub method: String,
+    /// The path and the query.
+    pub uri: String,
+    /// The names and values of the headers.
+    pub headers: Vec<(String, String)>,
+    /// The body, as text.
+    pub body: String,
+    /// The caller of the API, whom the calling site has authenticated. A page checks its own cookie.
+    pub caller: Option<KnownCaller>,
+}
+
+/// An authenticated caller of the API.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KnownCaller {
+    /// The name of a token, the names of its scopes, and the domain to which it is limited.
+    Token(String, Vec<String>, Option<String>),
+    /// An administrator.
+    Account(BareJid),
+}
+
+impl Call {
+    /// The sites that may send this call.
+    pub fn senders(&self, options: &Options) -> Senders<'static> {
+        match self {
+            // The home cannot verify that the provider has identified the user.
+            Self::SignOn(_, user, ..) if options.has_role(&user.account) => Senders::Primary,
+            Self::CopyChanges | Self::Rotation(_) | Self::SiteRotation(_) => Senders::Primary,
+            Self::Http(..) | Self::LogIn(..) | Self::CheckSession(_) | Self::EndSession(_) => {
+                Senders::Checked
+            }
+            Self::SignOn(..) | Self::Fingerprint(..) => Senders::All,
+        }
+    }
+
+    /// Sends the call. The error is a text for users, which names a site that cannot be reached.
+    pub async fn send<T: DeserializeOwned>(&self, host: &AccountService, site: SiteId) -> Result<T, String> {
+        let result = muster_sites::call_site(host, site, json!(self)).await?;
+        serde_json::from_value(result)
+            .map_err(|error| format!("The answer of the other site is invalid: {error}"))
+    }
+}
+
+/// The site that answers for an address. `None`: this one.
+///
+/// # Errors
+/// The address is moving.
+pub fn other_home(options: &Options, address: &BareJid) -> Result<Option<SiteId>, String> {
+    match options.location(address) {
+        Location::Here => Ok(None),
+        Location::At(site) => Ok(Some(site)),
+        Location::Moving => Err(is_moving(address)),
+    }
+}
+
+/// The name of this site. `None`: the cluster is no site.
+pub fn own_name(options: &Options) -> Option<String> {
+    options.sites.table().map(|table| table.name(table.me).to_owned())
+}

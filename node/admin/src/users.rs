@@ -1,0 +1,410 @@
+//! Operations of administrators on accounts. Each parses an address, checks its domain against the configuration, and acts on the
+//! store.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use jid::BareJid;
+use muster_actors::run_blocking;
+use muster_actors::tasks::Next;
+use muster_actors::{AccountService, System, key_derivation};
+use muster_proto::accounts::records;
+use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
+use muster_proto::options::Options;
+use muster_proto::sasl::{self, Credentials, Hash};
+use muster_proto::store::StoreError;
+
+use muster_runtime::auth_password;
+
+/// The number of accounts that an import processes concurrently. The store writes the accounts of a domain one after another, and a
+/// query waits only some seconds behind those writes.
+const CONCURRENT_IMPORTS_MAX: usize = 32;
+/// The attempts to import one account while the store is overloaded, a second apart. A lost lock expires within this time.
+const IMPORT_ATTEMPTS_MAX: usize = 90;
+/// The interval at which a node continues unfinished operations on accounts.
+const RESUME_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The number of stored domains whose operations a node continues in one interval.
+const RESUMED_DOMAINS_MAX: usize = 100;
+
+/// The error of an operation on an account.
+#[derive(Debug, thiserror::Error)]
+pub enum UserError {
+    /// The address is not that of an account.
+    #[error("{0:?} is not the address of an account, such as romeo@example.org{1}")]
+    Jid(String, String),
+    /// The domain of the address is not served here.
+    #[error("{0:?} is not a domain of this server: see `muster domain list`")]
+    Domain(String),
+    /// A line of a file is not `JID password`.
+    #[error("line {0} is not an address, a space and a password")]
+    Line(usize),
+    /// A line of a file looks like keys and cannot be read.
+    #[error(
+        "line {0} looks like a password hash, but not like SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER (RFC 5803; also SHA-256, SHA-512)"
+    )]
+    Keys(usize),
+    /// The operation cannot be completed now.
+    #[error("{0}: {1}")]
+    Unavailable(BareJid, AccountError),
+    /// The provider of the account refuses changes.
+    #[error(
+        "{0} cannot be changed here: the account is managed in another system, such as the company directory"
+    )]
+    ReadOnly(BareJid),
+    /// The source of the account, present or requested, does not permit the change.
+    #[error("{0}: {1}")]
+    Source(BareJid, &'static str),
+    /// The source of the account does not answer.
+    #[error("{0}")]
+    SourceUnavailable(String),
+    /// The account is under a legal hold.
+    #[error("{0} is under a legal hold (archive.legal_hold), so it cannot be removed")]
+    Held(BareJid),
+    /// The domain cannot have another account.
+    #[error("{0} cannot be created: {1}")]
+    Quota(BareJid, String),
+    /// The account exists already.
+    #[error("{0} exists already; `muster user password` changes its password")]
+    Exists(BareJid),
+    /// The name has its home at the named site. The registry does not tell whether an account uses it.
+    #[error(
+        "the name {0} belongs to the site {1}: the account exists, or that site has not released the name yet. \
+         Until the release, only `muster user add --site {1}` can use it again"
+    )]
+    Elsewhere(BareJid, String),
+    /// The account does not exist.
+    #[error("{0} does not exist")]
+    Unknown(BareJid),
+    /// The account is disabled.
+    #[error("{0} is disabled; enable it first")]
+    Disabled(BareJid),
+    /// The password cannot be used.
+    #[error("the password of {0} cannot be used: {1}")]
+    Password(BareJid, String),
+    /// The domain is missing, and there are several.
+    #[error("there are several domains: choose one with --domain")]
+    AmbiguousDomain,
+    /// The account has the maximum of valid invitations.
+    #[error("{0} has {1} invitations that are valid; please wait until some have expired")]
+    TooManyInvitations(BareJid, usize),
+    /// An invitation names a group that does not exist.
+    #[error("there is no group with the id {0:?}; `muster group list` shows the ids")]
+    UnknownGroup(String),
+    /// An invitation names a group that takes no invited users.
+    #[error(
+        "an invitation cannot add a user to {0:?}, because the group grants a role or comes from the directory"
+    )]
+    ClosedGroup(String),
+    /// The store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl UserError {
+    /// The error for a name that an account or another site has.
+    pub(crate) fn taken(options: &Options, jid: BareJid) -> Self {
+        match options.foreign_home(&jid).zip(options.sites.table()) {
+            Some((home, table)) => Self::Elsewhere(jid, table.name(home).to_owned()),
+            None => Self::Exists(jid),
+        }
+    }
+}
+
+/// The accounts of all domains.
+pub struct Users {
+    /// Runs the operations.
+    pub host: AccountService,
+    /// Rounds of PBKDF2 for new passwords.
+    pub iterations: u32,
+}
+
+impl Users {
+    /// The accounts of all domains of a running node.
+    pub fn of_node(system: &System) -> Self {
+        Self { host: system.accounts(), iterations: system.iterations() }
+    }
+
+    /// The addresses of all accounts, sorted.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn list(&self) -> Result<Vec<String>, UserError> {
+        let mut all = Vec::new();
+        for domain in self.host.options().domains.iter() {
+            all.extend(self.host.providers.all(&domain.name).await?);
+        }
+        all.sort();
+        Ok(all)
+    }
+
+    /// Creates an account.
+    ///
+    /// # Errors
+    /// The account exists, or its address or password is invalid.
+    pub async fn add(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
+        let jid = self.account(jid)?;
+        if self.exists(&jid).await? {
+            return Err(UserError::taken(self.host.options(), jid));
+        }
+        let credentials = self.derive(&jid, password).await?;
+        self.run(jid, Operation::Create(credentials)).await
+    }
+
+    /// Sets the password of an account.
+    ///
+    /// # Errors
+    /// The account does not exist, or the password is invalid.
+    pub async fn set_password(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
+        let jid = self.existing(jid).await?;
+        let credentials = self.derive(&jid, password).await?;
+        self.run(jid, Operation::SetPassword(credentials, None)).await
+    }
+
+    /// Enables or disables an account.
+    ///
+    /// # Errors
+    /// The account does not exist, or the change is not confirmed.
+    pub async fn set_enabled(&self, jid: &str, enabled: bool) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::SetEnabled(enabled)).await
+    }
+
+    /// Removes an account with its data and its rights.
+    ///
+    /// # Errors
+    /// The account does not exist, or the change is not confirmed.
+    pub async fn remove(&self, jid: &str) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::Remove).await
+    }
+
+    /// Creates the accounts that [`parse_accounts`] has read, or sets their passwords. The last line of an account wins. Returns the
+    /// number of lines.
+    ///
+    /// # Errors
+    /// One account cannot be imported. Other accounts may have been imported.
+    pub async fn import(&self, accounts: Vec<(String, String)>) -> Result<usize, UserError> {
+        let count = accounts.len();
+        let parsed = accounts.into_iter().map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
+        let parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?;
+        // After an error no further account begins. Those in progress finish, so that they release their locks.
+        let has_failed = AtomicBool::new(false);
+        // A suspension ends an import that has begun before it.
+        let suspension = |jid: &BareJid| self.host.options().unavailability(jid.domain().as_str());
+        let was_active = parsed.keys().all(|jid| suspension(jid).is_none());
+        let wanted = parsed.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
+        let imports = stream::iter(wanted).map(|(jid, secret)| async move {
+            match suspension(&jid).filter(|_| was_active) {
+                Some(why) => Err(UserError::Quota(jid, why)),
+                None => self.import_patiently(jid, secret).await,
+            }
+        });
+        let (mut imports, mut outcome) = (imports.buffer_unordered(CONCURRENT_IMPORTS_MAX), Ok(count));
+        while let Some(imported) = imports.next().await {
+            has_failed.fetch_or(imported.is_err(), Ordering::Relaxed);
+            outcome = outcome.and_then(|count| imported.map(|_| count));
+        }
+        outcome
+    }
+
+    /// Repeats the import of an account while the store is unavailable.
+    async fn import_patiently(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
+        for _ in 1..IMPORT_ATTEMPTS_MAX {
+            match self.import_one(jid.clone(), secret.clone()).await {
+                Err(
+                    UserError::Store(StoreError::Unavailable(_))
+                    | UserError::Unavailable(_, AccountError::Busy),
+                ) => {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                outcome => return outcome,
+            }
+        }
+        self.import_one(jid, secret).await
+    }
+
+    /// An unchanged password revokes nothing, so an import can be repeated.
+    async fn import_one(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
+        let found = self.host.exists(&jid).await?;
+        let (exists, keys) = (found.is_some(), auth_password::read(&secret));
+        let is_unchanged = match (found, &keys) {
+            (None, _) => false,
+            (Some(old), Some(new)) => {
+                Hash::ALL.into_iter().all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash))
+            }
+            (Some(old), None) => {
+                let (password, iterations) = (secret.clone(), self.iterations);
+                self.offload(&jid, move || sasl::is_password(&password, Some(&old), iterations)).await?
+            }
+        };
+        let credentials = match keys {
+            _ if is_unchanged => return Ok(jid),
+            Some(keys) => Box::new(keys),
+            None => self.derive(&jid, &secret).await?,
+        };
+        let operation =
+            if exists { Operation::SetPassword(credentials, None) } else { Operation::Create(credentials) };
+        self.run(jid, operation).await
+    }
+
+    /// The address of an account that exists.
+    ///
+    /// # Errors
+    /// The account does not exist, or belongs to another domain.
+    pub async fn existing(&self, jid: &str) -> Result<BareJid, UserError> {
+        let jid = self.account(jid)?;
+        if self.exists(&jid).await? { Ok(jid) } else { Err(UserError::Unknown(jid)) }
+    }
+
+    /// Whether any site has the account.
+    async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
+        Ok(self.host.options().foreign_home(jid).is_some() || self.host.exists(jid).await?.is_some())
+    }
+
+    pub(super) async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
+        match operation.run(&self.host, &jid).await {
+            Ok(()) => Ok(jid),
+            Err(AccountError::Exists | AccountError::Elsewhere(_)) => {
+                Err(UserError::taken(self.host.options(), jid))
+            }
+            Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
+            Err(AccountError::DisabledBySource) => Err(UserError::Source(
+                jid,
+                "the user is disabled or removed in the system that manages the account; enable the user there",
+            )),
+            Err(AccountError::Held) => Err(UserError::Held(jid)),
+            Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
+            Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),
+            Err(AccountError::Store(error)) => Err(error.into()),
+            Err(error) => Err(UserError::Unavailable(jid, error)),
+        }
+    }
+
+    async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
+        let refused = |error: String| UserError::Password(jid.clone(), error);
+        if password.len() > records::PASSWORD_BYTES_MAX {
+            return Err(refused(format!("it is longer than {} bytes", records::PASSWORD_BYTES_MAX)));
+        }
+        let (password, iterations) = (password.to_owned(), self.iterations);
+        let derived =
+            self.offload(jid, move || Credentials::derive(&password, rand::random(), iterations)).await?;
+        derived.map(Box::new).map_err(|error| refused(error.to_string()))
+    }
+
+    /// Runs a key derivation. A domain that was added at run time stays within its share, and the others can use all cores.
+    async fn offload<T: Send + 'static>(
+        &self,
+        jid: &BareJid,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let domain = jid.domain().as_str();
+        if self.host.options().domain(domain).is_none_or(|domain| !domain.is_stored) {
+            return Ok(run_blocking(work).await);
+        }
+        key_derivation::offload(domain, work).await.map_err(|error| StoreError::Failed(error.to_string()))
+    }
+
+    pub(super) fn account(&self, text: &str) -> Result<BareJid, UserError> {
+        let jid =
+            BareJid::strict(text).map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
+        if jid.node().is_none() {
+            return Err(UserError::Jid(text.to_owned(), String::new()));
+        }
+        match self.host.options().domain(jid.domain().as_str()).is_some() {
+            true => Ok(jid),
+            false => Err(UserError::Domain(jid.domain().to_string())),
+        }
+    }
+}
+
+/// Continues unfinished operations on accounts while the node runs.
+///
+/// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
+/// and all after a node has come or gone.
+pub fn resume_operations(system: System) {
+    let (mut epoch, mut after) = (0, String::new());
+    system.tasks().clone().every("account-operations", RESUME_INTERVAL, async move || {
+        if system.is_ready().is_err() {
+            return Ok(Next::After(Duration::from_millis(100)));
+        }
+        let is_new_view = std::mem::replace(&mut epoch, system.epoch()) != epoch;
+        let domains = &system.options().domains;
+        let stored = domains.iter().filter(|it| it.is_stored && (is_new_view || it.name > after));
+        let owned = stored.filter(|domain| system.owns_name(&domain.name)).map(|domain| domain.name.clone());
+        let mut names =
+            Vec::from_iter(owned.take(if is_new_view { usize::MAX } else { RESUMED_DOMAINS_MAX }));
+        after = names.last().filter(|_| names.len() == RESUMED_DOMAINS_MAX).cloned().unwrap_or_default();
+        names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
+        for name in names {
+            accounts::resume(&system.accounts(), &name).await?;
+        }
+        Ok(Next::Interval)
+    });
+}
+
+/// Reads a file of accounts: on each line an address, a space or tab, and the password, which may itself hold spaces.
+///
+/// # Errors
+/// A line has no password, or has keys that cannot be read.
+pub fn parse_accounts(text: &str) -> Result<Vec<(String, String)>, UserError> {
+    let numbered =
+        text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+    numbered
+        .map(|(index, line)| match line.split_once([' ', '\t']) {
+            Some((_, text))
+                if auth_password::looks_like_keys(text) && auth_password::read(text).is_none() =>
+            {
+                Err(UserError::Keys(index + 1))
+            }
+            Some((jid, password)) if !password.is_empty() => Ok((jid.to_owned(), password.to_owned())),
+            _ => Err(UserError::Line(index + 1)),
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_actors::storage::Memory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn accounts_come_and_go() {
+        let options = muster_proto::testing::options();
+        options.domains.apply([("montague.lit".to_owned(), None)]);
+        let users = Users {
+            host: AccountService::of_store(std::sync::Arc::new(Memory::default()), options, None),
+            iterations: 16,
+        };
+        users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
+        assert!(matches!(users.add("juliet@capulet.lit", "x").await, Err(UserError::Exists(_))));
+        users
+            .import(parse_accounts("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n").unwrap())
+            .await
+            .unwrap();
+        assert_eq!(
+            users.list().await.unwrap(),
+            ["juliet@capulet.lit", "nurse@capulet.lit", "tybalt@capulet.lit"]
+        );
+        users.remove("nurse@capulet.lit").await.unwrap();
+        assert!(matches!(users.set_password("nurse@capulet.lit", "x").await, Err(UserError::Unknown(_))));
+        let both = futures_util::future::join_all(
+            ["one", "two"].map(|password| users.add("nurse@capulet.lit", password)),
+        )
+        .await;
+        assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
+        let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
+        users.import(parse_accounts(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
+        let stored = users.host.providers.scram_keys(&"paris@capulet.lit".parse().unwrap()).await.unwrap();
+        assert!(!sasl::is_password(&keys, stored.as_ref(), 16));
+        assert!(matches!(parse_accounts(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
+        assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
+        assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));
+    }
+
+    #[test]
+    fn a_line_without_a_password_is_named() {
+        assert!(matches!(parse_accounts("a@b c\nd@e\n"), Err(UserError::Line(2))));
+    }
+}

@@ -1,0 +1,129 @@
+//! `muster archive`: accesses the store directly. Only `erase` uses a running node, so that the audit log records it.
+
+use std::io::{BufWriter, Write};
+
+use clap::{Subcommand, ValueEnum};
+use muster_proto::{archive, datetime, uri};
+use serde_json::{Value, json};
+
+use super::remote::Remote;
+use super::{ConfigFile, Failure, output, to_failure, user};
+use muster_admin::archives::{ArchiveError, ArchiveSize, Archives};
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Show the size of each archive, largest first, or the size of one archive
+    Size {
+        /// The address of an account or a room
+        address: Option<String>,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Export all data of one user to standard output, without the password
+    Export {
+        /// The address of the account
+        address: String,
+        /// The output format
+        #[arg(long, value_enum, default_value_t = Format::Json)]
+        format: Format,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Remove all archived messages of an account or a room
+    Erase {
+        /// The address of the account or the room
+        address: String,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(super) enum Format {
+    /// One line of JSON for each record
+    Json,
+    /// XML that other servers can import (XEP-0227)
+    #[value(name = "xep-0227")]
+    Xml,
+}
+
+pub(super) fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Size { address: None, file } => {
+            let sizes = with_archives(&file, async |archives| archives.all().await)?;
+            let all: Value = sizes.iter().map(to_json).collect();
+            output::print(&json!({ "archives": all }), || print_sizes(&sizes));
+        }
+        Command::Size { address: Some(address), file } => {
+            let size = with_archives(&file, async |archives| archives.size(&address).await)?;
+            output::print(&to_json(&size), || print_size(&size));
+        }
+        Command::Export { address, format, file } => with_archives(&file, async |archives| {
+            let mut out = BufWriter::new(std::io::stdout());
+            match format {
+                Format::Json => archives.export_json(&address, &mut out).await?,
+                Format::Xml => archives.export_xml(&address, &mut out).await?,
+            }
+            Ok(out.flush()?)
+        })?,
+        Command::Erase { address, file } => {
+            let config = file.load()?;
+            match Remote::find(&config)? {
+                Some(node) => {
+                    let session = node.get("/session")?.into_result()?;
+                    let mut services =
+                        session["rooms"].as_array().into_iter().flatten().filter_map(|it| it.as_str());
+                    let is_room = services.any(|name| address.to_lowercase().ends_with(&format!("@{name}")));
+                    let kind = if is_room { "rooms" } else { "accounts" };
+                    node.delete(&format!("/{kind}/{}/archive", uri::encode(&address)))?.into_result()?;
+                }
+                None => with_archives(&file, async |archives| {
+                    let config = super::settings::combined(&config, &*archives.storage).await;
+                    let registries = muster_proto::registries::Registries::new(archives.domains.clone());
+                    archives
+                        .erase(&address, &muster_proto::options::Options { registries, ..config.options })
+                        .await
+                })?,
+            }
+            output::done(&format!("{address}: the archive is empty"));
+        }
+    }
+    Ok(())
+}
+
+fn to_json(ArchiveSize { address, stored, removed, .. }: &ArchiveSize) -> Value {
+    json!({ "address": address, "messages": stored.entries, "bytes": stored.bytes, "removed": removed })
+}
+
+fn print_sizes(sizes: &[ArchiveSize]) {
+    let say = |messages: u64, bytes: u64, removed: u64, address: &str| {
+        say!("{messages:>10} {bytes:>14} {removed:>10}  {address}");
+    };
+    say!("{:>10} {:>14} {:>10}", "messages", "bytes", "removed");
+    sizes.iter().for_each(|size| say(size.stored.entries, size.stored.bytes, size.removed, &size.address));
+    let sum = |of: fn(&ArchiveSize) -> u64| sizes.iter().map(of).sum();
+    say(sum(|size| size.stored.entries), sum(|size| size.stored.bytes), sum(|size| size.removed), "all");
+}
+
+fn print_size(size: &ArchiveSize) {
+    say!("messages  {}", size.stored.entries);
+    say!("bytes     {}", size.stored.bytes);
+    if size.stored.entries > 0 {
+        say!("first     {}", datetime::stamp(archive::time_of(size.stored.first)));
+        say!("last      {}", datetime::stamp(archive::time_of(size.stored.last)));
+    }
+    say!("removed   {} because of the limits in [archive]", size.removed);
+}
+
+fn with_archives<T>(
+    file: &ConfigFile,
+    work: impl AsyncFnOnce(Archives) -> Result<T, ArchiveError>,
+) -> Result<T, Failure> {
+    let config = file.load()?;
+    super::owner::drop_privileges(&config)?;
+    let domains = config.options.domains.clone();
+    user::with_store(&config, async |storage| {
+        let providers = muster_actors::AccountProviders::of_store(storage.clone());
+        work(Archives { storage, providers, domains }).await.map_err(to_failure)
+    })
+}

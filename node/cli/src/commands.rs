@@ -1,0 +1,467 @@
+//! All commands, in the order of the help. A row with `call` is a whole command, which `derived` builds from that operation of the API.
+//! Other rows add examples and a confirmation to a handwritten command. The verbs are list, show, add, set and remove.
+
+use serde_json::Value;
+
+use super::{Failure, cluster, diagnostics, room, rules, site, user};
+use muster_config::Config;
+
+type Preparation = fn(&mut Value) -> Result<(), Failure>;
+type OfflineCall = fn(&Config, &Value) -> Result<Value, Failure>;
+
+/// A command, or a group of commands. In its texts, `{name}` is an argument or a member of the response.
+#[derive(Default)]
+pub(super) struct Definition {
+    /// The words of the command. Fields in capitals follow as positional arguments, and all other fields are options.
+    usage: &'static str,
+    pub(super) about: &'static str,
+    /// The arguments of each example. A group has none.
+    pub(super) examples: Option<&'static [&'static str]>,
+    /// The question before a destructive command.
+    pub(super) ask: &'static str,
+    /// Whether the command has no result, and refuses `--json`.
+    pub(super) text_only: bool,
+    /// The operations that a handwritten command offers.
+    pub(super) uses: &'static str,
+    /// The method and the path of a derived command.
+    pub(super) call: &'static str,
+    /// Fields that are not sent.
+    pub(super) omit: &'static str,
+    /// Fields that always have one value, as `field=value`.
+    pub(super) fixed: &'static str,
+    /// Default values, as `field=value`.
+    pub(super) defaults: &'static str,
+    /// Other names for arguments, as `field=name`.
+    pub(super) rename: &'static str,
+    /// The field that is read like a password.
+    pub(super) secret: &'static str,
+    /// Changes the fields before the call.
+    pub(super) prepare: Option<Preparation>,
+    /// Works directly in the store if no node runs.
+    pub(super) offline: Option<OfflineCall>,
+    /// The member of the response that is shown as a table.
+    pub(super) list: &'static str,
+    /// The columns of that table. Default: all.
+    pub(super) columns: &'static str,
+    /// The line for each entry, in place of the table, if the output is no terminal.
+    pub(super) piped: &'static str,
+    /// The text that is shown in place of the response.
+    pub(super) done: &'static str,
+    /// Shows the response in a layout of its own.
+    pub(super) print: Option<fn(&Value)>,
+    /// Advice on standard error, so that a script can take the output.
+    pub(super) hint: &'static str,
+}
+
+impl Definition {
+    pub(super) fn name(&self) -> &'static str {
+        self.usage.split(char::is_uppercase).next().unwrap_or_default().trim_end()
+    }
+
+    pub(super) fn positionals(&self) -> impl Iterator<Item = &'static str> {
+        self.usage[self.name().len()..].split_whitespace()
+    }
+}
+
+/// The help for the parameters in paths.
+pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
+    ("jid", "The address of the account"),
+    ("resource", "The resource of the client, which `muster user show` lists"),
+    ("contact", "The address of the contact"),
+    ("room", "The address of the room"),
+    ("domain", "The domain, if there are several"),
+    ("group", "The id of the group"),
+    ("invitation", "The token in the link, or the one that `muster invitation list` shows"),
+    ("node", "The id of the node"),
+    ("site", "The name of the site"),
+    ("other", "The name of the other site"),
+    ("name", "Its name"),
+    ("report", "The id of the report"),
+    ("message", "The id of the message in this archive"),
+    ("trace", "The id of the trace"),
+];
+
+macro_rules! commands {
+    ($($(#[doc = $about:literal])* $usage:literal $([$($example:literal),*])? $($key:ident: $value:expr),*;)*) => {
+        std::sync::LazyLock::new(|| vec![$(Definition {
+            usage: $usage,
+            about: concat!($($about),*),
+            $(examples: Some(&[$($example),*]),)?
+            $($key: $value,)*
+            ..Definition::default()
+        }),*])
+    };
+}
+
+pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
+    "init" ["--domain chat.example.org"] text_only: true;
+    "join" ["TOKEN", "--rejoin TOKEN"] text_only: true;
+    "serve" ["", "--config muster.toml"] text_only: true;
+    "check" [""];
+    "doctor" ["", "--remote jabber.org --strict"] uses: "POST /cluster/checks";
+
+    "config";
+    "config show" ["", "limits"] uses: "GET /settings";
+    "config set" ["upload.file_bytes_max=50MB limits.resume_seconds_max=10m", "domain.accounts.ldap.password_file=ldap.password"]
+        uses: "PATCH /settings";
+    "config unset" ["upload.file_bytes_max", "webhook.shop"] uses: "PATCH /settings";
+    "config apply" ["cluster.toml --dry-run", "cluster.toml"] uses: "PATCH /settings";
+    "config history" [""] uses: "GET /settings/revisions";
+    "config undo" ["", "7"] uses: "POST /settings/undo";
+
+    /// Accounts, their passwords and their sessions
+    "user";
+    /// List accounts. A pipe gets only the addresses
+    "user list" ["", "--prefix ju --enabled=false"]
+        call: "GET /accounts", list: "accounts", columns: "jid state source last_login site messages",
+        piped: "{jid}", offline: Some(user::list);
+    /// Show an account with its clients and devices
+    "user show JID" ["juliet@example.org"] call: "GET /accounts/{jid}";
+    "user add" ["juliet@example.org", "bot@example.org --password-file bot.txt", "romeo@example.org --source ldap"]
+        uses: "POST /accounts";
+    "user link" ["--to ldap --all --dry-run", "--to oidc --file subjects.txt", "--to local juliet@example.org"]
+        uses: "POST /accounts/link";
+    /// Create an invitation link for one new user, like `muster invitation add`
+    "user invite" [""]
+        call: "POST /invitations", rename: "groups=group", defaults: "days=7", offline: Some(user::invite),
+        done: "{page}\n{uri}\nvalid until {expires}";
+    "user import" ["accounts.txt"] uses: "POST /accounts/import";
+    /// Set the password of an account, read from standard input; its sessions end
+    "user password JID" ["juliet@example.org"]
+        call: "PATCH /accounts/{jid}", secret: "password", omit: "enabled", offline: Some(user::set_password),
+        done: "{jid}: has a new password";
+    /// Create a link at which a user chooses a new password; it works once, for 24 hours
+    "user reset-link JID" ["juliet@example.org"]
+        call: "POST /accounts/{jid}/password-link", offline: Some(user::reset_link), print: Some(user::print_link);
+    /// Remove the TOTP secret of an administrator, who then enrols again at the next login to the dashboard
+    "user reset-totp JID" ["juliet@example.org"]
+        call: "DELETE /accounts/{jid}/totp", offline: Some(user::reset_totp), ask: "Remove the TOTP secret of {jid}?",
+        done: "{jid}: enrols again at the next login to the dashboard";
+    /// End the sessions of an account, and refuse its logins. Its data stays
+    "user disable JID" ["juliet@example.org"]
+        call: "PATCH /accounts/{jid}", fixed: "enabled=false", omit: "password", done: "{jid}: disabled";
+    /// Let a disabled account log in again
+    "user enable JID" ["juliet@example.org"]
+        call: "PATCH /accounts/{jid}", fixed: "enabled=true", omit: "password", done: "{jid}: enabled";
+    /// Remove an account and all its data; its sessions end
+    "user remove JID" ["tybalt@example.org"]
+        call: "DELETE /accounts/{jid}", offline: Some(user::remove),
+        ask: "Remove {jid} with all its contacts, messages and files?", done: "{jid}: removed";
+    /// List the accounts that have a session
+    "user online" [""] call: "GET /online", list: "accounts";
+    /// List the 100 accounts whose clients have the most unacknowledged messages
+    "user waiting" [""] call: "GET /cluster/waiting", list: "sessions";
+    /// Show the recent logins of an account on all nodes, and the reasons of failures
+    "user logins JID" ["juliet@example.org"] call: "GET /accounts/{jid}/logins", print: Some(diagnostics::print_logins);
+    /// Show the presence of an account's clients
+    "user presence JID" ["juliet@example.org"] call: "GET /accounts/{jid}/presence";
+    /// Show the profile of an account
+    "user profile JID" ["juliet@example.org"] call: "GET /accounts/{jid}/profile";
+    /// Replace the names and the mail address in a profile
+    "user set-profile JID" ["juliet@example.org --name Juliet"] call: "PUT /accounts/{jid}/profile", done: "{jid}: changed";
+    /// List the shared groups of an account
+    "user groups JID" ["juliet@example.org"]
+        call: "GET /accounts/{jid}/groups", list: "groups", columns: "id members name role";
+    /// End all sessions of an account. Its clients can log in again
+    "user disconnect JID" ["juliet@example.org"] call: "DELETE /accounts/{jid}/sessions", done: "{jid}: disconnected";
+    /// End the session of one client
+    "user end-session JID RESOURCE" ["juliet@example.org balcony"]
+        call: "DELETE /accounts/{jid}/sessions/{resource}", done: "{jid}/{resource}: disconnected";
+    "user mechanisms" ["example.org", "example.org --update"];
+
+    /// Links with which new users register
+    "invitation";
+    /// List the invitations that have not expired
+    "invitation list" [""] call: "GET /invitations", list: "invitations", columns: "token owner expires name groups used_by";
+    /// Create an invitation link for one new user
+    "invitation add" ["", "--name benvolio --from juliet@example.org --days 2"]
+        call: "POST /invitations", rename: "groups=group", defaults: "days=7", offline: Some(user::invite),
+        done: "{page}\n{uri}\nvalid until {expires}";
+    /// Revoke an invitation
+    "invitation remove INVITATION" ["TOKEN"]
+        call: "DELETE /invitations/{invitation}", ask: "Revoke this invitation?", done: "The invitation is revoked.";
+
+    /// The contact list of an account
+    "contact";
+    /// List the contacts of an account
+    "contact list JID" ["juliet@example.org"]
+        call: "GET /accounts/{jid}/roster", list: "contacts", columns: "jid name subscription groups";
+    /// Add or replace a contact. The contact's own list does not change
+    "contact set JID CONTACT" ["juliet@example.org romeo@example.org --name Romeo --subscription both"]
+        call: "PUT /accounts/{jid}/roster/{contact}", done: "{contact} is a contact of {jid}";
+    /// Remove a contact, and end the subscriptions
+    "contact remove JID CONTACT" ["juliet@example.org romeo@example.org"]
+        call: "DELETE /accounts/{jid}/roster/{contact}", ask: "Remove {contact} from the contacts of {jid}?",
+        done: "{contact} is no longer a contact of {jid}";
+
+    /// Shared groups, which give their members contacts, rooms and roles
+    "group";
+    /// List the groups of a domain. A pipe gets the id, the number of members and the name
+    "group list" [""]
+        call: "GET /groups/{domain}", list: "groups", columns: "id members name role from_directory",
+        piped: "{id}\t{members}\t{name}";
+    "group show" ["sales"] uses: "GET /groups/{domain}/{id}";
+    /// Add a group; its members become each other's contacts
+    "group add ID" ["sales --name Sales"]
+        call: "POST /groups/{domain}", rename: "members_see_each_other=contacts", done: "{id}: added";
+    /// Change the settings of a group. Commas separate the entries of a list, and "" removes all
+    "group set GROUP" ["sales --contacts false --rooms hall@conference.example.org"]
+        call: "PATCH /groups/{domain}/{group}", omit: "id", rename: "members_see_each_other=contacts", done: "{id}: changed";
+    /// Remove a group; its members lose its contacts, rooms and role
+    "group remove GROUP" ["sales"]
+        call: "DELETE /groups/{domain}/{group}", ask: "Remove the group {group}?", done: "{group}: removed";
+    /// List the members of a group
+    "group members GROUP" ["sales"] call: "GET /groups/{domain}/{group}/members", list: "members";
+    "group add-member" ["sales juliet romeo"] uses: "POST /groups/{domain}/{id}/members";
+    "group remove-member" ["sales romeo"] uses: "POST /groups/{domain}/{id}/members";
+
+    /// Delivery rules: who may reach whom, and with what
+    "rules";
+    /// Print the rules of the cluster or of a domain, as a file for `muster rules set`
+    "rules list" ["", "--domain example.org"] call: "GET /rules", print: Some(rules::print_file);
+    /// Replace a list by the rules of TOML files. A file with `rules = []` removes all
+    "rules set FILE" ["wall.toml strangers.toml", "strangers.toml --domain example.org"]
+        call: "PUT /rules", rename: "rules=file", prepare: Some(rules::read_files), list: "counters";
+    /// Show how often each rule has matched
+    "rules counters" [""] call: "GET /rules/counters", list: "counters";
+    /// Show which rule decides on a stanza
+    "rules explain FROM TO" ["ann@example.org bob@example.org --text 'Buy now'", "ann@example.org bob@example.org --kind room"]
+        call: "GET /rules/explain", print: Some(rules::print_explanation);
+
+    /// Group chats, their settings and their members
+    "room";
+    /// List all persistent rooms, and the public rooms in use
+    "room list" [""] call: "GET /rooms", list: "rooms";
+    /// Show a room with its occupants
+    "room show ROOM" ["hall@conference.example.org"] call: "GET /rooms/{room}";
+    /// Add a persistent room
+    "room add ROOM" ["hall@conference.example.org --owner juliet@example.org --members-only"]
+        call: "POST /rooms", rename: "jid=room", done: "{jid}: added";
+    /// List the settings of a room
+    "room settings ROOM" ["hall@conference.example.org"]
+        call: "GET /rooms/{room}/configuration", print: Some(room::print_settings);
+    /// Change settings of a room, each as NAME=VALUE. `muster room settings` lists the names
+    "room set ROOM VALUES" ["hall@conference.example.org roomname='The hall' moderatedroom=1"]
+        call: "PATCH /rooms/{room}/configuration", prepare: Some(room::parse_settings), done: "{room}: changed";
+    /// Remove a room and its messages
+    "room remove ROOM" ["hall@conference.example.org"]
+        call: "DELETE /rooms/{room}", ask: "Remove {room} with all its messages?", done: "{room}: removed";
+    /// List the owners, administrators, members and banned users of a room
+    "room affiliations ROOM" ["hall@conference.example.org"] call: "GET /rooms/{room}/affiliations", list: "affiliations";
+    /// Make a user an owner, an administrator or a member. `none` ends that, or a ban
+    "room set-affiliation ROOM JID AFFILIATION" ["hall@conference.example.org romeo@example.org member"]
+        call: "POST /rooms/{room}/affiliations", done: "{jid} has the affiliation {affiliation} in {room}";
+    /// Set the role of an occupant, until the occupant leaves
+    "room set-role ROOM NICK ROLE" ["hall@conference.example.org Romeo moderator"]
+        call: "POST /rooms/{room}/roles", done: "{nick} has the role {role} in {room}";
+    /// Set the subject of a room
+    "room subject ROOM SUBJECT" ["hall@conference.example.org Masks"] call: "PUT /rooms/{room}/subject", done: "{room}: changed";
+    /// List or search the archived messages of a room
+    "room messages ROOM" ["hall@conference.example.org --search feast"]
+        call: "GET /rooms/{room}/archive", list: "messages", columns: "id time sender body";
+    /// Retract one message for all occupants
+    "room retract ROOM MESSAGE" ["hall@conference.example.org 1798465365739000"]
+        call: "DELETE /rooms/{room}/archive/{message}", ask: "Retract the message {message}?", done: "{message}: removed";
+    /// Remove an occupant, who can join again
+    "room kick ROOM NICK" ["hall@conference.example.org Tybalt"]
+        call: "POST /rooms/{room}/roles", fixed: "role=none", done: "{nick} was removed from {room}";
+    /// Ban a user, or all users of a domain
+    "room ban ROOM JID" ["hall@conference.example.org tybalt@example.org --reason Insults"]
+        call: "POST /rooms/{room}/affiliations", fixed: "affiliation=outcast", done: "{jid} is banned from {room}";
+
+    /// Send, read and remove messages
+    "message";
+    /// Send a message to an account or a room
+    "message send TO BODY" ["juliet@example.org 'The backup is complete.'"] call: "POST /messages", done: "sent: {id}";
+    /// List or search the archived messages of an account
+    "message list JID" ["juliet@example.org --with romeo@example.org"]
+        call: "GET /accounts/{jid}/archive", list: "messages", columns: "id time from to body";
+    /// Remove one message from the archive of an account
+    "message remove JID MESSAGE" ["juliet@example.org 1798465365739000"]
+        call: "DELETE /accounts/{jid}/archive/{message}", ask: "Remove the message {message}?", done: "{message}: removed";
+
+    /// Hosted domains
+    "domain";
+    "domain list" [""] uses: "GET /domains";
+    "domain show" ["example.net"] uses: "GET /domains/{name}";
+    "domain add" ["example.net --admin prince@example.net --accounts-max 100"] uses: "POST /domains";
+    "domain set" ["example.net --title Verona", "example.net --unset quota.accounts_max"] uses: "PATCH /domains/{name}";
+    "domain suspend" ["example.net"]
+        uses: "POST /domains/{name}/{action}", ask: "End all sessions of {name}, and refuse its logins and messages?";
+    "domain resume" ["example.net"] uses: "POST /domains/{name}/{action}";
+    "domain remove" ["example.net --yes"] uses: "DELETE /domains/{name}";
+
+    /// The LDAP directory of a domain
+    "directory";
+    "directory test" ["juliet --password"];
+    "directory status" [""] uses: "GET /directories, GET /directories/{domain}";
+    "directory sync" ["", "example.org --full"] uses: "POST /directories/{domain}/sync";
+    "directory confirm" [""] uses: "POST /directories/{domain}/confirm";
+
+    /// The certificates of the domains
+    "certificate";
+    "certificate list" [""] uses: "GET /certificates";
+    "certificate renew" ["", "example.org --force"] uses: "POST /certificates/renew";
+
+    /// Tokens with which programs use the HTTP API
+    "token";
+    /// List the tokens, without their secrets
+    "token list" [""] call: "GET /tokens", list: "tokens";
+    /// Add a token, and print its secret
+    "token add NAME" ["shop --scopes accounts,messages"]
+        call: "POST /tokens", done: "{secret}", hint: "The secret of {name} is shown only now. Send it as: Authorization: Bearer SECRET";
+    /// Revoke a token permanently
+    "token remove NAME" ["shop"] call: "DELETE /tokens/{name}", ask: "Revoke the token {name}?", done: "{name}: removed";
+
+    /// URLs to which the server posts events
+    "webhook";
+    /// List the webhooks, without their secrets
+    "webhook list" [""] call: "GET /webhooks", list: "webhooks";
+    /// Add a webhook, and print its signing secret. `muster config set` changes it later
+    "webhook add NAME URL" ["shop https://example.org/hook --events message --addresses bot@example.org"]
+        call: "POST /webhooks", omit: "secret", done: "{secret}", hint: "The signing secret of {name} is shown only now.";
+    /// Remove a webhook
+    "webhook remove NAME" ["shop"] call: "DELETE /webhooks/{name}", ask: "Remove the webhook {name}?", done: "{name}: removed";
+
+    /// The audit log of administrative changes
+    "audit";
+    /// List the entries of all nodes, newest first
+    "audit list" ["", "--search juliet@example.org --limit 500"]
+        call: "GET /audit", defaults: "limit=50", list: "entries", columns: "at node event fields";
+    /// Reports of spam and abuse
+    "report";
+    /// List the open reports of a domain, newest first
+    "report list" [""] call: "GET /reports/{domain}", list: "reports";
+    /// Close a report, which deletes it
+    "report remove REPORT" ["ID"]
+        call: "DELETE /reports/{domain}/{report}", ask: "Delete the report {report}?", done: "{report}: removed";
+
+    /// Connections to other servers
+    "federation";
+    /// List the other servers with a connection or a recent error
+    "federation list" [""] call: "GET /servers", list: "peers", columns: PEER_COLUMNS;
+    /// Gateways and bots that connect as components
+    "component";
+    /// List the components with their connections
+    "component list" [""] call: "GET /components", list: "peers", columns: PEER_COLUMNS;
+
+    "trace" ["juliet@example.org --seconds 60"] uses: "POST /traces, GET /traces/{id}";
+    /// List the running traces
+    "trace list" [""] call: "GET /traces", list: "traces", columns: "id jid who since until";
+    /// Stop a trace
+    "trace stop TRACE" ["ID"] call: "DELETE /traces/{trace}", done: "{trace}: stopped";
+
+    /// Message archives, and the export of one user's data
+    "archive";
+    "archive size" ["", "juliet@example.org"];
+    "archive export" ["juliet@example.org"] uses: "GET /accounts/{jid}/export";
+    "archive erase" ["juliet@example.org"]
+        uses: "DELETE /accounts/{jid}/archive, DELETE /rooms/{jid}/archive", ask: "Erase all archived messages of {address}?";
+    /// Check the records of a journal. `muster webhook add --journal` starts one
+    "journal";
+    "journal heads" ["vault"];
+    "journal verify" ["vault records.json", "vault 2027.json --since heads-2026.json --heads heads-2027.json"];
+    "backup" ["/var/backups/muster.backup", "/var/backups --keep 7"];
+    /// List the last 50 runs of `muster backup`, newest first
+    "backup list" [""] call: "GET /backups", list: "backups";
+    "restore" ["--verify muster.backup", "muster.backup"];
+    "import" ["/var/lib/prosody --dry-run"];
+    "export" ["accounts", "accounts.xml --ejabberd"];
+
+    /// The state of the cluster, further machines, its credentials, and recovery
+    "cluster";
+    "cluster status" ["", "--json"] uses: "GET /status";
+    /// List the warnings of all nodes, with their fixes
+    "cluster health" [""] call: "GET /cluster/health", list: "warnings", columns: "level check what fix";
+    /// Show the last findings of `muster doctor`. The checks run again if they are some minutes old
+    "cluster checks" [""] call: "GET /cluster/checks", list: "findings", columns: "level check what fix";
+    /// List the nodes that recently joined, left or failed, newest first
+    "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
+    /// Show the present load of each node. Rates are per second, and --json has the last hour
+    "cluster traffic" [""] call: "GET /cluster/traffic", print: Some(cluster::print_traffic);
+    /// Show the slot of an account or a room, its owner, and the nodes that would take over
+    "cluster ring JID" ["juliet@example.org"]
+        call: "GET /ring", done: "address     {jid}\nslot        {slot}\nowner       {owner}\npreference  {preference}";
+    "cluster create" [""] text_only: true;
+    /// Print a single-use token with which `muster join` adds a machine
+    "cluster invite" ["", "--minutes 60"]
+        call: "POST /cluster/join-tokens", done: "{token}",
+        hint: "On the new machine, run: sudo muster join TOKEN\n\
+               The token works once, until {expires}. Keep it secret: it gives all keys and passwords of the cluster.";
+    "cluster rotate-key" [""] uses: "POST /cluster/rotation";
+    "cluster rotate-certificates" [""] uses: "POST /cluster/rotation";
+    "cluster rotate-secret" ["", "--revoke-tokens"] uses: "POST /cluster/rotation";
+    "cluster reseal" [""] uses: "POST /cluster/rotation";
+    "cluster recover" [""] ask: "Remove all old members of the cluster from the store?";
+
+    /// The nodes of the cluster
+    "node";
+    /// List the nodes with their versions and their load
+    "node list" [""]
+        call: "GET /cluster", list: "nodes", columns: "name state zone version since link rtt_ms connections sessions rooms";
+    /// Compare the settings that the nodes have in their files and variables. --json includes the defaults
+    "node settings" [""] call: "GET /cluster/settings", print: Some(cluster::print_settings);
+    "node drain" ["", "node-2"] uses: "POST /drain, POST /nodes/{node}/{action}";
+    /// End the drain of a node, so that it takes clients again
+    "node resume NODE" ["node-2"] call: "POST /nodes/{node}/return", done: "{node} returns to service";
+    /// Remove a stopped node from the cluster permanently. Run it on a node that is up
+    "node remove NODE" ["node-2"]
+        call: "DELETE /nodes/{node}", ask: "Remove {node} from the cluster permanently?",
+        done: "{node} was removed from the cluster\n\
+               It still knows secrets. Unless its disks are erased, rotate these in this order (docs/secrets.md):\n  - {rotate*}";
+    /// Kill a node of `muster up`, to watch a failover
+    "node kill NODE" ["node-2"] call: "POST /nodes/{node}/kill", done: "{node}: killed";
+    /// Start a node of `muster up` again
+    "node start NODE" ["node-2"] call: "POST /nodes/{node}/start", done: "{node}: starting";
+
+    /// Distant clusters that serve the same domains
+    "site";
+    /// Show the sites with their links, backlogs and numbers of addresses
+    "site status" [""] call: "GET /sites", print: Some(site::print_status);
+    /// Make this running cluster the primary site, or change the addresses of the primary site
+    "site init NAME" ["berlin --address berlin.example.org:7300"]
+        call: "POST /sites/init", rename: "addresses=address", omit: "minutes",
+        done: "This cluster is the primary site {name}. To add a site: muster site add NAME --address HOST:7300";
+    /// At the primary site: print a single-use token for a new site, or change the addresses of an existing one
+    "site add NAME" ["tokyo --address tokyo.example.org:7300"]
+        call: "POST /sites/tokens", rename: "addresses=address", omit: "new_authority", done: "{token}",
+        hint: "On a node of that site, run: muster site join TOKEN\n\
+               It needs the same domains, and the same secret: see `muster site secret`.\n\
+               The token works once, until {expires}. An existing site has its new addresses without it.";
+    "site secret" ["sites.secret"] text_only: true;
+    /// Make this running, empty cluster a site. At an existing site: replace its certificate. - reads the token from standard input
+    "site join TOKEN" ["TOKEN"]
+        call: "POST /sites/join", prepare: Some(site::read_token),
+        done: "The unused local account {removed_accounts*} was removed. The account of that name at the primary site is valid here.\n\
+               This cluster has joined. `muster site status` shows its links.";
+    "site move" ["juliet@example.org tokyo", "juliet@example.org --cancel"]
+        uses: "POST /sites/moves/{address}, GET /sites/moves/{address}, DELETE /sites/moves/{address}";
+    /// At the primary site: replace the certificate authority and the keys of all sites while they run
+    "site rotate-certificates" [""]
+        call: "POST /sites/rotation", done: "rotated: all sites have new keys and a new certificate authority";
+    "site recover" ["--address standby.example.org:7300"] ask: "Replace every other copy of this site, even one with newer data?";
+    /// At the primary site: remove another site permanently. Its nodes stop
+    "site remove SITE" ["tokyo"]
+        call: "DELETE /sites/members/{site}", ask: "Remove the site {site} permanently?",
+        done: "{site} was removed. Its nodes stop when they reach another site.\n\
+               Lost: {accounts} accounts and {rooms} rooms. {backlog_entries} waiting entries are not delivered.\n\
+               Its certificate is revoked. Files that were uploaded there are no longer served.\n\
+               It still knows secrets. Unless its disks are erased, rotate these in this order (docs/secrets.md):\n  - {rotate*}";
+    /// Cut the link between two sites of `muster up --sites`
+    "site cut SITE OTHER" ["berlin tokyo"] call: "POST /network/{site}/{other}/cut", done: "{site} and {other}: cut";
+    /// End such a cut
+    "site heal SITE OTHER" ["berlin tokyo"] call: "POST /network/{site}/{other}/heal", done: "{site} and {other}: connected";
+    /// List the links that are cut in a cluster of `muster up --sites`
+    "site cuts" [""] call: "GET /network", omit: "site", done: "Links that are cut:\n  {cuts*}";
+
+    "up" ["", "--nodes 5 --detach"] text_only: true;
+    "down" [""] text_only: true;
+    /// Shell completions, man pages and the description of the API
+    "generate";
+    "generate completions" ["bash"] text_only: true;
+    "generate man" ["/usr/local/share/man/man1"] text_only: true;
+    "generate openapi" [""] uses: "GET /openapi.json";
+    "version" [""];
+};
+
+const PEER_COLUMNS: &str = "domain state connections queued queued_since error.at error.text";

@@ -1,0 +1,356 @@
+//! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they tell the operator.
+
+use std::fs::OpenOptions;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use muster_actors::storage::{self, Storage};
+use muster_cluster::ProcessLock;
+use muster_import::{Progress, Source};
+use muster_import_writer::mechanisms::{self, KeyCounts};
+use muster_import_writer::parts::{self, Chunk};
+use muster_import_writer::report::Report;
+use muster_import_writer::{FileWriter, ImportError, Installation, Settings};
+use muster_proto::imported::Imported;
+use muster_proto::options::Options;
+use muster_proto::sasl::Hash;
+use muster_proto::site::table::SITES;
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::store::{CLUSTER, Store};
+use serde_json::json;
+use tokio::sync::mpsc::{self, Receiver};
+
+use super::owner::drop_privileges;
+use super::serve::is_store_missing;
+use super::user::{open_store, with_users};
+use super::{
+    ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure,
+};
+use muster_admin::backup::files::FileStore;
+use muster_admin::users::UserError;
+use muster_config::{Config, Kind, Service};
+use muster_runtime::data_dir::{self, DataDir};
+use muster_runtime::file_store::FileDirectory;
+use muster_runtime::secrets::server_secret;
+
+/// The source cannot be read (EX_DATAERR of sysexits.h).
+const EXIT_SOURCE: u8 = 65;
+/// The number of chunks that wait between the reading thread and the import.
+const CHUNKS_MAX: usize = 2;
+
+const EXIT_CODES: &str = "Exit codes: 0 if the import is complete, also if something was left out. 64 for an error in the \
+configuration, 65 if the source cannot be read, 69 for an unavailable store, 75 if a node or another import is running, \
+and 1 if --strict finds something left out. After any failure, the same command continues the import.";
+
+/// The options of `muster import`.
+#[derive(Args)]
+#[command(after_help = EXIT_CODES)]
+pub(super) struct Import {
+    /// The unpacked data: a directory, a file, or the URL of a database (postgres://…, mysql://…)
+    #[arg(value_name = "PATH")]
+    source: String,
+    /// Write nothing; only show what an import would do. The nodes may be running
+    #[arg(long)]
+    dry_run: bool,
+    /// The file for the list of everything left out [default: import-report.txt in the data directory]
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// The domain of an ejabberd database that names none
+    #[arg(long)]
+    domain: Option<String>,
+    /// The directory of uploaded files, if it is not inside PATH
+    #[arg(long, value_name = "DIRECTORY")]
+    uploads: Option<PathBuf>,
+    /// Remove what an earlier import brought and PATH lacks, even if PATH is damaged or lacks most accounts
+    #[arg(long)]
+    remove_missing: bool,
+    /// End with exit code 1 if anything was left out
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+impl From<ImportError> for Failure {
+    fn from(error: ImportError) -> Self {
+        let code = match error {
+            ImportError::Source(_) => EXIT_SOURCE,
+            ImportError::Busy(_) => EXIT_REPLACED,
+            ImportError::Store(_) | ImportError::File(_) => EXIT_UNAVAILABLE,
+        };
+        Self::Exit(code, error.to_string())
+    }
+}
+
+/// The server that a configuration describes.
+struct ConfiguredServer<'a>(&'a Config);
+
+impl Installation for ConfiguredServer<'_> {
+    fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    fn iterations(&self) -> u32 {
+        self.0.auth.iterations
+    }
+
+    fn has_account_sources(&self, domain: &str) -> bool {
+        self.0.account_sources.contains_key(domain)
+    }
+
+    fn serves_uploads_at(&self, host: Option<&str>) -> bool {
+        self.0.listeners.iter().any(|it| it.kind == Kind::Upload || it.services().contains(&Service::Upload))
+            && host == self.0.upload.host().as_deref()
+    }
+
+    fn process_lock(&self) -> Option<ProcessLock> {
+        data_dir::inspect_lock(self.0)
+    }
+
+    fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {
+        if !self.0.secret_file().exists() {
+            if is_dry_run {
+                return Ok([0; 32]);
+            }
+            DataDir::open(self.0).map_err(|error| error.to_string())?;
+        }
+        let secret = server_secret(self.0).map_err(|error| error.to_string())?;
+        Ok(muster_proto::secret::derive(&secret.login_key, "import"))
+    }
+
+    fn file_writer(&self) -> Result<FileWriter, String> {
+        let store = FileStore::of(self.0).map_err(|error| error.to_string())?.ok_or("uploads are off")?;
+        if let FileStore::Directory(_) = store {
+            FileDirectory::open(&self.0.upload.directory, self.0.upload.days_max)
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(Arc::new(move |location, mut file| {
+            let bytes = file.metadata().map_err(|error| error.to_string())?.len();
+            store.upload(location, bytes, &mut file).map_err(|error| error.to_string())
+        }))
+    }
+}
+
+pub(super) fn run(options: &Import) -> Result<(), Failure> {
+    let config = options.file.load()?;
+    let style = ProgressStyle::with_template("{msg:9} {wide_bar} {percent:>3} %, {elapsed} so far")
+        .map_err(to_failure)?;
+    // The bar is hidden unless standard error is a terminal.
+    let bar = ProgressBar::new(1).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+    // The thread keeps the rights of root. The files of the old server often belong to another user.
+    let (source, chunks) = start_reading(options, bar.clone())?;
+    let chosen = options.report.as_deref().map(create_report).transpose()?;
+    drop_privileges(&config)?;
+    let config = super::settings::with_stored(&config);
+    bar.suspend(|| say!("{} {source}", if options.dry_run { "Dry run with" } else { "Importing" }));
+    let path =
+        options.report.clone().or((!options.dry_run).then(|| config.node.data.join("import-report.txt")));
+    let report = Report::new(match (chosen, &path) {
+        (Some(file), _) => file,
+        (None, Some(path)) => std::fs::create_dir_all(&config.node.data)
+            .map_err(to_failure)
+            .and_then(|()| create_report(path))?,
+        (None, None) => Box::new(BufWriter::new(AboveBar(bar.clone()))),
+    });
+    let format = source.split(" at ").next().unwrap_or_default().to_owned();
+    let settings = Settings { is_dry_run: options.dry_run, removes_missing: options.remove_missing, format };
+    block_on(async {
+        let storage = open(&config, options.dry_run).await?;
+        let progress = |progress| show(&bar, "importing", progress);
+        let outcome = muster_import_writer::run(
+            &ConfiguredServer(&config),
+            settings,
+            storage.clone(),
+            chunks,
+            &report,
+            progress,
+        )
+        .await;
+        storage.close().await;
+        outcome.map_err(Failure::from)
+    })??;
+    bar.finish_and_clear();
+    conclude(options, report, path.as_deref())
+}
+
+/// Opens the source on a new thread, which then reads it. Returns the description of the source.
+fn start_reading(
+    options: &Import,
+    bar: ProgressBar,
+) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
+    let (location, domain, uploads) =
+        (options.source.clone(), options.domain.clone(), options.uploads.clone());
+    let ((sender, chunks), (opened, description)) = (mpsc::channel(CHUNKS_MAX), std::sync::mpsc::channel());
+    let read = move || {
+        let source = match Source::open(
+            &location,
+            &muster_import::Options { domain, uploads, ..Default::default() },
+        ) {
+            Ok(source) => source,
+            Err(error) => return drop(opened.send(Err(ImportError::from(error)))),
+        };
+        drop(opened.send(Ok(source.to_string())));
+        match source.read(&mut |progress| show(&bar, "reading", progress)) {
+            Ok(records) => parts::send_all(records, &sender),
+            Err(error) => drop(sender.blocking_send(Err(error.into()))),
+        }
+    };
+    std::thread::Builder::new().name("import-read".into()).spawn(read).map_err(to_failure)?;
+    Ok((description.recv().map_err(to_failure)??, chunks))
+}
+
+/// Opens the store. A dry run must not create its file.
+async fn open(config: &Config, is_dry_run: bool) -> Result<Arc<dyn Storage>, Failure> {
+    if is_dry_run && is_store_missing(config) {
+        return Ok(Arc::new(storage::Memory::default()));
+    }
+    if !is_dry_run && config.storage.kind == storage::Kind::Memory {
+        let text = "storage.kind is \"memory\", so the imported data would be lost. Choose another store";
+        return Err(Failure::Exit(EXIT_CONFIG, text.into()));
+    }
+    open_store(config).await.map_err(|failure| Failure::Exit(EXIT_UNAVAILABLE, failure.to_string()))
+}
+
+fn show(bar: &ProgressBar, step: &'static str, Progress { done, total }: Progress) {
+    bar.set_message(step);
+    bar.set_length(total);
+    bar.set_position(done);
+}
+
+/// The text of the command, written while the progress bar is hidden.
+struct AboveBar(ProgressBar);
+
+impl Write for AboveBar {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.suspend(|| output::text_stream().write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        output::text_stream().flush()
+    }
+}
+
+/// Creates the report. It names users, so only its owner can read it.
+fn create_report(path: &Path) -> Result<Box<dyn Write>, Failure> {
+    match OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path) {
+        Ok(file) => Ok(Box::new(BufWriter::new(file))),
+        Err(error) => {
+            Err(Failure::Exit(EXIT_UNAVAILABLE, format!("{} cannot be written: {error}", path.display())))
+        }
+    }
+}
+
+/// Prints the counts and what was left out. `path` is the report; without one, the complete list is on the screen.
+fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(), Failure> {
+    let (counts, summary, lines) = (report.counts(), report.summary(), report.lines());
+    let has_only_unknown_hosts = report.has_only_unknown_hosts();
+    output::json(&report.to_json());
+    let closed = report.close(&format!("\n{counts}"));
+    if let Some(path) = path {
+        if lines > 0 {
+            say!("\nLeft out:\n{summary}The complete list is in {}.", path.display());
+        }
+        say!("\n{}", counts.trim_end());
+        closed.map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))?;
+    }
+    if has_only_unknown_hosts {
+        let text = "nothing was imported, because the configuration has no domain of the source";
+        return Err(Failure::Exit(EXIT_CONFIG, text.into()));
+    }
+    say!(
+        "\n{}",
+        if options.dry_run { "This was a dry run. Nothing was written." } else { "The import is complete." }
+    );
+    if options.strict && lines > 0 {
+        return Err(to_failure("something was left out, and --strict is set"));
+    }
+    Ok(())
+}
+
+/// The options of `muster user mechanisms`.
+#[derive(Args)]
+pub(super) struct Mechanisms {
+    /// The domain
+    domain: String,
+    /// Offer the mechanisms for which all accounts have keys by now
+    #[arg(long)]
+    update: bool,
+    /// Offer all mechanisms. Accounts that lack keys then need an app that tries further mechanisms, or a new password
+    #[arg(long, conflicts_with = "update")]
+    all: bool,
+    /// Offer exactly these SCRAM mechanisms. With several sites, name those for which the accounts of every site have keys
+    #[arg(long, value_name = "MECHANISM", value_delimiter = ',', value_parser = parse_mechanism, conflicts_with_all = ["update", "all"])]
+    offer: Vec<Hash>,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+fn parse_mechanism(name: &str) -> Result<Hash, String> {
+    let hash = Hash::ALL.into_iter().find(|hash| mechanisms::name(*hash).eq_ignore_ascii_case(name));
+    hash.ok_or_else(|| format!("choose from {}", Hash::ALL.map(mechanisms::name).join(", ")))
+}
+
+impl Mechanisms {
+    fn is_change(&self) -> bool {
+        self.update || self.all || !self.offer.is_empty()
+    }
+
+    /// Why the store of this site cannot make the change.
+    fn refusal(&self, table: &SiteTable) -> Option<&'static str> {
+        if self.is_change() && table.me != SiteId::PRIMARY {
+            return Some("The offer applies to all sites. Change it at the primary site.");
+        }
+        (self.update && table.peers().next().is_some()).then_some(
+            "--update counts only the accounts of this site, but the offer applies to all sites. \
+             Run this command without --update at each site, and name the common mechanisms with --offer.",
+        )
+    }
+
+    /// The wanted offer. `None`: all hashes.
+    fn scram(&self, totals: &KeyCounts) -> Option<Vec<Hash>> {
+        if self.update {
+            return totals.common();
+        }
+        let named: Vec<_> =
+            Hash::ALL.into_iter().filter(|hash| self.all || self.offer.contains(hash)).collect();
+        (named.len() < Hash::ALL.len()).then_some(named)
+    }
+}
+
+/// Shows or changes the SCRAM mechanisms that a domain offers since an import.
+pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
+    let config = options.file.load()?;
+    drop_privileges(&config)?;
+    let totals = with_users(&config, async |users| {
+        let domain =
+            jid::BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
+        let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
+        if let Some(table) = SITES.get(CLUSTER).read(&users.host).await?
+            && let Some(refusal) = options.refusal(&table)
+        {
+            return Ok(Err(refusal));
+        }
+        let mut totals = KeyCounts::of(&users.host, &domain).await?;
+        let scram = options.scram(&totals);
+        if options.is_change() && scram != totals.rules.scram {
+            totals.rules = Imported { scram, ..totals.rules };
+            users.host.write(vec![totals.rules.write(&domain)]).await?;
+            say!("The offer has changed. Running nodes follow within a minute.");
+        }
+        Ok(Ok(totals))
+    })?;
+    let totals = totals.map_err(|refusal| Failure::Exit(EXIT_CONFIG, refusal.into()))?;
+    let mut all = Vec::new();
+    for (hash, count) in Hash::ALL.into_iter().zip(totals.with_keys) {
+        let is_offered = totals.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
+        let state = if is_offered { "offered" } else { "not offered" };
+        say!("{:<14} {state:<12} {count} of {} accounts have keys", mechanisms::name(hash), totals.accounts);
+        all.push(json!({ "name": mechanisms::name(hash), "offered": is_offered, "with_keys": count }));
+    }
+    output::json(&json!({ "accounts": totals.accounts, "mechanisms": all }));
+    Ok(())
+}

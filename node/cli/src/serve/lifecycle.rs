@@ -1,0 +1,437 @@
+//! The lifecycle of a node. It binds ports, starts probes, loads certificates and starts actors. Then it accepts connections until it
+//! is stopped.
+
+use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::tasks::Next;
+use muster_actors::{Admission, ClientListener, System};
+use muster_cluster::priority;
+use muster_proto::stream::Profile;
+use muster_sites::HasSite;
+use openssl::ssl::SslContext;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Command;
+use muster_admin::{join, logins, rpc, users};
+use muster_config::{Config, Kind, Listener, ListenerTls};
+use muster_http::{HttpListener, upload};
+use muster_routes::state::Shared;
+use muster_runtime::certificates::Certificates;
+use muster_runtime::data_dir::DataDir;
+use muster_runtime::error::StartError;
+use muster_runtime::tls::TlsError;
+use muster_runtime::{
+    acme, credentials, directories, drain, duplicate_id, events, file_store, listen, log, members_file,
+    metrics, secrets, setup, tls,
+};
+
+type CommandReceiver = mpsc::UnboundedReceiver<Command>;
+type AddressSender = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
+
+/// Runs a node from the binding of its ports to its shutdown.
+pub(crate) async fn run(
+    config: Config,
+    extend: Box<dyn FnOnce(&mut muster_actors::Setup) + Send>,
+    data_dir: &DataDir,
+    shared: Arc<Shared>,
+    mut command_receiver: CommandReceiver,
+    bound: AddressSender,
+) -> Result<(), StartError> {
+    listen::raise_descriptor_limit();
+    start_monitoring(&shared);
+    let certificates = &shared.certificates;
+    let clients = ClientListeners::bind(&config, certificates)?;
+    let pages = bind_http(&config, certificates)?;
+    let mut addresses = clients.addresses();
+    addresses.extend(pages.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
+    let mut listeners: Vec<_> = pages.iter().map(|(listener, _)| listener.sockets.clone()).collect();
+    let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
+    let http_servers = muster_routes::serve(pages, socket, &shared).map_err(StartError::Thread)?;
+    let probes = bind_all(&config, Kind::Health)?;
+    addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
+    let _probes = muster_routes::probes::serve(probes, &shared).map_err(StartError::Thread)?;
+    let uploads = upload::bind(&config)?;
+    addresses.extend(uploads.addresses());
+    credentials::renew(&config);
+    let mut setup = muster_actors::Setup { tasks: shared.tasks.clone(), ..setup::setup(&config)? };
+    extend(&mut setup);
+    setup.cluster.lock = data_dir.lock.clone();
+    let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
+    let uploads = uploads.serve(&config, certificates, &shared.tasks)?;
+    setup.federation = Some(shared.settings.federation(&config)?);
+    listeners.extend(setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]));
+    // The caller may have gone already.
+    let _ = bound.send(addresses);
+
+    let system = tokio::select! {
+        system = start_system(setup, &shared) => system?,
+        () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
+    };
+    let serve = async {
+        wait_for_homes(&system, &mut command_receiver).await?;
+        let _answering = answer_requests(&system, &config, &shared);
+        let _directories = start_tasks(&system, &config, &shared).await?;
+        join::server::serve(system.clone(), shared.admin.clone(), join_requests);
+        listeners.extend(clients.accept(&system));
+        handle_commands(&config, &listeners, certificates, &system, &shared, &mut command_receiver).await;
+        Ok(())
+    };
+    let end = tokio::select! {
+        end = serve => end,
+        started = system.replaced() => {
+            system.storage().close().await;
+            system.kill();
+            Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
+        }
+        reason = run_site(&system, &config, &shared) => Err(StartError::Site(reason)),
+        task = shared.tasks.failure() => {
+            system.kill();
+            Err(StartError::Task(task))
+        }
+    };
+    // A node that has not started its tasks has not read the saved history either.
+    shared.system().inspect(|system| logins::save(system, &config));
+    uploads.stop().await;
+    for server in http_servers {
+        server.stop(false).await;
+    }
+    end
+}
+
+/// Starts the actors with the stored settings and domains.
+async fn start_system(setup: muster_actors::Setup, shared: &Shared) -> Result<System, StartError> {
+    let start = System::start_with(setup, async |store, providers, options| {
+        shared.settings.open(store.clone(), providers.clone(), options).await;
+        shared.stored_domains.open(store, providers).await;
+    });
+    let system = start.await?;
+    shared.settings.follow(system.clone());
+    muster_runtime::push::start(&system);
+    Ok(system)
+}
+
+/// Without the home registry, logins, calls of the API and background tasks would act at the wrong site.
+async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver) -> Result<(), StartError> {
+    tokio::select! {
+        biased;
+        () = system.site().homes.homes_loaded() => Ok(()),
+        () = until_stop(command_receiver) => {
+            system.kill();
+            Err(StartError::Stopped)
+        }
+    }
+}
+
+/// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when the site must stop.
+async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
+    drop(system.site().links.watch_site_table().wait_for(Option::is_some).await);
+    muster_routes::forwarding::serve(system.site().site_calls(), system.clone(), shared.clone());
+    muster_admin::sites::run(system, config, &shared.admin).await
+}
+
+/// Answers the requests of the administration, until the result is dropped.
+fn answer_requests(system: &System, config: &Config, shared: &Shared) -> Arc<rpc::AnsweringNode> {
+    rpc::register(rpc::AnsweringNode {
+        system: system.clone(),
+        admin: shared.admin.clone(),
+        config: config.clone(),
+        certificates: shared.certificates.clone(),
+        domains: shared.stored_domains.clone(),
+    })
+}
+
+/// Starts the tasks that need the actors.
+async fn start_tasks(
+    system: &System,
+    config: &Config,
+    shared: &Shared,
+) -> Result<directories::Thread, StartError> {
+    muster_runtime::filters::start(system, shared.settings.clone());
+    // Only members are told of a change. After a failure, the next poll reads the changes.
+    let _ = shared.stored_domains.refresh().await;
+    if let Some(files) = &system.options().upload {
+        system.delete_files_with(file_store::deleter(config, files));
+        file_store::expire(system.clone(), config, files);
+    }
+    logins::start(system, config);
+    users::resume_operations(system.clone());
+    muster_runtime::audit_log::start(system);
+    muster_runtime::retention::start(system.clone());
+    muster_runtime::resources::watch(system.clone(), config.node.data.clone());
+    system.maintain_lists();
+    system.check_sleeping_accounts();
+    if let Some(file) = &config.cluster.members_file {
+        members_file::remove_unlisted(system.clone(), file.clone());
+    }
+    shared.set_system(system.clone());
+    events::start(system.clone(), shared.settings.clone());
+    muster_runtime::accounts::cancellations::start(system);
+    shared.stored_domains.clone().follow(system.clone());
+    muster_admin::domains::administrators::start(system.clone(), shared.stored_domains.clone());
+    muster_admin::domains::erasure::start(system, shared.stored_domains.clone());
+    acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
+    muster_admin::traffic::sample(&shared.tasks, shared.admin.clone());
+    muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
+    // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
+    // keep their priority.
+    priority::lower_priority();
+    shared
+        .admin
+        .directories
+        .clone()
+        .start(system.clone(), shared.stored_domains.clone())
+        .map_err(StartError::Thread)
+}
+
+/// Executes commands and reloads changed certificates and secrets, until the node is stopped.
+async fn handle_commands(
+    config: &Config,
+    listeners: &[Arc<ClientListener>],
+    certificates: &Arc<Certificates>,
+    system: &System,
+    shared: &Shared,
+    command_receiver: &mut CommandReceiver,
+) {
+    let maintain_credentials = || {
+        shared.settings.refresher.request(None);
+        shared.admin.credentials.get().inspect(|credentials| credentials.maintain());
+        secrets::reload(config, system.options());
+    };
+    let mut modified = tls::changed_at(config);
+    let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
+    loop {
+        tokio::select! {
+            _ = reload_timer.tick() => {
+                maintain_credentials();
+                let now = tls::changed_at(config);
+                if now != modified {
+                    modified = now;
+                    reload_certificates(config, listeners, certificates, system);
+                }
+            }
+            command = command_receiver.recv() => match command {
+                Some(Command::Reload) => {
+                    maintain_credentials();
+                    reload_certificates(config, listeners, certificates, system);
+                    reload_file(config, shared);
+                }
+                Some(Command::Stop) => {
+                    muster_runtime::audit_log::flush(system).await;
+                    return drain::leave(system, &config.node, until_stop(command_receiver)).await;
+                }
+                Some(Command::Kill) | None => return system.kill(),
+            },
+        }
+    }
+}
+
+fn reload_certificates(
+    config: &Config,
+    listeners: &[Arc<ClientListener>],
+    certificates: &Arc<Certificates>,
+    system: &System,
+) {
+    for error in certificates.reload_files() {
+        tracing::error!(%error, "the new certificate is not used; the old one stays");
+    }
+    // New contexts have the current certificate authorities of clients and of other servers.
+    if listeners.iter().any(|listener| listener.context().is_some()) {
+        let contexts = tls::context(&config.tls, certificates).and_then(|xmpp| {
+            Ok((
+                xmpp,
+                tls::http_context(&config.tls, certificates)?,
+                tls::server_context(config, certificates)?,
+            ))
+        });
+        match contexts {
+            Ok((xmpp, http, servers)) => {
+                for listener in listeners {
+                    let context = match (listener.tls, listener.profile) {
+                        (muster_actors::ListenerTls::WebSocket, _) => &http,
+                        (_, Profile::Server) => &servers,
+                        _ => &xmpp,
+                    };
+                    listener.reload(context.clone());
+                }
+                tracing::info!("certificates were reloaded; new connections use them");
+            }
+            Err(error) => {
+                tracing::error!(%error, "the new certificate authorities are not used; the old ones stay")
+            }
+        }
+    }
+    let links = setup::link_certificates(config).map_err(StartError::from);
+    match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
+        Ok(None) => {}
+        Ok(Some(())) => tracing::info!("link certificates were reloaded; new links use them"),
+        Err(error) => tracing::error!(%error, "the new certificate of links is not used; the old one stays"),
+    }
+}
+
+/// Reads the file again, for the log level and for changed keys of the cluster.
+fn reload_file(config: &Config, shared: &Shared) {
+    match Config::load(&config.file) {
+        Ok(new) => {
+            log::set_level(&new.log.level);
+            shared.settings.reload(new);
+        }
+        Err(error) => tracing::error!(%error, "the configuration was not reloaded"),
+    }
+}
+
+async fn until_stop(command_receiver: &mut CommandReceiver) {
+    while command_receiver.recv().await == Some(Command::Reload) {}
+}
+
+/// Starts the metrics and the heartbeat, which do not wait for the actors.
+fn start_monitoring(shared: &Arc<Shared>) {
+    metrics::start();
+    metrics::upkeep(&shared.tasks);
+    shared.certificates.clone().report(&shared.tasks);
+    let shared = shared.clone();
+    shared.tasks.clone().every("heartbeat", Duration::from_millis(500), async move || {
+        shared.record_heartbeat();
+        Ok(Next::Interval)
+    });
+}
+
+fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
+    let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
+    listen::bind(listener.address).map_err(failed)
+}
+
+fn bind_http(
+    config: &Config,
+    certificates: &Arc<Certificates>,
+) -> Result<Vec<(Arc<HttpListener>, StdListener)>, StartError> {
+    config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
+    let context = context(config, &[Kind::Http], || tls::http_context(&config.tls, certificates))?;
+    let files = upload::Files::open(config)?;
+    let listeners = config.listeners(Kind::Http).map(|listener| {
+        let tls = muster_actors::ListenerTls::WebSocket;
+        let sockets = Arc::new(ClientListener::new(tls, listener.rate_limited, context.clone()));
+        Arc::new(HttpListener::new(config, listener, sockets, files.clone()))
+    });
+    Ok(listeners.zip(bind_all(config, Kind::Http)?).collect())
+}
+
+fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError> {
+    let bound = config.listeners(kind).map(|listener| {
+        let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
+        bind(listener)?.into_std().map_err(failed)
+    });
+    bound.collect()
+}
+
+/// Accepts the connections of a client listener.
+#[derive(Clone)]
+struct Acceptor {
+    system: System,
+    listener: Arc<ClientListener>,
+    settings: Listener,
+    /// The maximum number of connections.
+    connections_max: usize,
+}
+
+impl listen::AdmissionPolicy for Acceptor {
+    type Permit = Admission;
+
+    fn is_full(&self, waiting: usize) -> bool {
+        self.system.connections() + waiting >= self.connections_max
+    }
+
+    fn is_proxy(&self, peer: SocketAddr) -> bool {
+        self.settings.is_proxy(peer.ip())
+    }
+
+    fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
+        self.system.admit(peer, &self.listener)
+    }
+
+    fn node_delay(&self) -> Duration {
+        if self.listener.rate_limited { self.system.accept_delay() } else { Duration::ZERO }
+    }
+
+    fn idle_time_max(&self) -> Duration {
+        Duration::from_secs(self.system.options().limits.idle_seconds_max)
+    }
+
+    fn accept(&self, socket: TcpStream, permit: Admission) {
+        self.system.accept(socket, permit, &self.listener);
+    }
+}
+
+/// The TLS context for listeners of a kind, if any of them uses TLS.
+fn context(
+    config: &Config,
+    kinds: &[Kind],
+    build: impl FnOnce() -> Result<SslContext, TlsError>,
+) -> Result<Option<SslContext>, StartError> {
+    let is_encrypted = config
+        .listeners
+        .iter()
+        .any(|listener| kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None);
+    Ok(is_encrypted.then(build).transpose()?)
+}
+
+/// The listeners for XMPP streams, each with its profile: client, component or server.
+fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
+    config.listeners.iter().filter_map(|listener| match listener.kind {
+        Kind::Client => Some((listener, Profile::Client)),
+        Kind::Component => Some((listener, Profile::Component)),
+        Kind::Server => Some((listener, Profile::Server)),
+        Kind::Http | Kind::Health | Kind::Upload | Kind::Link | Kind::Gossip => None,
+    })
+}
+
+/// The listeners for streams, bound and not yet accepting.
+struct ClientListeners(Vec<(Listener, TcpListener, Arc<ClientListener>)>);
+
+impl ClientListeners {
+    fn bind(config: &Config, certificates: &Arc<Certificates>) -> Result<Self, StartError> {
+        let context =
+            context(config, &[Kind::Client, Kind::Component], || tls::context(&config.tls, certificates))?;
+        let servers = config
+            .listeners(Kind::Server)
+            .next()
+            .map(|_| tls::server_context(config, certificates))
+            .transpose()?;
+        let bound = streams(config).map(|(listener, profile)| {
+            let tls = match listener.encryption() {
+                ListenerTls::StartTls => muster_actors::ListenerTls::StartTls,
+                ListenerTls::Direct => muster_actors::ListenerTls::Direct,
+                ListenerTls::None => muster_actors::ListenerTls::None,
+            };
+            let context = if profile == Profile::Server { &servers } else { &context };
+            let client_listener =
+                ClientListener::new(tls, listener.rate_limited, context.clone()).with_profile(profile);
+            Ok((listener.clone(), bind(listener)?, Arc::new(client_listener)))
+        });
+        bound.collect::<Result<_, _>>().map(Self)
+    }
+
+    fn addresses(&self) -> Vec<(Kind, SocketAddr)> {
+        self.0
+            .iter()
+            .filter_map(|(settings, socket, _)| Some((settings.kind, socket.local_addr().ok()?)))
+            .collect()
+    }
+
+    /// Starts to accept.
+    fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
+        let connections_max = listen::connections_max();
+        let mut listeners = Vec::new();
+        for (settings, socket, listener) in self.0 {
+            listeners.push(listener.clone());
+            let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
+            system
+                .tasks()
+                .serve("xmpp-listener", async move || listen::accept_all(&socket, acceptor.clone()).await);
+        }
+        listeners
+    }
+}

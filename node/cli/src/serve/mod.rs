@@ -1,0 +1,152 @@
+//! `muster serve` and `muster check`.
+
+mod lifecycle;
+mod node;
+mod systemd;
+
+use std::io::ErrorKind;
+
+use futures_util::FutureExt;
+use muster_actors::storage;
+use muster_cluster::{Conflict, admission};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::user::with_store;
+use super::{ConfigFile, Failure, to_failure};
+use muster_config::{Config, Kind, Store};
+use muster_runtime::error::StartError;
+use muster_runtime::{accounts, certificates, data_dir, log, setup};
+pub use node::{Command, Node, Running};
+
+/// Runs a node until a signal ends it.
+pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
+    let config = file.load()?;
+    log::start(&config.log, &config.node.id);
+    // Signal handlers are installed first, so that no signal kills the node during its start.
+    let signals = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+    let (mut term, mut int, mut hup) = signals.block_on(async {
+        let caught = |kind| signal(kind).map_err(to_failure);
+        Ok::<_, Failure>((
+            caught(SignalKind::terminate())?,
+            caught(SignalKind::interrupt())?,
+            caught(SignalKind::hangup())?,
+        ))
+    })?;
+    let running = Node::start(config)?;
+    let commands = running.commands();
+    signals.block_on(async {
+        let ended = commands.closed();
+        let notification = systemd::notify_when_ready(&running).fuse();
+        tokio::pin!(ended, notification);
+        loop {
+            let command = tokio::select! {
+                _ = term.recv() => Command::Stop,
+                _ = int.recv() => Command::Stop,
+                _ = hup.recv() => Command::Reload,
+                () = &mut notification => continue,
+                () = &mut ended => return,
+            };
+            let action = if matches!(command, Command::Reload) { "reload its files" } else { "stop" };
+            tracing::info!("a signal tells this node to {action}");
+            // A node that has ended needs no command.
+            let _ = commands.send(command);
+        }
+    });
+    match running.wait() {
+        // A signal stopped the node during its start.
+        Err(StartError::Stopped) => Ok(()),
+        ended => Ok(ended?),
+    }
+}
+
+/// Prints everything that is wrong with the configuration.
+pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
+    let config = file.load()?;
+    if super::owner::become_service(&config)? {
+        // The service may be unable to read a file that root can read.
+        file.load()?;
+    }
+    accounts::check(&config).map_err(|error| StartError::Setup(error.into()))?;
+    let mut warnings = certificates::file_warnings(&config);
+    warnings.extend(config.origin_warnings());
+    let checked = match check_store(&config) {
+        Err(Failure::Other(why)) => {
+            Ok(vec![format!("the configuration was not compared with the store: {why}")])
+        }
+        checked => checked,
+    };
+    let checked = checked.map(|more| warnings.extend(more));
+    warnings.iter().for_each(|warning| say!("warning: {warning}"));
+    checked?;
+    check_machine(&config)?;
+    super::output::print(&serde_json::json!({ "warnings": warnings }), || {
+        say!("{}: no errors", file.config.display())
+    });
+    Ok(())
+}
+
+/// Checks that the store does not belong to other nodes, and returns warnings. [`Failure::Other`] means that the store is unavailable.
+fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
+    if is_store_missing(config) {
+        return Ok(vec![]);
+    }
+    let mut cluster = setup::cluster(config).map_err(StartError::from)?;
+    cluster.lock = data_dir::inspect_lock(config);
+    // In a container, a sandboxed service sees another boot id than this command, so the ids of their locks differ.
+    let is_running = cluster.lock.as_ref().is_some_and(|lock| !lock.is_held) && cluster.network.is_none();
+    // The view is in the main store. Opening the store for archives could create its file.
+    let mut config = config.clone();
+    config.storage.archive = None;
+    // A node waits for a store that is down, but not for one that refuses it.
+    super::block_on(async {
+        let storage = storage::open(&config.storage).await.map_err(|error| match error.is_temporary() {
+            true => to_failure(error),
+            false => StartError::from(muster_actors::StartError::from(error)).into(),
+        })?;
+        storage.close().await;
+        Ok::<_, Failure>(())
+    })??;
+    with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
+        Ok(()) => check_settings(&config, &*storage).await,
+        Err(muster_cluster::StartError::Conflict(Conflict::StandAlone(node)))
+            if is_running && node == cluster.node =>
+        {
+            check_settings(&config, &*storage).await
+        }
+        Err(muster_cluster::StartError::Register(error)) => Err(to_failure(error)),
+        Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
+    })
+}
+
+/// Names the stored settings that this node would not use, and the keys of its file that have no effect.
+async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Result<Vec<String>, Failure> {
+    let (usable, note) = super::settings::editor(config, storage).predict().await.map_err(to_failure)?;
+    Ok(usable.problems.into_iter().chain(note).collect())
+}
+
+/// Finds a directory or a port that would prevent a start here and now.
+fn check_machine(config: &Config) -> Result<(), StartError> {
+    let uploads = Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
+    let existing = [&config.node.data].into_iter().chain(uploads).filter(|directory| directory.exists());
+    let directories = existing.filter_map(|directory| {
+        Some(StartError::Data {
+            error: tempfile::tempfile_in(directory).err()?,
+            directory: directory.clone(),
+        })
+    });
+    let is_running = data_dir::inspect_lock(config).is_some_and(|lock| !lock.is_held);
+    // Nodes can share the port of uploads, and the service may have a privilege for low ports.
+    let listeners =
+        config.listeners.iter().filter(|it| !is_running && ![Kind::Gossip, Kind::Upload].contains(&it.kind));
+    let ports = listeners.filter_map(|it| {
+        let error = std::net::TcpListener::bind(it.address).err()?;
+        let is_certain = matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable);
+        is_certain.then_some(StartError::Bind { address: it.address, kind: it.kind, error })
+    });
+    directories.chain(ports).next().map_or(Ok(()), Err)
+}
+
+/// Whether opening the store would create its file.
+pub(super) fn is_store_missing(config: &Config) -> bool {
+    config.storage.kind == storage::Kind::Sqlite && matches!(config.storage.path.try_exists(), Ok(false))
+}

@@ -1,0 +1,291 @@
+//! `muster config`: the settings of the cluster. Without a running node, the commands use the store directly.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use muster_actors::storage::Storage;
+use muster_proto::machine::Timestamp;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::remote::{Remote, Response};
+use super::serve::is_store_missing;
+use super::user::with_store;
+use super::{ConfigFile, Failure, output, to_failure};
+use muster_admin::cluster_settings;
+use muster_config::cluster_keys::{self, Values};
+use muster_config::{Config, FILE_SUFFIX, Source};
+use muster_runtime::secrets::load_server_secret;
+use muster_runtime::settings::{Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch};
+
+/// The author of a change that no node has taken.
+const AUTHOR: &str = "command line";
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Show the settings of the cluster and of this node, and where each value comes from
+    Show {
+        /// Show only the keys that begin so, with their defaults
+        prefix: Option<String>,
+        /// Include the keys that have their defaults
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Change settings on all nodes, as one revision
+    Set {
+        /// A key that ends in _file takes the content of that file
+        #[arg(required = true, value_name = "KEY=VALUE")]
+        pairs: Vec<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Restore the defaults of keys, or remove whole entries
+    Unset {
+        /// A key, an entry or a section
+        #[arg(required = true, value_name = "KEY")]
+        keys: Vec<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Set the keys of a file, and unset those that an earlier file of this name had
+    Apply {
+        /// A TOML file with keys of the cluster. The files that it names are uploaded
+        #[arg(value_name = "FILE")]
+        path: PathBuf,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// List the last revisions with their authors and changes
+    History(ConfigFile),
+    /// Revert a revision, as a new revision
+    Undo {
+        /// The number of the revision. Default: the last one
+        revision: Option<u64>,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct ChangeOptions {
+    /// Only check and list the changes
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+pub(super) fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Show { prefix, all, file } => show(&file.load()?, prefix.as_deref(), all),
+        Command::Set { pairs, options } => {
+            options.patch(with_contents(parse_pairs(&pairs)?, Path::new(""))?, None)
+        }
+        Command::Unset { keys, options } => options.patch(
+            keys.iter().map(|key| (key.trim_end_matches(FILE_SUFFIX).to_owned(), Value::Null)).collect(),
+            None,
+        ),
+        Command::Apply { path, options } => {
+            let tables = toml::from_slice::<Values>(&read(&path)?);
+            let tables = tables.map_err(|error| to_failure(format!("{}: {error}", path.display())))?;
+            let changes = with_contents(cluster_keys::flatten(tables), super::backup::parent(&path))?;
+            options.patch(changes, path.file_name().map(|name| name.to_string_lossy().into_owned()))
+        }
+        Command::History(file) => history(&file.load()?),
+        Command::Undo { revision, file } => {
+            let remote = |node: &Remote| node.post("/settings/undo", &json!({ "revision": revision }));
+            report(
+                &call(&file.load()?, remote, async |editor| {
+                    editor.change(AUTHOR, &Edit::Undo(revision)).await
+                })?,
+                false,
+            )
+        }
+    }
+}
+
+/// The editor for a command that has opened the store.
+pub(super) fn editor<'a>(config: &'a Config, storage: &'a dyn Storage) -> Editor<'a> {
+    // A server that has never run has no secret. Only sealed values need it, and they report its absence.
+    let _ = load_server_secret(config);
+    Editor::new(config, storage)
+}
+
+/// The configuration with the settings of the cluster. If they cannot be read, it has those of the file, as a node would.
+pub(super) async fn combined(config: &Config, storage: &dyn Storage) -> Config {
+    editor(config, storage)
+        .predict()
+        .await
+        .map_or_else(|error| only_file(config, &error), |(it, _)| it.publish())
+}
+
+/// As [`combined`], for a command that has not opened the store.
+pub(super) fn with_stored(config: &Config) -> Config {
+    if is_store_missing(config) {
+        return config.clone();
+    }
+    with_store(config, async |storage| Ok(combined(config, &*storage).await))
+        .unwrap_or_else(|error| only_file(config, &error))
+}
+
+fn only_file(config: &Config, error: &dyn std::fmt::Display) -> Config {
+    eprintln!("warning: only the file is used, because the settings of the cluster cannot be read: {error}");
+    config.clone()
+}
+
+/// Asks the node of this machine. If none runs, or it has not finished its start, uses the store.
+fn call<T: DeserializeOwned>(
+    config: &Config,
+    remote: impl FnOnce(&Remote) -> Result<Response, Failure>,
+    direct: impl AsyncFnOnce(Editor<'_>) -> Result<T, SettingsError>,
+) -> Result<T, Failure> {
+    match Remote::find(config)?.filter(|node| !matches!(node.get("/tokens"), Ok(Response::Error(503, _)))) {
+        Some(node) => serde_json::from_value(remote(&node)?.into_result()?).map_err(to_failure),
+        None => {
+            with_store(config, async |storage| direct(editor(config, &*storage)).await.map_err(to_failure))
+        }
+    }
+}
+
+fn parse_pairs(pairs: &[String]) -> Result<Values, Failure> {
+    let parse = |pair: &String| match pair.split_once('=') {
+        Some((key, value)) => Ok((key.to_owned(), value.into())),
+        None => Err(to_failure(format!("{pair}: write KEY=VALUE"))),
+    };
+    match pairs {
+        [key, value] if !key.contains('=') => Ok([(key.clone(), json!(value))].into()),
+        _ => pairs.iter().map(parse).collect(),
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    std::fs::read(path).map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))
+}
+
+/// Replaces the names of files with their contents. This happens before a command of root drops its rights.
+fn with_contents(values: Values, directory: &Path) -> Result<Values, Failure> {
+    let include = |(key, value): (String, Value)| match key.strip_suffix(FILE_SUFFIX).zip(value.as_str()) {
+        Some((key, path)) => Ok((key.to_owned(), cluster_keys::content(read(&directory.join(path))?))),
+        None => Ok((key, value)),
+    };
+    values.into_iter().map(include).collect()
+}
+
+impl ChangeOptions {
+    fn patch(&self, changes: Values, file: Option<String>) -> Result<(), Failure> {
+        let is_source = |key: &str| key.rsplit('.').take(2).any(|part| part == "accounts");
+        if !self.dry_run && changes.iter().any(|(key, value)| value.is_null() && is_source(key)) {
+            output::confirm("Remove this source of accounts? Its users then cannot log in.")?;
+        }
+        let patch = SettingsPatch { changes, file, dry_run: self.dry_run, revision: None };
+        let remote = |node: &Remote| node.patch("/settings", &patch);
+        report(
+            &call(&self.file.load()?, remote, async |editor| {
+                editor.change(AUTHOR, &Edit::Patch(&patch)).await
+            })?,
+            self.dry_run,
+        )
+    }
+}
+
+fn print_changes(changes: &[SettingChange]) {
+    let text = |value: &Value| if value.is_null() { "(unset)".to_owned() } else { value.to_string() };
+    changes.iter().for_each(|it| say!("  {}: {} -> {}", it.key, text(&it.old), text(&it.new)));
+}
+
+fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
+    output::print(outcome, || {
+        match outcome.revision {
+            _ if outcome.changes.is_empty() => {
+                say!("Nothing has changed: the cluster has these settings already.")
+            }
+            _ if is_dry_run => say!("These changes are valid. Nothing was stored."),
+            number => say!("Stored revision {number}. `muster config undo {number}` reverts it."),
+        }
+        print_changes(&outcome.changes);
+    });
+    match outcome.failed.is_empty() {
+        true => Ok(()),
+        false => {
+            Err(to_failure(format!("some nodes do not use all settings:\n{}", outcome.failed.join("\n"))))
+        }
+    }
+}
+
+fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure> {
+    let list = call(
+        config,
+        |node| node.get("/settings"),
+        async |editor| {
+            let (usable, note) = editor.predict().await?;
+            Ok(cluster_settings::list(
+                config,
+                &editor.read().await?,
+                usable.problems.into_iter().chain(note).collect(),
+            ))
+        },
+    )?;
+    let of_cluster = list.settings.iter().map(|it| {
+        (
+            &it.key,
+            &it.value,
+            "cluster",
+            it.revision.map_or(it.source.clone(), |number| format!("revision {number}")),
+        )
+    });
+    let of_node = config.settings.iter().map(|it| {
+        let place = it.place.as_deref().unwrap_or("default");
+        (
+            &it.key,
+            &it.value,
+            "node",
+            if it.source == Source::File { format!("file, {place}") } else { place.to_owned() },
+        )
+    });
+    let start = cluster_keys::with_domain(prefix.unwrap_or_default(), &config.domain_names());
+    let mut rows = Vec::from_iter(of_cluster.chain(of_node));
+    rows.retain(|(key, _, _, source)| {
+        key.starts_with(&start) && (all || prefix.is_some() || source != "default")
+    });
+    if rows.is_empty() {
+        return Err(to_failure(format!("no key begins with {start}")));
+    }
+    let settings = rows.iter().map(
+        |(key, value, owner, source)| json!({ "key": key, "value": value, "owner": owner, "source": source }),
+    );
+    output::print(
+        &json!({ "revision": list.revision, "settings": Vec::from_iter(settings), "notes": list.notes }),
+        || {
+            let cells = rows.iter().map(|(key, value, owner, source)| {
+                [key, *owner, source, &value.to_string()].map(str::to_owned)
+            });
+            say!(
+                "{}",
+                output::table(
+                    [["KEY", "OWNER", "SOURCE", "VALUE"].map(str::to_owned)].into_iter().chain(cells)
+                )
+            );
+            list.notes.iter().for_each(|note| say!("note: {note}"));
+        },
+    );
+    Ok(())
+}
+
+fn history(config: &Config) -> Result<(), Failure> {
+    let remote = |node: &Remote| node.get("/settings/revisions");
+    let history = call(config, remote, async |editor| Ok(cluster_settings::history(&editor.read().await?)))?;
+    output::print(&history, || {
+        for revision in &history.revisions {
+            say!(
+                "Revision {}, {}, by {}",
+                revision.number,
+                muster_proto::datetime::stamp(Timestamp(revision.at)),
+                revision.author
+            );
+            print_changes(&revision.changes);
+        }
+    });
+    Ok(())
+}

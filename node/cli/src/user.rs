@@ -1,0 +1,185 @@
+//! `muster user`: works through the local node, or directly on the store if no node runs.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Subcommand;
+use muster_actors::AccountService;
+use muster_actors::storage::restore_marker::RestoreMarker;
+use muster_actors::storage::{self, Storage};
+use serde_json::{Value, json};
+
+use super::output::{self, text};
+use super::password::PasswordSource;
+use super::remote::Remote;
+use super::{ConfigFile, Failure, to_failure};
+use muster_admin::invitations::{self, NewInvitation};
+use muster_admin::link::SourceName;
+use muster_admin::password_links::{self, OPERATOR};
+use muster_admin::users::{self, UserError, Users};
+use muster_config::Config;
+use muster_runtime::file_store;
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Add an account; its password is read from standard input
+    Add {
+        /// The address of the account, such as romeo@example.org
+        jid: String,
+        /// The home site of the account; by default the site of this node
+        #[arg(long, value_name = "NAME")]
+        site: Option<String>,
+        /// The system that checks the user's logins; only a local account has a password
+        #[arg(long, default_value = "local")]
+        source: SourceName,
+        /// The claim sub of the user's tokens; by default the first login sets it
+        #[arg(long, requires = "source")]
+        subject: Option<String>,
+        #[command(flatten)]
+        password: PasswordSource,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Give accounts another source, such as the directory; they keep their data
+    Link(super::link::Link),
+    /// Add many accounts, or set their passwords. Each line has address, space, password (or SCRAM keys, RFC 5803)
+    Import {
+        /// The file; - reads standard input
+        accounts: PathBuf,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Show or widen the SCRAM mechanisms that a domain offers since `muster import`
+    Mechanisms(super::import::Mechanisms),
+}
+
+pub(super) fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Add { jid, site, source, subject, password, file } => {
+            let config = file.load()?;
+            let password = (source == SourceName::Local).then(|| password.read()).transpose()?;
+            add(
+                &config,
+                &json!({ "jid": jid, "password": password, "source": source, "subject": subject, "site": site }),
+            )
+        }
+        Command::Link(link) => link.run(),
+        Command::Mechanisms(options) => super::import::mechanisms(&options),
+        Command::Import { accounts, file } => import(&file.load()?, &accounts),
+    }
+}
+
+fn add(config: &Config, account: &Value) -> Result<(), Failure> {
+    let jid = text(&account["jid"]);
+    match (Remote::find(config)?, account["password"].as_str()) {
+        (Some(node), _) => drop(node.post("/accounts", account)?.into_result()?),
+        (None, Some(password)) if account["site"].is_null() => {
+            drop(with_users(config, async |users| users.add(&jid, password).await)?)
+        }
+        (None, None) => return Err(to_failure("--source needs a running node")),
+        (None, _) => return Err(to_failure("--site needs a running node")),
+    }
+    output::print(&json!({ "jid": jid }), || say!("{jid}: added"));
+    Ok(())
+}
+
+pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
+    let account = with_users(config, async |users| users.remove(&text(&input["jid"])).await)?;
+    muster_admin::logins::erase_saved(config, &account)
+        .map_err(|error| to_failure(format!("{account} was removed, but not its saved logins: {error}")))?;
+    Ok(json!({}))
+}
+
+pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Failure> {
+    let (jid, password) = (text(&input["jid"]), text(&input["password"]));
+    with_users(config, async |users| users.set_password(&jid, &password).await).map(|_| json!({}))
+}
+
+pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
+    let jid = text(&input["jid"]);
+    with_users(config, async |users| password_links::create(&users, &jid, OPERATOR).await).map(|it| json!(it))
+}
+
+pub(super) fn print_link(link: &Value) {
+    say!("{}\nvalid once, until {}", text(&link["url"]), text(&link["expires"]));
+    if text(&link["url"]).starts_with('/') {
+        say!("the domain has no web_url: put the address of the web chat before this path");
+    }
+}
+
+pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failure> {
+    let jid = text(&input["jid"]);
+    with_users(config, async |users| muster_admin::totp::reset(&users, &jid).await).map(|()| json!({}))
+}
+
+pub(super) fn invite(config: &Config, input: &Value) -> Result<Value, Failure> {
+    let new: NewInvitation = serde_json::from_value(input.clone()).map_err(to_failure)?;
+    with_users(config, async |users| invitations::create(&users.host, &new, None).await).map(|it| json!(it))
+}
+
+pub(super) fn list(config: &Config, input: &Value) -> Result<Value, Failure> {
+    if let Some(option) = input.as_object().and_then(|options| options.keys().next()) {
+        return Err(to_failure(format!("--{option} needs a running node")));
+    }
+    let all = with_users(config, async |users| users.list().await)?;
+    Ok(json!({ "accounts": Value::from_iter(all.iter().map(|jid| json!({ "jid": jid }))) }))
+}
+
+fn import(config: &Config, file: &Path) -> Result<(), Failure> {
+    let text = match file == Path::new("-") {
+        true => std::io::read_to_string(std::io::stdin()),
+        false => std::fs::read_to_string(file),
+    };
+    let text = text.map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
+    let accounts =
+        users::parse_accounts(&text).map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
+    let count = accounts.len();
+    match Remote::find(config)? {
+        Some(node) => drop(node.post_text("/accounts/import", &text)?.into_result()?),
+        None => drop(with_users(config, async |users| users.import(accounts).await)?),
+    }
+    output::print(&json!({ "added": count }), || {
+        say!("{count} account{}", if count == 1 { "" } else { "s" })
+    });
+    Ok(())
+}
+
+/// Runs an operation on accounts directly in the store, for when no local node runs.
+pub(super) fn with_users<T>(
+    config: &Config,
+    work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
+) -> Result<T, Failure> {
+    // The key of a bucket is not read here, so a node deletes the files in a bucket later.
+    let in_directory = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
+    let files = in_directory.map(|upload| file_store::deleter(config, upload));
+    with_store(config, async |storage| {
+        let config = super::settings::combined(config, &*storage).await;
+        let iterations = config.auth.iterations;
+        let host = AccountService::of_store(storage, config.options.clone(), files);
+        work(Users { host, iterations }).await.map_err(to_failure)
+    })
+}
+
+/// Opens the store, runs a function, and closes the store.
+pub(super) fn with_store<T>(
+    config: &Config,
+    work: impl AsyncFnOnce(Arc<dyn Storage>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    super::block_on(async {
+        let storage = open_store(config).await?;
+        let done = work(storage.clone()).await;
+        storage.close().await;
+        done
+    })?
+}
+
+/// Opens the store, unless it has only a part of a backup. From here on, `config.options` also has the stored domains.
+pub(super) async fn open_store(config: &Config) -> Result<Arc<dyn Storage>, Failure> {
+    let storage = storage::open(&config.storage).await.map_err(to_failure)?;
+    match RestoreMarker::load(&*storage).await.map_err(to_failure)?.incomplete {
+        Some(_) => Err(to_failure(storage::StartError::IncompleteRestore)),
+        None => {
+            muster_runtime::domains::load_into(config, &*storage).await.map(|()| storage).map_err(to_failure)
+        }
+    }
+}

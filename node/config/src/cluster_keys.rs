@@ -1,0 +1,257 @@
+//! The keys that belong to the cluster. All other keys belong to one node.
+//!
+//! A key of the cluster is flat, and has the name of a list's entry in place of its position: `webhook.shop.url`.
+//! It never names a file: `webhook.shop.secret` is the content of `secret_file`.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use jid::BareJid;
+use muster_features::server::contact_addresses::PURPOSES;
+use serde_json::{Value, json};
+
+use super::sections::Sections;
+use super::{Component, DomainSettings, FILE_SUFFIX, Peer, RedisStream, Webhook, accounts, push, units};
+
+/// Settings by their flat keys.
+pub type Values = BTreeMap<String, Value>;
+
+/// The sections that have named entries.
+pub(super) const LISTS: [&str; 7] =
+    ["domain", "component", "peer", "webhook", "redis_stream", "filter", "block_list"];
+
+/// Whether a key directly below a section belongs to the cluster.
+pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
+    let is = |keys: &[&str]| keys.contains(&key);
+    match section {
+        "block_list" | "filter" | "calls" | "component" | "peer" | "redis_stream" | "rooms" | "webhook" => {
+            true
+        }
+        "admin" => is(&["admins", "viewers", "totp_required"]),
+        "auth" => is(&["iterations", "token_days_max"]),
+        "upload" => is(&["file_bytes_max", "account_bytes_max", "component_bytes_max"]),
+        // A node needs these keys to open the store.
+        "archive" => !is(&["search", "compressed"]),
+        // Listeners and certificates need these keys before the store answers.
+        "domain" => !is(&["name", "conference", "pubsub", "upload", "web_url", "certificate", "key"]),
+        "federation" => !is(&["ca", "name_server"]),
+        "limits" => !is(&["logins_per_second_max", "logins_at_once_max"]),
+        "sites" => !is(&["listen", "addresses"]),
+        _ => false,
+    }
+}
+
+/// A key without the name of an entry.
+pub struct Definition {
+    /// The name of the section.
+    pub section: String,
+    /// The part after the section and the name, such as `accounts.ldap.urls`.
+    pub field: String,
+    /// The value if the key is not set.
+    pub default: Value,
+    /// Whether the value is the content of a file.
+    pub is_secret: bool,
+    is_of_cluster: bool,
+}
+
+static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
+    fn add(section: &str, prefix: &str, table: &Value, all: &mut Vec<Definition>) {
+        for (name, default) in table.as_object().into_iter().flatten() {
+            let field = format!("{prefix}{name}");
+            if default.as_object().is_some_and(|table| !table.is_empty()) {
+                add(section, &format!("{field}."), default, all);
+            } else if field != "name" || !LISTS.contains(&section) {
+                all.push(Definition {
+                    section: section.to_owned(),
+                    default: default.clone(),
+                    is_secret: field.ends_with(FILE_SUFFIX),
+                    is_of_cluster: is_of_cluster(section, field.split('.').next().unwrap_or_default()),
+                    field: field.trim_end_matches(FILE_SUFFIX).to_owned(),
+                });
+            }
+        }
+    }
+    let (mut sections, mut all) = (json!(Sections::default()), Vec::new());
+    sections["component"] = json!(Component::default());
+    sections["peer"] = json!(Peer::default());
+    sections["webhook"] = json!(Webhook::default());
+    sections["redis_stream"] = json!(RedisStream::default());
+    sections["filter"] = json!(super::Filter::default());
+    sections["block_list"] = json!(muster_proto::rules::block_lists::BlockList::default());
+    sections["domain"] = json!(DomainSettings::default());
+    sections["domain"]["contacts"] = PURPOSES.iter().map(|purpose| (*purpose, json!([]))).collect();
+    sections["domain"]["accounts"] = json!({
+        "ldap": muster_ldap::Settings::default(),
+        "http": accounts::Http::default(),
+        "jwt": accounts::Jwt::default(),
+        "oidc": accounts::Oidc::default(),
+    });
+    sections["domain"]["push"] = json!({
+        "apns": push::Apns::default(),
+        "fcm": push::Fcm::default(),
+        "webpush": push::WebPush::default(),
+    });
+    sections.as_object().into_iter().flatten().for_each(|(name, table)| add(name, "", table, &mut all));
+    all
+});
+
+/// The definitions of all keys of the cluster.
+pub fn definitions() -> impl Iterator<Item = &'static Definition> {
+    DEFINITIONS.iter().filter(|it| it.is_of_cluster)
+}
+
+fn find_any(key: &str) -> Option<(&'static Definition, &str)> {
+    let (section, rest) = key.split_once('.')?;
+    let fitting = DEFINITIONS.iter().filter(|it| it.section == section).filter_map(|it| {
+        let name = rest.strip_suffix(&it.field)?;
+        Some((it, if it.is_in_list() { name.strip_suffix('.')? } else { name.is_empty().then_some("")? }))
+    });
+    fitting.min_by_key(|(_, name)| name.len())
+}
+
+/// The definition of a key of the cluster, and the name of its entry. The name is empty outside of lists.
+pub fn find(key: &str) -> Option<(&'static Definition, &str)> {
+    find_any(key).filter(|(it, _)| it.is_of_cluster)
+}
+
+/// Why [`find`] does not know a key.
+pub fn refusal(key: &str) -> String {
+    let (content, section) = (key.trim_end_matches(FILE_SUFFIX), key.split('.').next().unwrap_or_default());
+    if find(content).is_some() {
+        format!("{key}: the nodes read no files for the cluster (give the content as {content})")
+    } else if find_any(content).is_some() || section == "listener" || key == "domain.name" {
+        format!("{key}: belongs to one node (change it in the file of that node, and restart the node)")
+    } else {
+        format!("{key}: no such key (`muster config show --all` and /manual/settings list the keys)")
+    }
+}
+
+/// Whether `prefix` is this key, or a section, an entry or a table that contains it. A part of an entry's name does not count.
+pub fn is_within(key: &str, prefix: &str) -> bool {
+    let Some(rest) = key.strip_prefix(prefix) else { return false };
+    let is_whole = |(it, _): (&Definition, _)| prefix == it.section || rest.len() <= it.field.len() + 1;
+    rest.is_empty() || rest.starts_with('.') && find(key).is_none_or(is_whole)
+}
+
+/// The beginning of the keys that are valid only together with this one: an entry, a source of accounts, a push service, or a small section.
+pub fn group(key: &str) -> &str {
+    match find(key) {
+        Some((it, _))
+            if ["accounts.", "push."].iter().any(|table| it.field.starts_with(table))
+                || ["calls", "upload"].contains(&&*it.section) =>
+        {
+            key.rsplit_once('.').map_or(key, |(table, _)| table)
+        }
+        Some((it, _)) if it.is_in_list() && it.section != "domain" => &key[..key.len() - it.field.len() - 1],
+        _ => key,
+    }
+}
+
+/// Adds the name of the first domain to a key such as `domain.title`.
+pub fn with_domain(key: &str, domains: &[String]) -> String {
+    let Some((rest, first)) = key.strip_prefix("domain.").zip(domains.first()) else { return key.to_owned() };
+    let is_named = domains.iter().any(|name| format!("{rest}.").starts_with(&format!("{name}.")));
+    let is_field =
+        |it: &Definition| it.section == "domain" && it.field.split('.').next() == rest.split('.').next();
+    if !is_named && DEFINITIONS.iter().any(is_field) {
+        format!("domain.{first}.{rest}")
+    } else {
+        key.to_owned()
+    }
+}
+
+/// Turns tables, and the lists of a configuration file, into flat keys. It checks no key.
+pub fn flatten(tables: impl IntoIterator<Item = (String, Value)>) -> Values {
+    let is_map = |key: &str| definitions().any(|it| it.default.is_object() && key.ends_with(&it.field));
+    let (mut open, mut flat) = (Vec::from_iter(tables), Values::new());
+    while let Some((key, value)) = open.pop() {
+        match value {
+            Value::Object(table) if !is_map(&key) => {
+                open.extend(table.into_iter().map(|(name, value)| (format!("{key}.{name}"), value)));
+            }
+            Value::Array(entries) if LISTS.contains(&&*key) => {
+                open.extend(entries.into_iter().map(|entry| named(&key, entry)));
+            }
+            value => drop(flat.insert(key, value)),
+        }
+    }
+    flat
+}
+
+/// Moves the name of an entry into its key.
+fn named(list: &str, mut entry: Value) -> (String, Value) {
+    let name = entry.as_object_mut().and_then(|table| table.remove("name")).unwrap_or_default();
+    let name = name.as_str().unwrap_or_default();
+    // An entry exists only through its keys, and only a peer needs none.
+    if list == "peer" && entry == json!({}) {
+        entry = json!({ "address": "" });
+    }
+    let normal = BareJid::new(name).ok().filter(|_| list == "domain");
+    (format!("{list}.{}", normal.as_ref().map_or(name, |jid| jid.as_str())), entry)
+}
+
+/// The value for the content of a file: text, or else a list of bytes.
+pub fn content(bytes: Vec<u8>) -> Value {
+    String::from_utf8(bytes).map_or_else(|error| error.into_bytes().into(), Value::from)
+}
+
+impl Definition {
+    /// Whether the section is a list of named entries.
+    pub fn is_in_list(&self) -> bool {
+        LISTS.contains(&&*self.section)
+    }
+
+    /// The key for the entry with this name.
+    pub fn key(&self, name: &str) -> String {
+        let Self { section, field, .. } = self;
+        if self.is_in_list() { format!("{section}.{name}.{field}") } else { format!("{section}.{field}") }
+    }
+
+    /// Converts text to the type of this key. Text that does not fit stays, so that the check reports it.
+    pub fn typed(&self, mut value: Value) -> Value {
+        units::resolve(&self.field, &mut value);
+        let is_number = self.field.ends_with("_max") || self.field == "partitions";
+        let is_text = self.default.is_string() || self.default.is_null() && !is_number;
+        let Some(text) = value.as_str().filter(|_| !is_text) else { return value };
+        if self.default.is_array() && !text.starts_with('[') {
+            // The commas of a distinguished name separate no entries.
+            let is_separator = |char| char == ',' && !(self.field.ends_with("_groups") && text.contains('='));
+            return text.split(is_separator).map(str::trim).filter(|entry| !entry.is_empty()).collect();
+        }
+        let parsed = text.parse::<toml::Value>().ok().map(|parsed| json!(parsed));
+        parsed.or_else(|| serde_json::from_str(text).ok()).unwrap_or(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_dots_in_a_name_separate_no_keys() {
+        let key = "domain.search.example.accounts.ldap.urls";
+        assert_eq!(
+            find(key).map(|(it, name)| (&*it.field, name)),
+            Some(("accounts.ldap.urls", "search.example"))
+        );
+        let prefixes =
+            ["domain", "domain.search", "domain.search.example", group(key), "domain.search.example.acc"];
+        assert_eq!(prefixes.map(|prefix| is_within(key, prefix)), [true, false, true, true, false]);
+        for given in [key, "domain.accounts.ldap.urls"] {
+            assert_eq!(with_domain(given, &["search.example".into()]), key);
+        }
+    }
+
+    #[test]
+    fn text_gets_the_type_of_its_key() {
+        for (key, text, value) in [
+            ("domain.a.title", "1984", json!("1984")),
+            ("calls.secret", "true", json!("true")),
+            ("domain.a.quota.rooms_max", "7", json!(7)),
+            ("admin.admins", "a@b, c@d", json!(["a@b", "c@d"])),
+            ("domain.a.accounts.ldap.admin_groups", "cn=a,dc=b", json!(["cn=a,dc=b"])),
+        ] {
+            assert_eq!(find(key).unwrap().0.typed(text.into()), value);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Combines the keys of a node with those of its cluster. The code that checks a file checks the result.
+
+use std::collections::HashMap;
+use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
+
+use muster_proto::federation::Rules;
+use muster_proto::options::{Domain, Options};
+use muster_proto::upload::Upload;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tempfile::TempPath;
+
+use super::cluster_keys::{self, Values};
+use super::error::ConfigErrors;
+use super::{Auth, Config, ConfigIssue, FILE_SUFFIX, load};
+
+/// Private files with secrets of the cluster, by their content. The last clone removes a file.
+#[derive(Clone, Default)]
+pub(super) struct SecretFiles(HashMap<Vec<u8>, Arc<TempPath>>);
+
+impl std::fmt::Debug for SecretFiles {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("SecretFiles")
+    }
+}
+
+/// A configuration with the settings of the cluster.
+pub struct Combined {
+    /// Its options share the registries, the rules of federation and the secrets with the earlier configuration.
+    pub config: Config,
+    /// The new values for those shared parts.
+    pub domains: Vec<Domain>,
+    /// The new delivery rules.
+    pub rules: Rules,
+}
+
+impl Config {
+    /// The names of the domains in the file.
+    pub fn domain_names(&self) -> Vec<String> {
+        self.options.domains.configured().map(|domain| domain.name.clone()).collect()
+    }
+
+    /// The settings of the cluster that the file and the environment contain, with the present content of their secrets.
+    pub fn cluster_values(&self) -> Result<Values, String> {
+        let read = |(key, value): (String, Value)| match key.strip_suffix(FILE_SUFFIX).zip(value.as_str()) {
+            Some((secret, path)) => std::fs::read(path)
+                .map(|bytes| (secret.to_owned(), cluster_keys::content(bytes)))
+                .map_err(|error| format!("{key}: {path} cannot be read: {error}")),
+            None => Ok((key, value)),
+        };
+        self.written.of_cluster().into_iter().map(read).collect()
+    }
+
+    /// The beginning of the names of this node's [`SecretFiles`].
+    pub fn secret_prefix(&self) -> String {
+        format!(".setting_{}_", self.node.id)
+    }
+
+    /// This configuration with other settings of the cluster. The keys of domains that the node does not have are ignored.
+    ///
+    /// # Errors
+    /// One line for each mistake, with its key and its fix.
+    pub fn combine(&self, values: &Values) -> Result<Combined, Vec<String>> {
+        let (own, mut files) = (json!(self.written.of_node()), SecretFiles::default());
+        let tables = self.with_values(own.clone(), values, &mut files).map_err(|error| vec![error])?;
+        let (new, mut issues) = self.read_tables(&tables)?;
+        if !issues.is_empty() {
+            // For example, a certificate is just being replaced.
+            let (_, unrelated) = self.read_tables(&own)?;
+            issues.retain(|issue| !unrelated.contains(issue));
+        }
+        if !issues.is_empty() {
+            return Err(issues.iter().map(|issue| describe(issue, &tables, &files)).collect());
+        }
+        let (old, options) = (self.clone(), new.options);
+        let domains = options.domains.iter().map(|domain| Domain::clone(&domain)).collect();
+        let name_server = old.options.federation.rules().name_server;
+        let rules = Rules { name_server, ..Rules::clone(&options.federation.rules()) };
+        let upload = old.options.upload.zip(options.upload).map(|(old, new)| {
+            Arc::new(Upload { secret: old.secret.clone(), bucket: old.bucket.clone(), ..Upload::clone(&new) })
+        });
+        let Options { registries, server_secret, sasl_secret, started, federation, .. } = old.options;
+        let config = Self {
+            options: Options {
+                registries,
+                server_secret,
+                sasl_secret,
+                started,
+                federation,
+                upload,
+                ..options
+            },
+            auth: Auth { secret_file: old.auth.secret_file, ..new.auth },
+            admin: new.admin,
+            upload: new.upload,
+            components: new.components,
+            federation: new.federation,
+            peers: new.peers,
+            account_sources: new.account_sources,
+            calls: new.calls,
+            webhooks: new.webhooks,
+            redis_streams: new.redis_streams,
+            filters: new.filters,
+            secret_files: files,
+            ..old
+        };
+        Ok(Combined { config, domains, rules })
+    }
+
+    fn read_tables(&self, tables: &Value) -> Result<(Self, Vec<ConfigIssue>), Vec<String>> {
+        let table = toml::Table::try_from(tables).map_err(|error| vec![error.to_string()])?;
+        let mut errors = ConfigErrors::new(&self.file);
+        Ok(Self::checked(&self.file, load::from_table(table, &mut errors), errors))
+    }
+
+    /// Adds flat keys to the tables of a file. Only known keys pass, so no value becomes the path of a file.
+    fn with_values(
+        &self,
+        mut tables: Value,
+        values: &Values,
+        files: &mut SecretFiles,
+    ) -> Result<Value, String> {
+        let (domains, written) = (self.domain_names(), self.written.of_cluster());
+        for (key, value) in values {
+            let (definition, name) = cluster_keys::find(key).ok_or_else(|| cluster_keys::refusal(key))?;
+            toml::Value::try_from(value).map_err(|error| format!("{key}: {error}"))?;
+            let mut table = &mut tables[&definition.section];
+            if definition.section == "domain" {
+                let Some(index) = domains.iter().position(|own| own == name) else { continue };
+                table = &mut table[index];
+            } else if definition.is_in_list() {
+                table = entry(table, name);
+            }
+            let (mut field, mut value) = (definition.field.clone(), value.clone());
+            if definition.is_secret {
+                field.push_str(FILE_SUFFIX);
+                let own = written.get(&format!("{key}{FILE_SUFFIX}")).and_then(Value::as_str);
+                value = self.file_with(&value, own, files).map_err(|why| format!("{key}: {why}"))?.into();
+            }
+            *field.split('.').fold(table, |table, step| &mut table[step]) = value;
+        }
+        Ok(tables)
+    }
+
+    /// The path of a file with this content. It is the operator's `own` file if that has the content.
+    fn file_with(
+        &self,
+        content: &Value,
+        own: Option<&str>,
+        files: &mut SecretFiles,
+    ) -> Result<String, String> {
+        let text = content.as_str().map(Vec::from);
+        let bytes = text.or_else(|| Vec::<u8>::deserialize(content).ok()).ok_or("must be text")?;
+        if let Some(own) = own.filter(|own| std::fs::read(own).is_ok_and(|found| found == bytes)) {
+            return Ok(own.to_owned());
+        }
+        let create = |directory: &Path| {
+            let mut file = tempfile::Builder::new().prefix(&self.secret_prefix()).tempfile_in(directory)?;
+            file.write_all(&bytes).map(|()| Arc::new(file.into_temp_path()))
+        };
+        let file = match files.0.get(&bytes).or(self.secret_files.0.get(&bytes)).filter(|file| file.exists())
+        {
+            Some(known) => known.clone(),
+            // A command can run before the data directory exists.
+            None => create(&self.node.data)
+                .or_else(|_| create(&std::env::temp_dir()))
+                .map_err(|error| format!("cannot be written to node.data: {}", error.kind()))?,
+        };
+        files.0.insert(bytes, file.clone());
+        Ok(file.to_string_lossy().into_owned())
+    }
+}
+
+/// Finds or adds the entry of a list.
+fn entry<'a>(list: &'a mut Value, name: &str) -> &'a mut Value {
+    let mut entries = if let Value::Array(entries) = list.take() { entries } else { Vec::new() };
+    let index = entries.iter().rposition(|entry| entry["name"] == name).unwrap_or(entries.len());
+    if index == entries.len() {
+        entries.push(json!({ "name": name }));
+    }
+    *list = Value::Array(entries);
+    &mut list[index]
+}
+
+/// An error in terms of flat keys.
+fn describe(issue: &ConfigIssue, tables: &Value, files: &SecretFiles) -> String {
+    let (path, message) = issue.message.split_once(": ").unwrap_or_default();
+    let mut steps: Vec<_> = path.trim_end_matches(FILE_SUFFIX).split('.').collect();
+    if let [list, index, ..] = &mut steps[..]
+        && let Some(name) =
+            index.parse::<usize>().ok().and_then(|index| tables[*list][index]["name"].as_str())
+    {
+        *index = name;
+    }
+    let text = format!("{}: {message} ({})", steps.join("."), issue.fix);
+    files.0.values().fold(text, |text, file| {
+        text.replace(&format!(" > {}", file.display()), "").replace(&*file.to_string_lossy(), "the value")
+    })
+}

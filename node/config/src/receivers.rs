@@ -1,0 +1,201 @@
+//! `[[webhook]]` and `[[redis_stream]]`: the receivers of events.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use jid::BareJid;
+use muster_actors::redis_stream;
+use muster_proto::events::{EventKind, Receiver, journal};
+use serde::{Deserialize, Serialize};
+
+use super::error::ConfigErrors;
+use super::read_secret;
+
+/// The minimum length of a webhook's key, in bytes.
+const KEY_BYTES_MIN: usize = 24;
+
+muster_proto::with_defaults! {
+    /// An HTTP endpoint that receives events.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Webhook {
+        /// Its name, for the log and the queue of its events.
+        pub name: String,
+        /// The URL to which events are posted.
+        pub url: String,
+        /// The file of the key that signs events, in base64.
+        pub secret_file: Option<PathBuf>,
+        /// The kinds of events to send.
+        pub events: Vec<EventKind>,
+        /// The accounts, rooms and domains whose events are sent; `*` means all.
+        pub addresses: Vec<String>,
+        /// The number of events in one request. Above 1, the body is an array.
+        pub batch_max: usize = 1,
+        /// Whether it is a journal. Then `events` is empty.
+        pub journal: bool = false,
+        /// The number of waiting records at which a journal refuses messages.
+        pub queue_max: u64 = journal::QUEUE_MAX,
+    }
+}
+
+impl Webhook {
+    /// Reads the signing key from `secret_file`: base64, with or without the prefix `whsec_`.
+    ///
+    /// # Errors
+    /// The file is not named, cannot be read, or holds a short key.
+    pub fn key(&self) -> Result<Vec<u8>, String> {
+        signing_key(self.secret_file.as_deref())
+    }
+}
+
+/// See [`Webhook::key`].
+pub fn signing_key(file: Option<&Path>) -> Result<Vec<u8>, String> {
+    let file = file.ok_or("is missing")?;
+    let text = read_secret(file).map_err(|error| error.to_string())?;
+    let text = String::from_utf8_lossy(&text).trim().to_owned();
+    let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(&text)).unwrap_or_default();
+    if key.len() < KEY_BYTES_MIN {
+        return Err(format!("{} does not hold {KEY_BYTES_MIN} bytes in base64", file.display()));
+    }
+    Ok(key)
+}
+
+muster_proto::with_defaults! {
+    /// A stream of Redis that events are added to.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct RedisStream {
+        /// Its name, for the log and the queue of its events. It differs from the names of all webhooks.
+        pub name: String,
+        /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
+        pub url: String,
+        /// File of the password.
+        pub password_file: Option<PathBuf>,
+        /// The key of the stream.
+        pub key: String = "muster:events".into(),
+        /// The approximate maximum number of events in the stream. Redis removes older ones.
+        pub length_max: u64 = 100_000,
+        /// The kinds of events to send.
+        pub events: Vec<EventKind>,
+        /// The accounts, rooms and domains whose events are sent; `*` means all.
+        pub addresses: Vec<String>,
+    }
+}
+
+impl RedisStream {
+    /// A client for the stream, not yet connected.
+    ///
+    /// # Errors
+    /// The URL or the password file is unusable. The text never contains the password.
+    pub fn client(&self) -> Result<redis_stream::RedisStream, String> {
+        let password = self.password_file.as_deref().map(read_secret).transpose();
+        let password = password.map_err(|error| error.to_string())?;
+        let password = password.map(|password| String::from_utf8_lossy(&password).trim().to_owned());
+        redis_stream::RedisStream::new(&self.url, password.as_deref(), &self.key, self.length_max)
+    }
+}
+
+/// The normal form of a bare address (RFC 7622). Other text stays.
+pub(super) fn normalised(text: impl AsRef<str>) -> String {
+    let text = text.as_ref();
+    BareJid::new(text).map_or_else(|_| text.to_owned(), |jid| jid.to_string())
+}
+
+/// The events and addresses that each receiver gets.
+pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver> {
+    let receiver = |name: &String, kinds: &[EventKind], addresses: &[String]| Receiver {
+        name: name.clone(),
+        kinds: kinds.to_vec(),
+        addresses: addresses.iter().map(normalised).collect(),
+        journal_max: None,
+    };
+    let webhooks = webhooks.iter().map(|it| {
+        let plain = receiver(&it.name, &it.events, &it.addresses);
+        match it.journal {
+            true => Receiver {
+                addresses: plain.addresses,
+                journal_max: Some(it.queue_max),
+                ..Receiver::journal(&it.name, &[])
+            },
+            false => plain,
+        }
+    });
+    webhooks.chain(streams.iter().map(|it| receiver(&it.name, &it.events, &it.addresses))).collect()
+}
+
+/// Checks the URL and the secret of a webhook or a filter. `entry` is the beginning of their keys.
+pub(super) fn check_endpoint(entry: &str, url: &str, secret: Option<&Path>, errors: &mut ConfigErrors) {
+    let path = |key: &str| format!("{entry}.{key}");
+    if !super::urls::is_confidential(url) {
+        let fix = "write an address with https://, or http:// and localhost";
+        errors.at(&path("url"), "would send messages in the clear, or nowhere", fix);
+    }
+    if let Err(error) = signing_key(secret) {
+        errors.at(
+            &path("secret_file"),
+            error,
+            "run: openssl rand -base64 32 > webhook.secret; chmod 600 webhook.secret",
+        );
+    }
+}
+
+pub(super) fn is_plain_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], errors: &mut ConfigErrors) {
+    for (index, webhook) in webhooks.iter().enumerate() {
+        let path = |key: &str| format!("webhook.{index}.{key}");
+        check_endpoint(&format!("webhook.{index}"), &webhook.url, webhook.secret_file.as_deref(), errors);
+        if !(1..=100).contains(&webhook.batch_max) {
+            errors.at(&path("batch_max"), "must be between 1 and 100", "1 sends each event alone");
+        }
+        if webhook.journal && !webhook.events.is_empty() {
+            errors.at(&path("events"), "cannot be chosen for a journal", "leave it out");
+        }
+        if webhook.queue_max == 0 {
+            errors.at(&path("queue_max"), "would refuse every message", "leave it out");
+        }
+    }
+    for (index, stream) in streams.iter().enumerate() {
+        let path = |key: &str| format!("redis_stream.{index}.{key}");
+        if let Err(error) = stream.client() {
+            let fix = "write for example redis://127.0.0.1:6379, or rediss:// for TLS, and name a readable password_file";
+            errors.at(&path("url"), error, fix);
+        }
+        if stream.key.is_empty() {
+            errors.at(&path("key"), "is empty", "name the key of the stream, for example muster:events");
+        }
+        if stream.length_max == 0 {
+            errors.at(&path("length_max"), "would keep no event", "set it to the number of events to keep");
+        }
+    }
+    check_filters(&receivers(webhooks, streams), webhooks.len(), errors);
+}
+
+/// Checks the keys that all receivers have. The first `webhooks` entries are webhooks, and the others are streams.
+fn check_filters(receivers: &[Receiver], webhooks: usize, errors: &mut ConfigErrors) {
+    for (index, receiver) in receivers.iter().enumerate() {
+        let path = |key: &str| match index.checked_sub(webhooks) {
+            None => format!("webhook.{index}.{key}"),
+            Some(index) => format!("redis_stream.{index}.{key}"),
+        };
+        let name = &receiver.name;
+        if !is_plain_name(name) || receivers[..index].iter().any(|other| other.name == *name) {
+            let fix = "give each webhook and redis_stream a name of its own, of letters, digits, - and _";
+            errors.at(&path("name"), "is missing, taken or has other characters", fix);
+        }
+        if receiver.kinds.is_empty() {
+            let fix = "name some, such as message and room_message; /manual/events lists all";
+            errors.at(&path("events"), "has no event", fix);
+        }
+        for address in receiver.addresses.iter().filter(|it| *it != "*" && BareJid::new(it).is_err()) {
+            errors.at(&path("addresses"), format!("{address:?} is no account, room or domain"), "correct it");
+        }
+        if receiver.addresses.is_empty() {
+            let fix = "name accounts, rooms or domains, or \"*\" for all";
+            errors.at(&path("addresses"), "is empty, so nothing would be sent", fix);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! `/http-bind`: XMPP over BOSH (XEP-0124, XEP-0206), for clients that have only HTTP.
+//!
+//! A session exists only on the node that created it, and ends with that node. It exchanges whole elements with its stream
+//! through a pipe (`Framing::Elements`).
+
+mod body;
+mod session;
+
+use std::collections::HashMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use actix_web::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_LENGTH,
+    CONTENT_TYPE, ORIGIN, VARY,
+};
+use actix_web::http::{Method, StatusCode};
+use actix_web::web::{self, Data, Payload, ServiceConfig};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
+use data_encoding::HEXLOWER;
+use futures_util::StreamExt;
+use muster_actors::AcceptedStream;
+use muster_cluster::simulation::Pipe;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::sync::{mpsc, oneshot};
+
+use super::listener::{HttpListener, header_text};
+use super::{Backend, exchange, websocket};
+use body::Body;
+use session::{BoshSession, Request};
+
+/// The path of the endpoint.
+pub const PATH: &str = "/http-bind";
+/// The capacity of the pipe between a session and its stream in each direction, in bytes.
+const PIPE_BYTES: usize = 16 * 1024;
+/// The capacity of a session's request queue.
+const QUEUED_REQUESTS_MAX: usize = 8;
+/// The maximum size of a request before login, in bytes. Afterwards a request can have one stanza of maximum size in addition.
+const SMALL_BYTES_MAX: usize = 64 * 1024;
+
+/// The queue of a session, and whether its client has authenticated.
+type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>);
+
+/// The sessions of a listener, by id.
+#[derive(Default)]
+pub(super) struct Sessions(Mutex<HashMap<String, Entry>>);
+
+impl Sessions {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
+        self.0.lock()
+    }
+}
+
+/// The route of the endpoint.
+pub fn routes(app: &mut ServiceConfig, backend: Arc<dyn Backend>) {
+    let resource =
+        web::resource(PATH).route(web::post().to(request)).route(web::method(Method::OPTIONS).to(options));
+    app.app_data(Data::from(backend)).service(resource);
+}
+
+/// Handles a request. The response can be delayed up to the client's `wait` time.
+async fn request(
+    request: HttpRequest,
+    payload: Payload,
+    listener: Data<HttpListener>,
+    backend: Data<dyn Backend>,
+) -> HttpResponse {
+    let Some(mut response) = response(&request, &listener) else { return HttpResponse::Forbidden().finish() };
+    let refuse = |condition| body::terminate(Some(condition));
+    let body = match read(&request, payload, &listener, &backend.options().limits).await {
+        Ok(body) => body,
+        Err(Some(condition)) => return response.body(refuse(condition)),
+        Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
+    };
+    let session = match body.attribute("sid") {
+        Some(sid) => listener.sessions.all().get(sid).map(|(queue, _)| queue.clone()).ok_or("item-not-found"),
+        None => open(&request, &body, &listener, &**backend),
+    };
+    let session = match session {
+        Ok(session) => session,
+        Err(condition) => return response.body(refuse(condition)),
+    };
+    let (reply, answered) = oneshot::channel();
+    if session.send(Request { body, memory: exchange::take_memory(&request), reply }).await.is_err() {
+        return response.body(refuse("item-not-found"));
+    }
+    response.body(answered.await.unwrap_or_else(|_| refuse("item-not-found")))
+}
+
+/// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), or `None` if the body is too large.
+async fn read(
+    request: &HttpRequest,
+    mut payload: Payload,
+    listener: &HttpListener,
+    limits: &muster_proto::options::Limits,
+) -> Result<Body, Option<&'static str>> {
+    let (mut bytes, bytes_max) = (Vec::new(), limits.stanza_bytes_max + SMALL_BYTES_MAX);
+    let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
+    while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
+        let Some(part) = payload.next().await else {
+            return Body::parse(&bytes, limits).ok_or(Some("bad-request"));
+        };
+        let part = part.map_err(|_| Some("bad-request"))?;
+        if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
+            let tag = Body::parse_tag(&bytes, limits).ok_or(None)?;
+            let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
+            let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
+            if !is_authenticated.load(Ordering::Relaxed) {
+                break;
+            }
+        }
+        bytes.extend_from_slice(&part);
+    }
+    Err(None)
+}
+
+/// Answers the preflight request of a browser, which precedes a request from a page of another site.
+async fn options(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
+    match response(&request, &listener) {
+        Some(mut response) => response
+            .insert_header((ACCESS_CONTROL_ALLOW_METHODS, "POST"))
+            .insert_header((ACCESS_CONTROL_ALLOW_HEADERS, "content-type"))
+            .finish(),
+        None => HttpResponse::Forbidden().finish(),
+    }
+}
+
+/// A response with CORS headers. `None`: the origin of the request is not allowed.
+fn response(request: &HttpRequest, listener: &HttpListener) -> Option<HttpResponseBuilder> {
+    if !listener.allows_origin(request.head()) {
+        return None;
+    }
+    let mut response = HttpResponse::Ok();
+    response.insert_header((CONTENT_TYPE, "text/xml; charset=utf-8")).insert_header((VARY, "origin"));
+    if let Some(origin) = header_text(request.headers(), ORIGIN) {
+        response.insert_header((ACCESS_CONTROL_ALLOW_ORIGIN, origin));
+    }
+    Some(response)
+}
+
+/// Creates a session and its stream (XEP-0124 §7).
+fn open(
+    request: &HttpRequest,
+    body: &Body,
+    listener: &Data<HttpListener>,
+    backend: &dyn Backend,
+) -> Result<mpsc::Sender<Request>, &'static str> {
+    let place = websocket::system_with_capacity(backend).zip(request.peer_addr());
+    let (system, peer) = place.ok_or("system-shutdown")?;
+    // The delay of the connection rate limit is not applied here. The login is delayed instead.
+    let (admission, _) = system.admit(peer, &listener.sockets).ok_or("policy-violation")?;
+    let mut id = [0; 16];
+    openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
+    let id = HEXLOWER.encode(&id);
+    let session = BoshSession::new(id.clone(), body).ok_or("bad-request")?;
+    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+    let alive = Arc::new(());
+    let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
+    system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &listener.sockets);
+    let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
+    listener.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
+    let listener = listener.clone();
+    actix_rt::spawn(async move {
+        session.run(requests, ours).await;
+        listener.sessions.all().remove(&id);
+        drop(alive);
+    });
+    Ok(request_sender)
+}
+
+/// The stream's end of the pipe.
+struct StreamEnd {
+    pipe: DuplexStream,
+    session: std::sync::Weak<()>,
+}
+
+impl Pipe for StreamEnd {
+    fn is_closed_by_peer(&self) -> bool {
+        self.session.strong_count() == 0
+    }
+}
+
+impl AsyncRead for StreamEnd {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for StreamEnd {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.pipe).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,394 @@
+//! A BOSH session: requests in the order of their ids, and answers that wait for data from the stream.
+//!
+//! A held request whose connection is closed takes no data. The data waits until the client repeats that request (XEP-0124 §14.3)
+//! or sends the next one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use actix_web::web::BytesMut;
+use muster_proto::stream::Framing;
+use muster_proto::xml::{Build, el, writer};
+use muster_proto::{Element, ns};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+use super::body::{Body, terminate};
+use crate::budget::{Memory, PERMIT_BYTES};
+
+/// The maximum time for which a request is held, in seconds.
+const WAIT_SECONDS_MAX: u64 = 60;
+/// The maximum number of held requests (XEP-0124 §7.2). stanza.js asks for two, but never opens a third one to send.
+const HOLD_MAX: u64 = 1;
+/// The time without a request after which the session ends, in seconds.
+const INACTIVITY_SECONDS: u64 = 60;
+/// The maximum of bytes buffered for the client. Above it, the session stops reading from the stream.
+const OUTBOX_BYTES_MAX: usize = 256 * 1024;
+/// The maximum of bytes buffered for the stream, which throttles busy clients. Above it, the session stops taking requests.
+const TO_STREAM_BYTES_MAX: usize = 256 * 1024;
+/// The number of responses cached for repeated requests, as far as they fit into [`OUTBOX_BYTES_MAX`]. The cache always holds one
+/// response for each concurrent request that the client may make (§14.3).
+const CACHED_RESPONSES_MAX: usize = 16;
+/// The maximum length of a domain, in bytes (RFC 7622 §3.2).
+const DOMAIN_BYTES_MAX: usize = 1023;
+/// The highest id of a request (XEP-0124 §14.1).
+const RID_MAX: u64 = (1 << 53) - 1;
+/// The attribute of the answer to a request that the client has repeated meanwhile (§17.3).
+const RECOVERABLE: &str = " type='error'";
+
+/// A request, with the channel for its response.
+pub(super) struct Request {
+    pub(super) body: Body,
+    /// The body counts for its sender until the stream has read it, also after its connection has ended.
+    pub(super) memory: Memory,
+    pub(super) reply: oneshot::Sender<String>,
+}
+
+/// A request that is not answered yet.
+struct HeldRequest {
+    rid: u64,
+    until: Instant,
+    reply: oneshot::Sender<String>,
+}
+
+pub(super) struct BoshSession {
+    /// The attributes of the first answer. Empty afterwards.
+    creation_attributes: String,
+    domain: String,
+    wait: Duration,
+    hold: usize,
+    /// The id of the request that comes next.
+    next_rid: u64,
+    /// Requests that arrived out of order.
+    out_of_order: BTreeMap<u64, Request>,
+    held: VecDeque<HeldRequest>,
+    /// The last answers, for clients that did not get them (§14.3).
+    cached_responses: VecDeque<(u64, String)>,
+    /// Elements for the client.
+    outbox: String,
+    /// Bytes for the stream.
+    to_stream: BytesMut,
+    /// The permits for these bytes.
+    memory: Memory,
+    /// Whether the stream has reported a successful authentication.
+    pub(super) is_authenticated: Arc<AtomicBool>,
+    /// Bytes from the stream.
+    from_stream: BytesMut,
+    /// The time of the last response.
+    idle_since: Instant,
+    /// The stream has closed.
+    is_closed: bool,
+    has_failed: bool,
+    /// The client has received the termination, or has violated the protocol.
+    is_terminated: bool,
+}
+
+impl BoshSession {
+    /// Creates a session from the client's first request.
+    pub(super) fn new(id: String, body: &Body) -> Option<Self> {
+        let next_rid = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
+        let domain = body.attribute("to").filter(|to| to.len() <= DOMAIN_BYTES_MAX)?.to_owned();
+        let wait = body.number("wait").unwrap_or(WAIT_SECONDS_MAX).min(WAIT_SECONDS_MAX);
+        let hold = body.number("hold").unwrap_or(1).min(HOLD_MAX);
+        let creation_attributes = format!(
+            " sid='{id}' wait='{wait}' hold='{hold}' requests='{}' inactivity='{INACTIVITY_SECONDS}' ver='1.6' \
+             xmlns:xmpp='{}' xmpp:version='1.0' xmpp:restartlogic='true'",
+            hold + 1,
+            ns::XBOSH
+        );
+        Some(Self {
+            creation_attributes,
+            domain,
+            wait: Duration::from_secs(wait),
+            hold: usize::try_from(hold).ok()?,
+            next_rid,
+            out_of_order: BTreeMap::new(),
+            held: VecDeque::new(),
+            cached_responses: VecDeque::new(),
+            outbox: String::new(),
+            to_stream: BytesMut::new(),
+            memory: Memory::new(),
+            is_authenticated: Arc::default(),
+            from_stream: BytesMut::new(),
+            idle_since: Instant::now(),
+            is_closed: false,
+            has_failed: false,
+            is_terminated: false,
+        })
+    }
+
+    /// Forwards elements in both directions until the client or the stream ends the session.
+    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Request>, stream: DuplexStream) {
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        self.open();
+        while !self.is_terminated {
+            let deadline = self.deadline();
+            let may_read = !self.is_closed && self.outbox.len() < OUTBOX_BYTES_MAX;
+            tokio::select! {
+                call = calls.recv(), if self.to_stream.len() < TO_STREAM_BYTES_MAX => match call {
+                    Some(call) => self.handle_request(call),
+                    None => return,
+                },
+                read = reader.read_buf(&mut self.from_stream), if may_read => match read {
+                    Ok(0) | Err(_) => self.is_closed = true,
+                    Ok(count) => self.read_elements(count),
+                },
+                written = writer.write_buf(&mut self.to_stream), if !self.to_stream.is_empty() && !self.is_closed => {
+                    self.is_closed |= written.is_err();
+                    self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
+                    if self.to_stream.is_empty() {
+                        self.to_stream = BytesMut::new();
+                    }
+                }
+                () = sleep_until(deadline) => self.is_terminated = self.held.is_empty(),
+            }
+            self.respond_to_held();
+        }
+        for held in self.held.drain(..) {
+            send(held.reply, empty(""));
+        }
+    }
+
+    /// The next timeout: that of the oldest held request, or that of inactivity.
+    fn deadline(&self) -> Instant {
+        match self.held.front() {
+            Some(held) => held.until,
+            None => self.idle_since + Duration::from_secs(INACTIVITY_SECONDS),
+        }
+    }
+
+    /// Opens a stream.
+    fn open(&mut self) {
+        let open = el("open", ns::FRAMING).with("to", self.domain.as_str()).with("version", "1.0");
+        self.send_to_stream(&open);
+    }
+
+    fn send_to_stream(&mut self, element: &Element) {
+        let mut bytes = Vec::new();
+        writer::element(element, "", &mut bytes);
+        self.to_stream.extend_from_slice(&bytes);
+    }
+
+    /// Processes a request, and the later requests that arrived before it (§14.2).
+    fn handle_request(&mut self, call: Request) {
+        let Some(rid) = call.body.number("rid") else { return self.end(call.reply, "bad-request") };
+        if rid < self.next_rid {
+            return self.repeat(rid, call.reply);
+        }
+        // The window has `hold` requests, plus one that terminates the session (§11).
+        if rid - self.next_rid > self.hold as u64 + 1 {
+            return self.end(call.reply, "item-not-found");
+        }
+        if let Some(former) = self.out_of_order.insert(rid, call) {
+            send(former.reply, empty(RECOVERABLE));
+        }
+        while let Some(Request { body, memory, reply }) = self.out_of_order.remove(&self.next_rid) {
+            if body.restarts() {
+                self.open();
+            }
+            self.to_stream.extend_from_slice(&body.payloads);
+            self.memory.extend(memory);
+            self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
+            if body.attribute("type") == Some("terminate") {
+                self.send_to_stream(&el("close", ns::FRAMING));
+            }
+            self.held.push_back(HeldRequest { rid: self.next_rid, until: Instant::now() + self.wait, reply });
+            self.next_rid += 1;
+        }
+    }
+
+    /// Handles a request that the client repeats after a broken connection (§14.3).
+    fn repeat(&mut self, rid: u64, answer: oneshot::Sender<String>) {
+        if let Some((_, text)) = self.cached_responses.iter().find(|(answered, _)| *answered == rid) {
+            send(answer, text.clone());
+        } else if let Some(held) = self.held.iter_mut().find(|held| held.rid == rid) {
+            let former = std::mem::replace(&mut held.reply, answer);
+            send(former, empty(RECOVERABLE));
+        } else {
+            self.end(answer, "item-not-found");
+        }
+    }
+
+    /// Terminates the session after a protocol violation.
+    fn end(&mut self, answer: oneshot::Sender<String>, condition: &str) {
+        send(answer, terminate(Some(condition)));
+        self.is_terminated = true;
+    }
+
+    /// Takes the elements that the last `count` bytes from the stream have completed.
+    fn read_elements(&mut self, count: usize) {
+        let is_end = |byte: &u8| *byte == Framing::ELEMENT_END;
+        let new = self.from_stream.len() - count;
+        let Some(last) = self.from_stream[new..].iter().rposition(is_end) else { return };
+        for element in self.from_stream.split_to(new + last + 1).split_inclusive(is_end) {
+            let text = String::from_utf8_lossy(&element[..element.len() - 1]);
+            if text.starts_with("<close ") {
+                self.is_closed = true;
+            } else if !text.starts_with("<open ") {
+                self.has_failed |= text.starts_with("<stream:error");
+                self.is_authenticated.fetch_or(text.starts_with("<success"), Ordering::Relaxed);
+                self.outbox.push_str(&text);
+            }
+        }
+    }
+
+    /// Answers the requests that need not wait any longer, in order.
+    fn respond_to_held(&mut self) {
+        while let Some(first) = self.held.front() {
+            let has_data = !self.outbox.is_empty() || self.is_closed;
+            let can_deliver = has_data && self.held.iter().any(|held| !held.reply.is_closed());
+            if self.is_terminated
+                || !can_deliver && self.held.len() <= self.hold && first.until > Instant::now()
+            {
+                return;
+            }
+            let Some(HeldRequest { rid, reply, .. }) = self.held.pop_front() else { return };
+            let is_open = !reply.is_closed();
+            let text = if is_open { self.build_response() } else { empty("") };
+            self.cache_response(rid, text.clone());
+            send(reply, text);
+            self.idle_since = Instant::now();
+            self.is_terminated = self.is_closed && is_open;
+        }
+    }
+
+    /// Keeps an answer for a repeated request.
+    fn cache_response(&mut self, rid: u64, text: String) {
+        self.cached_responses.push_back((rid, text));
+        while self.cached_responses.len() > self.hold + 1
+            && (self.cached_responses.len() > CACHED_RESPONSES_MAX
+                || self.cached_responses.iter().map(|(_, text)| text.len()).sum::<usize>() > OUTBOX_BYTES_MAX)
+        {
+            self.cached_responses.pop_front();
+        }
+    }
+
+    /// Builds a response with all buffered elements.
+    fn build_response(&mut self) -> String {
+        let introduction = std::mem::take(&mut self.creation_attributes);
+        let end = match (self.is_closed, self.has_failed) {
+            (false, _) => "",
+            (true, false) => " type='terminate'",
+            (true, true) => " type='terminate' condition='remote-stream-error'",
+        };
+        let payloads = std::mem::take(&mut self.outbox);
+        let (bind, stream) = (ns::HTTP_BIND, ns::STREAM);
+        format!("<body xmlns='{bind}' xmlns:stream='{stream}'{introduction}{end}>{payloads}</body>")
+    }
+}
+
+/// An answer without data.
+fn empty(attributes: &str) -> String {
+    format!("<body xmlns='{}'{attributes}/>", ns::HTTP_BIND)
+}
+
+/// Sends an answer. If the connection breaks meanwhile, the client repeats the request.
+fn send(answer: oneshot::Sender<String>, text: String) {
+    drop(answer.send(text));
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::options::Limits;
+
+    use super::*;
+
+    const DATA: &str = "<message/><r xmlns='urn:xmpp:sm:3'/>";
+
+    fn body(rid: u64) -> Body {
+        let text = format!("<body xmlns='{}' to='capulet.lit' rid='{rid}'/>", ns::HTTP_BIND);
+        Body::parse(text.as_bytes(), &Limits::default()).unwrap()
+    }
+
+    fn request(session: &mut BoshSession, rid: u64) -> oneshot::Receiver<String> {
+        let (reply, answered) = oneshot::channel();
+        session.handle_request(Request { body: body(rid), memory: vec![], reply });
+        session.respond_to_held();
+        answered
+    }
+
+    fn receive(session: &mut BoshSession) {
+        session.outbox.push_str(DATA);
+        session.respond_to_held();
+    }
+
+    #[test]
+    fn data_waits_while_the_held_request_is_closed() {
+        // The requests that follow the closed request 1, and the one that gets the data.
+        let table: [(&[u64], u64); 4] = [(&[1, 2], 1), (&[2], 2), (&[2, 1], 2), (&[3, 2], 2)];
+        for (has_expired, (requests, receiver)) in
+            table.into_iter().map(|row| (false, row)).chain([(true, table[2])])
+        {
+            let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+            drop(request(&mut session, 1));
+            if has_expired {
+                session.held[0].until = Instant::now();
+            }
+            receive(&mut session);
+            let answers: Vec<_> = requests.iter().map(|rid| (*rid, request(&mut session, *rid))).collect();
+            for (rid, mut answer) in answers {
+                let text = answer.try_recv().unwrap_or_default();
+                assert_eq!(text.contains(DATA), rid == receiver, "{requests:?}: {rid} gets {text}");
+                assert!(!text.contains("terminate"), "{requests:?}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_client_with_two_connections_can_always_send() {
+        let text = format!("<body xmlns='{}' to='capulet.lit' rid='1' hold='2'/>", ns::HTTP_BIND);
+        let first = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
+        let mut session = BoshSession::new("s".into(), &first).unwrap();
+        let (mut older, _newer) = (request(&mut session, 1), request(&mut session, 2));
+        assert!(older.try_recv().unwrap().contains("hold='1' requests='2'"));
+    }
+
+    #[test]
+    fn a_lost_answer_is_repeated_after_later_requests() {
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+        let mut lost = request(&mut session, 1);
+        receive(&mut session);
+        let _later: Vec<_> = (2..8).map(|rid| request(&mut session, rid)).collect();
+        assert_eq!(request(&mut session, 1).try_recv().unwrap(), lost.try_recv().unwrap());
+    }
+
+    #[test]
+    fn a_repeated_request_replaces_one_that_came_early() {
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+        let (mut first, mut second) = (request(&mut session, 2), request(&mut session, 2));
+        assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
+        let _missing = request(&mut session, 1);
+        receive(&mut session);
+        assert!(second.try_recv().unwrap().contains(DATA));
+    }
+
+    #[test]
+    fn a_repeated_request_replaces_one_that_is_held() {
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+        let (mut first, mut second) = (request(&mut session, 1), request(&mut session, 1));
+        assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
+        receive(&mut session);
+        assert!(second.try_recv().unwrap().contains(DATA));
+    }
+
+    #[test]
+    fn stanzas_reach_the_stream_once_in_order_and_before_its_end() {
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+        for (rid, kind) in [(2, ""), (1, ""), (2, ""), (1, ""), (3, " type='terminate'")] {
+            let message = format!("<message xmlns='jabber:client'><body>line {rid}</body></message>");
+            let text = format!("<body xmlns='{}' rid='{rid}'{kind}>{message}</body>", ns::HTTP_BIND);
+            let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
+            let (reply, _answered) = oneshot::channel();
+            session.handle_request(Request { body, memory: vec![], reply });
+            session.respond_to_held();
+            assert!(!session.is_terminated, "{text}");
+        }
+        let sent = String::from_utf8_lossy(&session.to_stream);
+        let (stanzas, _) = sent.split_once("<close").unwrap();
+        let lines: String = stanzas.split("line ").skip(1).map(|rest| &rest[..1]).collect();
+        assert_eq!(lines, "123");
+    }
+}

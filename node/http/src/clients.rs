@@ -1,0 +1,188 @@
+//! The clients of an HTTP listener: their addresses behind proxies, and the share of the connections that each address gets.
+
+use std::net::{IpAddr, SocketAddr};
+
+use actix_web::dev::RequestHead;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
+use muster_actors::{KeyedSemaphore, Permit, network};
+use tokio::net::TcpStream;
+
+use super::budget::{Budget, CONNECTION_BYTES};
+use muster_config::Listener;
+use muster_runtime::proxy_protocol;
+
+/// An HTTP status and an error message.
+pub(super) type Refusal = (StatusCode, &'static str);
+
+const INVALID_ADDRESS: Refusal = (
+    StatusCode::BAD_REQUEST,
+    "X-Forwarded-For does not end with an IP address: the proxy must append that of the client",
+);
+const NOT_ENCRYPTED: Refusal = (
+    StatusCode::FORBIDDEN,
+    "passwords would travel in the clear: use HTTPS through one of the proxies of this listener, which must set X-Forwarded-Proto",
+);
+/// The refusal of an address that is at its limit.
+pub(super) const TOO_MANY: Refusal =
+    (StatusCode::TOO_MANY_REQUESTS, "too many connections from this address");
+
+/// Admits the connections and requests of one listener. Its threads share the limit.
+pub(crate) struct Clients {
+    pub(super) settings: Listener,
+    pub(super) budget: Budget,
+    needs_proxy_tls: bool,
+    permits: KeyedSemaphore<IpAddr>,
+}
+
+impl Clients {
+    pub(crate) fn new(settings: &Listener) -> Self {
+        let permits = KeyedSemaphore::fair(settings.connection_limit());
+        let budget = Budget::new(settings.rate_limited);
+        Self { settings: settings.clone(), budget, needs_proxy_tls: settings.needs_proxy_tls(), permits }
+    }
+
+    /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
+    /// permit, because its connections carry the requests of many clients.
+    pub(crate) async fn admit(&self, tcp: &mut TcpStream) -> Option<(SocketAddr, Option<Permit<IpAddr>>)> {
+        let mut peer = tcp.peer_addr().ok()?;
+        if self.is_http_proxy(peer) {
+            return Some((peer, None));
+        }
+        if self.settings.is_proxy(peer.ip()) {
+            peer = proxy_protocol::client(tcp, peer).await?;
+        }
+        let permit = self.permits.try_acquire(network(peer.ip()))?;
+        self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
+        Some((peer, Some(permit)))
+    }
+
+    /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.
+    pub(super) fn identify(&self, head: &mut RequestHead) -> Result<Option<Permit<IpAddr>>, Refusal> {
+        let proxy = head.peer_addr.filter(|peer| self.is_http_proxy(*peer));
+        let is_encrypted = || proxy.is_some() && is_forwarded_from_https(head);
+        if self.needs_proxy_tls && !is_encrypted() && !has_no_secrets(head.uri.path()) {
+            proxy.inspect(|proxy| proxy_protocol::report(*proxy, &"X-Forwarded-Proto is not https"));
+            return Err(NOT_ENCRYPTED);
+        }
+        let Some(proxy) = proxy else { return Ok(None) };
+        let client = self.forwarded_for(head, proxy.ip()).ok_or(INVALID_ADDRESS);
+        let client = client.inspect_err(|(_, why)| proxy_protocol::report(proxy, why))?;
+        head.peer_addr = Some(SocketAddr::new(client, 0));
+        self.permits.try_acquire(network(client)).map(Some).ok_or(TOO_MANY)
+    }
+
+    fn is_http_proxy(&self, peer: SocketAddr) -> bool {
+        self.settings.has_http_proxies() && self.settings.is_proxy(peer.ip())
+    }
+
+    /// The rightmost entry that is not a proxy. The client can forge the entries before it. `None`: that entry is invalid.
+    fn forwarded_for(&self, head: &RequestHead, proxy: IpAddr) -> Option<IpAddr> {
+        let lines = head.headers().get_all(X_FORWARDED_FOR);
+        let entries: Vec<_> = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).collect();
+        let mut client = proxy;
+        for entry in entries.into_iter().rev() {
+            client = parse_address(std::str::from_utf8(entry).ok()?.trim())?;
+            if !self.settings.is_proxy(client) {
+                break;
+            }
+        }
+        Some(client)
+    }
+}
+
+/// Parses an IP address. Some proxies add brackets or a port.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let address = bare.parse().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
+    address.ok().map(|address| address.to_canonical())
+}
+
+/// Whether the proxy says that the client has used TLS. Traefik writes `wss` for a WebSocket.
+fn is_forwarded_from_https(head: &RequestHead) -> bool {
+    let last = head.headers().get_all(X_FORWARDED_PROTO).last().and_then(|line| line.to_str().ok());
+    let scheme = last.and_then(|line| line.rsplit(',').next()).unwrap_or_default().trim();
+    scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss")
+}
+
+/// Whether a path is for probes, Prometheus or a certificate authority, which send no secrets.
+fn has_no_secrets(path: &str) -> bool {
+    matches!(path, "/live" | "/ready" | "/metrics") || path.starts_with("/.well-known/acme-challenge/")
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::http::header::HeaderValue;
+
+    use super::*;
+    use muster_config::{Kind, ListenerTls};
+
+    fn clients(tls: ListenerTls, proxy_protocol: bool) -> Clients {
+        let proxies = vec!["10.0.0.0/24".parse().unwrap(), "fd00::/64".parse().unwrap()];
+        let listener =
+            Listener { kind: Kind::Http, tls: Some(tls), proxies, proxy_protocol, ..Listener::default() };
+        Clients::new(&Listener { connections_max: Some(4), ..listener })
+    }
+
+    fn request(peer: &str, lines: &[&str]) -> RequestHead {
+        let mut head = RequestHead::default();
+        head.peer_addr = Some(SocketAddr::new(peer.parse().unwrap(), 1));
+        for line in lines {
+            head.headers.append(X_FORWARDED_FOR, HeaderValue::from_bytes(line.as_bytes()).unwrap());
+        }
+        head
+    }
+
+    #[test]
+    fn the_client_is_the_rightmost_entry_that_is_no_proxy() {
+        for (peer, lines, expected) in [
+            ("10.0.0.1", &["192.0.2.7"][..], Some("192.0.2.7")),
+            ("::ffff:10.0.0.1", &["127.0.0.1, 192.0.2.7,10.0.0.2"], Some("192.0.2.7")),
+            ("10.0.0.1", &["198.51.100.1", "192.0.2.7", "10.0.0.2"], Some("192.0.2.7")),
+            ("10.0.0.1", &["ünknown, 192.0.2.7:4711"], Some("192.0.2.7")),
+            ("fd00::1", &["2001:db8::7"], Some("2001:db8::7")),
+            ("fd00::1", &["[2001:db8::7]:4711, [fd00::2]"], Some("2001:db8::7")),
+            ("10.0.0.1", &["10.0.0.3, 10.0.0.2"], Some("10.0.0.3")),
+            ("10.0.0.1", &[], Some("10.0.0.1")),
+            ("10.0.0.1", &["192.0.2.7, unknown"], None),
+            ("10.0.0.1", &["192.0.2.7,"], None),
+            ("198.51.100.1", &["192.0.2.7"], Some("198.51.100.1")),
+        ] {
+            let mut head = request(peer, lines);
+            let found = clients(ListenerTls::Direct, false).identify(&mut head).ok().and(head.peer_addr);
+            assert_eq!(found.map(|client| client.ip().to_string()).as_deref(), expected, "{peer} {lines:?}");
+        }
+    }
+
+    #[test]
+    fn behind_the_proxy_protocol_the_client_writes_the_header_and_is_not_believed() {
+        let mut head = request("10.0.0.1", &["192.0.2.7"]);
+        assert!(clients(ListenerTls::Direct, true).identify(&mut head).is_ok());
+        assert_eq!(head.peer_addr, "10.0.0.1:1".parse().ok());
+    }
+
+    #[test]
+    fn one_client_of_a_proxy_gets_half_of_the_requests_in_progress() {
+        let clients = clients(ListenerTls::Direct, false);
+        let from = |client| clients.identify(&mut request("10.0.0.1", &[client]));
+        let held = [from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.8")];
+        assert_eq!(held.each_ref().map(Result::is_ok), [true, true, false, true]);
+    }
+
+    #[test]
+    fn a_listener_without_tls_takes_only_requests_that_a_proxy_has_decrypted() {
+        for (peer, scheme, path, expected) in [
+            ("10.0.0.1", "https", "/http-bind", true),
+            ("10.0.0.1", "https, http", "/http-bind", false),
+            ("10.0.0.1", "", "/http-bind", false),
+            ("127.0.0.1", "https", "/http-bind", false),
+            ("192.0.2.7", "", "/ready", true),
+        ] {
+            let mut head = request(peer, &[]);
+            head.uri = path.parse().unwrap();
+            head.headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
+            let outcome = clients(ListenerTls::None, false).identify(&mut head);
+            assert_eq!(outcome.is_ok(), expected, "{peer} {scheme} {path}");
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The authenticated sender of a request: its rights, and the audit log of its changes.
+
+use std::cell::RefCell;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::http::{Method, StatusCode};
+use jid::BareJid;
+use muster_proto::audit;
+use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::domains::DomainRef;
+use muster_proto::options::Options;
+use muster_proto::site::SiteId;
+
+use super::error::ApiError;
+use muster_admin::sessions::SessionToken;
+use muster_admin::site_calls::KnownCaller;
+
+/// The number of addresses in one line of the audit log. A larger change has several lines.
+const SUBJECTS_PER_LINE: usize = 100;
+
+/// The verified credential of a request.
+#[derive(Clone)]
+pub(super) enum Credential {
+    /// The token of a program or of the node, and the domain to which it is limited.
+    Token { name: String, scopes: Vec<Scope>, domain: Option<String> },
+    /// A session of the dashboard.
+    Session(SessionToken),
+}
+
+impl From<KnownCaller> for Credential {
+    fn from(caller: KnownCaller) -> Self {
+        match caller {
+            KnownCaller::Token(name, names, domain) => {
+                let is_named = |scope: &Scope| names.iter().any(|name| name == scope.name());
+                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect(), domain }
+            }
+            KnownCaller::Account(account) => Self::Session(SessionToken::new(account)),
+        }
+    }
+}
+
+/// The sender of one request.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) credential: Credential,
+    /// The site that has verified the credential.
+    pub(super) site: SiteId,
+    /// The other site that has passed the request on. The audit log needs it, because a join changes the id of this site.
+    from: Option<SiteId>,
+    /// The scope of the requested operation.
+    scope: Scope,
+    options: Arc<Options>,
+    /// The addresses that the request acts on. Clones share them.
+    subjects: Rc<RefCell<Vec<BareJid>>>,
+    /// A description of the change, for a request whose path does not name it.
+    change: Rc<RefCell<Option<String>>>,
+}
+
+impl Caller {
+    /// `from` has passed the request on. `None`: this site has taken it.
+    pub(super) fn new(
+        credential: Credential,
+        from: Option<SiteId>,
+        scope: Scope,
+        options: Arc<Options>,
+    ) -> Self {
+        let site = from.unwrap_or(options.sites.me());
+        Self { credential, site, from, scope, options, subjects: Rc::default(), change: Rc::default() }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        match &self.credential {
+            Credential::Token { name, .. } => name,
+            Credential::Session(session) => session.account.as_str(),
+        }
+    }
+
+    /// The credential, for the audit log.
+    pub(super) fn credential_name(&self) -> &str {
+        if self.session().is_some() { "dashboard session" } else { self.name() }
+    }
+
+    /// The session of the dashboard. `None`: the caller is a program.
+    pub(super) fn session(&self) -> Option<&SessionToken> {
+        match &self.credential {
+            Credential::Token { .. } => None,
+            Credential::Session(session) => Some(session),
+        }
+    }
+
+    /// The domain to which the caller's token is limited.
+    pub(super) fn token_domain(&self) -> Option<&str> {
+        match &self.credential {
+            Credential::Token { domain, .. } => domain.as_deref(),
+            Credential::Session(_) => None,
+        }
+    }
+
+    /// The caller without its secret, for another site.
+    pub(super) fn known(&self) -> KnownCaller {
+        match &self.credential {
+            Credential::Token { name, scopes, domain } => KnownCaller::Token(
+                name.clone(),
+                scopes.iter().map(|scope| scope.name().to_owned()).collect(),
+                domain.clone(),
+            ),
+            Credential::Session(session) => KnownCaller::Account(session.account.clone()),
+        }
+    }
+
+    pub(super) fn principal(&self) -> Principal<'_> {
+        match &self.credential {
+            Credential::Token { scopes, domain: Some(domain), .. } => {
+                Principal::DomainToken(scopes, domain, self.site)
+            }
+            Credential::Token { scopes, .. } => Principal::Token(scopes, self.site),
+            Credential::Session(session) => Principal::Account(&session.account, self.site),
+        }
+    }
+
+    /// Whether the caller has a scope in at least one domain, at any site.
+    pub(super) fn has_scope(&self, scope: Scope) -> bool {
+        let (options, principal) = (&self.options, self.principal());
+        let own = self.session().map(|session| options.administered_by(&session.account)).unwrap_or_default();
+        options.role_allows(principal, scope, Target::Cluster)
+            || own
+                .iter()
+                .map(|domain| domain.name.as_str())
+                .chain(self.token_domain())
+                .any(|name| options.role_allows(principal, scope, Target::Domain(name)))
+    }
+
+    /// Whether the caller may perform the requested operation on a target.
+    pub(super) fn may(&self, target: Target<'_>) -> bool {
+        self.options.allows(self.principal(), self.scope, target)
+    }
+
+    /// The domain for whose limits the request counts. `None`: the caller has the needed rights in the whole cluster.
+    pub(super) fn tenant(&self) -> Option<&str> {
+        self.session()
+            .filter(|_| !self.options.role_allows(self.principal(), self.scope, Target::Cluster))
+            .map(|session| session.account.domain().as_str())
+            .or(self.token_domain())
+    }
+
+    /// Whether a list for the caller may contain this account.
+    pub(super) fn may_list(&self, account: &str) -> bool {
+        account.split_once('@').is_some_and(|(_, domain)| self.may(Target::Domain(domain)))
+    }
+
+    /// The domains in which the caller may perform the requested operation.
+    pub(super) fn permitted(&self) -> impl Iterator<Item = DomainRef> {
+        self.options.domains.iter().filter(|domain| self.may(Target::Domain(&domain.name)))
+    }
+
+    /// The names of these domains.
+    pub(super) fn domains(&self) -> Vec<String> {
+        self.permitted().map(|domain| domain.name.clone()).collect()
+    }
+
+    /// The names of their conference services.
+    pub(super) fn conferences(&self) -> Vec<String> {
+        self.permitted().map(|domain| domain.conference.clone()).collect()
+    }
+
+    /// Refuses the request with status 403 unless the caller may perform it on this target.
+    pub(super) fn require(&self, target: Target<'_>) -> Result<(), ApiError> {
+        let why = match target {
+            _ if self.may(target) => return Ok(()),
+            _ if self.options.role_allows(self.principal(), self.scope, target) => {
+                self.options.site_limit(self.principal(), self.scope, target).unwrap_or_default()
+            }
+            Target::Cluster | Target::Domain(_) if self.token_domain().is_some() => {
+                format!("it is limited to {}", self.token_domain().unwrap_or_default())
+            }
+            Target::Cluster => "it is for administrators of the cluster ([admin] admins)".to_owned(),
+            Target::Domain(name) => format!("it is for administrators of {name}"),
+            Target::Address(address) => {
+                self.require(Target::Domain(address.domain().as_str()))?;
+                format!("{address} has more rights; ask an administrator of the cluster")
+            }
+        };
+        Err(self.forbidden(&why))
+    }
+
+    pub(super) fn forbidden(&self, why: &str) -> ApiError {
+        ApiError::new(StatusCode::FORBIDDEN, format!("{} may not do this: {why}", self.name()))
+    }
+
+    /// Checks that the caller may act on an account, a room or a domain, and names the address in the audit log.
+    pub(super) fn authorize(&self, address: &str) -> Result<(), ApiError> {
+        let address = BareJid::new(address).map_err(|error| {
+            ApiError::bad_request(format!("{address:?} is not the address of an account or a room ({error})"))
+        })?;
+        let authorization = self.require(Target::Address(&address));
+        self.record(address);
+        authorization
+    }
+
+    /// As [`Caller::authorize`], for an address that the request creates. A name of another site is a conflict.
+    pub(super) fn authorize_new(&self, address: &str) -> Result<(), ApiError> {
+        self.authorize(address).map_err(|refusal| {
+            let listed = BareJid::new(address).ok().filter(|it| self.may_list(it.as_str()));
+            let Some(home) = listed.and_then(|it| self.options.foreign_home(&it)) else { return refusal };
+            let why =
+                format!("{address} exists already, and belongs to the site {}", self.options.site_name(home));
+            ApiError::new(StatusCode::CONFLICT, why)
+        })
+    }
+
+    /// Names an address in the audit log.
+    pub(super) fn record(&self, address: BareJid) {
+        self.subjects.borrow_mut().push(address);
+    }
+
+    /// Names the kind of change in the audit log. The text must contain no secret.
+    pub(super) fn record_change(&self, change: String) {
+        self.change.replace(Some(change));
+    }
+
+    /// Writes the audit log of the request. A request on the Unix socket has no `peer`.
+    pub(super) fn audit(&self, peer: Option<IpAddr>, method: &Method, path: &str, status: StatusCode) {
+        let peer = peer.map(tracing::field::display);
+        let change = self.change.take();
+        let log = |subject: Option<String>| {
+            let (who, status, token_domain) = (self.name(), status.as_u16(), self.token_domain());
+            audit!(self.options, self.from, self.credential_name(), who, token_domain, %method, path, subject, change, status, peer, "administration");
+        };
+        let subjects = self.subjects.take();
+        if subjects.is_empty() {
+            log(None);
+        }
+        for line in subjects.chunks(SUBJECTS_PER_LINE) {
+            log(Some(line.iter().map(|address| address.as_str()).collect::<Vec<_>>().join(" ")));
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The cluster: nodes, ring, events, traffic and health; draining, returning and removing nodes.
+
+use std::collections::BTreeMap;
+
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use jid::Jid;
+use muster_actors::{NodeStatus, RingSample, RingStatus, Status, keep_longest};
+use muster_cluster::{LinkStatus, Load, NodeId, State, TransitionError};
+use muster_proto::session;
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::{Object, ObjectBuilder, OneOfBuilder, RefOr, Schema, Type};
+use utoipa::{IntoParams, ToSchema};
+
+use super::caller::Caller;
+use super::error::ApiError;
+use super::{ApiResult, Done, WithStatus, processes, system};
+use crate::state::Shared;
+use muster_admin::health::{self, Finding, NodeHealth};
+use muster_admin::member_events::{self, Event};
+use muster_admin::queued_messages;
+use muster_admin::rpc::{self, query_all};
+use muster_admin::settings::{self, ClusterSettings};
+use muster_admin::traffic::NodeTraffic;
+
+/// The number of displayed slots. It is sufficient to show the share of each node.
+const RING_SLOTS: u16 = 256;
+
+/// The output of `muster cluster status --json`.
+#[derive(Serialize, ToSchema)]
+#[schema(value_type = Object)]
+pub(super) struct ClusterStatus(Status);
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Ring {
+    jid: String,
+    slot: u16,
+    owner: Option<String>,
+    /// All candidates in their order. The first that is up owns the slot.
+    preference: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct DrainResult {
+    drained: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Cluster {
+    epoch: u64,
+    seen_by: String,
+    /// Whether the store answers.
+    store: bool,
+    slots_moving: usize,
+    nodes: Vec<Node>,
+    ring: SlotSample,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SlotSample {
+    epoch: u64,
+    nodes: Vec<String>,
+    /// The owner of every 64th slot, as an index of `nodes`.
+    owners: Vec<Option<usize>>,
+    backups: Vec<Option<usize>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Node {
+    name: String,
+    #[serde(with = "NodeState")]
+    #[schema(value_type = NodeState)]
+    state: State,
+    /// Whether `DELETE /nodes/{node}` accepts the node.
+    removable: bool,
+    version: Option<String>,
+    zone: String,
+    /// The start of its process, in seconds since 1970.
+    since: u64,
+    #[serde(with = "LinkState")]
+    #[schema(value_type = LinkState)]
+    link: LinkStatus,
+    rtt_ms: Option<f64>,
+    connections: u64,
+    sessions: u64,
+    rooms: u64,
+    /// The number of account slots that it owns.
+    slots: u16,
+    backups: u16,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "State", rename_all = "lowercase")]
+enum NodeState {
+    Joining,
+    Up,
+    Draining,
+    Down,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "LinkStatus", rename_all = "lowercase")]
+enum LinkState {
+    Own,
+    Up,
+    Lost,
+    Idle,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct EventList {
+    events: Vec<Event>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct ClusterTraffic {
+    #[schema(schema_with = by_node::<NodeTraffic>)]
+    nodes: BTreeMap<String, Option<NodeTraffic>>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct ClusterHealth {
+    warnings: Vec<Finding>,
+    #[schema(schema_with = by_node::<NodeHealth>)]
+    nodes: BTreeMap<String, Option<NodeHealth>>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct WaitingSessions {
+    sessions: Vec<WaitingSession>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct WaitingSession {
+    jid: String,
+    messages: u64,
+    /// When the oldest message was sent, in seconds since 1970.
+    since: u64,
+    /// Whether a client of the account is connected.
+    connected: bool,
+}
+
+/// The schema of the answers of all nodes. utoipa cannot derive it for a map of options.
+fn by_node<T: ToSchema>() -> ObjectBuilder {
+    let answer = OneOfBuilder::new().item(Object::with_type(Type::Null)).item(T::schema());
+    let map = ObjectBuilder::new().additional_properties(Some(RefOr::<Schema>::from(answer)));
+    map.description(Some("The answer of each node by its name; null if the node does not answer."))
+}
+
+pub(super) async fn status(shared: Data<Shared>) -> ApiResult<ClusterStatus> {
+    Ok(Json(ClusterStatus(system(&shared)?.status())))
+}
+
+#[derive(Deserialize, IntoParams)]
+pub(super) struct RingQuery {
+    /// An account or a room.
+    jid: String,
+}
+
+pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiResult<Ring> {
+    let jid = Jid::new(&query.jid)
+        .map_err(|error| ApiError::bad_request(format!("{:?} is not a JID: {error}", query.jid)))?;
+    let RingStatus { jid, slot, owner, preference } = system(&shared)?.ring(&jid);
+    Ok(Json(Ring { jid, slot, owner, preference }))
+}
+
+pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
+    match muster_runtime::drain::drain(&system(&shared)?, &shared.node).await {
+        true => Ok(Json(DrainResult { drained: true })),
+        false => {
+            let why = "the drain was cancelled, or stalled for node.drain_seconds_max";
+            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, why))
+        }
+    }
+}
+
+fn node(node: &NodeStatus, status: &Status) -> Node {
+    let member = &node.seen.member;
+    let gossip = node.seen.gossip.as_ref();
+    let is_own = member.node.as_str() == status.me;
+    let load = if is_own { status.load } else { gossip.map(|gossip| gossip.load).unwrap_or_default() };
+    let load = if member.state == State::Down { Load::default() } else { load };
+    let version =
+        if is_own { Some(env!("CARGO_PKG_VERSION")) } else { gossip.map(|gossip| gossip.version.as_str()) };
+    Node {
+        name: member.node.to_string(),
+        state: member.state,
+        removable: node.seen.is_removable(),
+        version: version.map(str::to_owned),
+        zone: member.zone.clone(),
+        since: member.started.unwrap_or(member.incarnation).0 / 1_000_000,
+        link: node.seen.link,
+        rtt_ms: node.seen.rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
+        connections: load.connections,
+        sessions: load.sessions,
+        rooms: load.rooms,
+        slots: node.sessions_owned,
+        backups: node.sessions_backed,
+    }
+}
+
+pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
+    let system = system(&shared)?;
+    let status = system.status();
+    let RingSample { epoch, nodes, owners, backups } = system.ring_sample(RING_SLOTS);
+    Ok(Json(Cluster {
+        epoch: status.epoch,
+        seen_by: status.me.clone(),
+        store: status.register_reachable,
+        slots_moving: status.slots_arriving + status.slots_leaving,
+        nodes: status.nodes.iter().map(|seen| node(seen, &status)).collect(),
+        ring: SlotSample { epoch, nodes, owners, backups },
+    }))
+}
+
+pub(super) async fn events(shared: Data<Shared>) -> ApiResult<EventList> {
+    let seen = query_all(&system(&shared)?, &rpc::Events).await;
+    Ok(Json(EventList { events: member_events::merged(seen.into_values().flatten().flatten()) }))
+}
+
+pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
+    Ok(Json(ClusterTraffic { nodes: query_all(&system(&shared)?, &rpc::Traffic).await }))
+}
+
+pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
+    let system = system(&shared)?;
+    let nodes = query_all(&system, &rpc::Health).await;
+    let mut warnings = health::warnings(&system.status(), &nodes);
+    warnings.extend(muster_admin::directories::warnings(&system, &shared.stored_domains).await);
+    Ok(Json(ClusterHealth { warnings, nodes }))
+}
+
+pub(super) async fn settings(shared: Data<Shared>) -> ApiResult<ClusterSettings> {
+    Ok(Json(settings::of_cluster(query_all(&system(&shared)?, &rpc::Settings).await)))
+}
+
+pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<WaitingSessions> {
+    let system = system(&shared)?;
+    let answers = query_all(&system, &rpc::LongestQueues).await;
+    let mut sessions: Vec<_> = answers.into_values().flatten().flatten().collect();
+    sessions.retain(|session| caller.may_list(&session.jid));
+    keep_longest(&mut sessions, queued_messages::SESSIONS_MAX);
+    let described = |session::QueuedMessages { jid, messages, since, connected }| WaitingSession {
+        jid,
+        messages,
+        since,
+        connected,
+    };
+    Ok(Json(WaitingSessions { sessions: sessions.into_iter().map(described).collect() }))
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct RemovedNode {
+    /// The secrets that the node still knows, each with the way to replace it.
+    rotate: Vec<String>,
+}
+
+pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> ApiResult<RemovedNode> {
+    let node = NodeId::new(&node).map_err(|error| ApiError::bad_request(error.to_string()))?;
+    match system(&shared)?.remove_node(&node).await {
+        Ok(()) => Ok(Json(RemovedNode { rotate: muster_admin::exposure::of_node(&shared.stored_domains) })),
+        Err(error @ TransitionError::NoMember(_)) => Err(ApiError::not_found(error.to_string())),
+        Err(error @ TransitionError::NotDown(_)) => {
+            Err(ApiError::new(StatusCode::CONFLICT, error.to_string()))
+        }
+        Err(error) => {
+            let why = format!("the removal is not confirmed ({error}); check the store, and try again");
+            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
+        }
+    }
+}
+
+pub(super) async fn act(
+    shared: Data<Shared>,
+    path: Path<(String, String)>,
+) -> Result<WithStatus<Done, 202>, ApiError> {
+    let system = system(&shared)?;
+    let (node, action) = path.into_inner();
+    let is_draining = match action.as_str() {
+        "drain" => true,
+        "return" => false,
+        "kill" | "start" => {
+            let directory = shared.access.cluster_directory.as_deref().ok_or_else(|| {
+                let why = "only a cluster of `muster up` kills and starts its nodes";
+                ApiError::new(StatusCode::FORBIDDEN, why)
+            })?;
+            match action.as_str() {
+                "kill" => processes::kill(directory, &node)?,
+                _ => processes::start(directory, &node)?,
+            }
+            return Ok(WithStatus(Done {}));
+        }
+        _ => {
+            return Err(ApiError::not_found(format!(
+                "a node cannot {action:?}: drain, return, kill or start"
+            )));
+        }
+    };
+    let members = system.members();
+    let member = members.iter().find(|seen| seen.member.node.as_str() == node);
+    let member = member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
+    system.requests().ask(member.member.incarnation.0, &rpc::SetDraining(is_draining)).await?;
+    Ok(WithStatus(Done {}))
+}

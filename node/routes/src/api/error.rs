@@ -1,0 +1,161 @@
+//! Errors of the API: an HTTP status, a code for programs, and a text for people.
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpResponse, ResponseError};
+use muster_actors::requests::RequestError;
+use muster_proto::ns;
+use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::store::StoreError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::totp::TotpChallenge;
+use muster_admin::users::UserError;
+
+/// The statuses that any operation can have, each with its code and its meaning.
+pub(super) const ERRORS: [(u16, &str, &str); 8] = [
+    (400, "bad_request", "The request is invalid, or its receiver has refused it."),
+    (401, "unauthorized", "The credential is missing or wrong."),
+    (403, "forbidden", "The caller lacks the scope or the domain."),
+    (404, "not_found", "The object does not exist."),
+    (409, "conflict", "The state of the object does not permit this."),
+    (429, "rate_limited", "Repeat the request later."),
+    (503, "unavailable", "Repeat the request at any node."),
+    (504, "timeout", "The outcome is unknown. Repeat the request."),
+];
+
+/// The body of an error.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Refusal {
+    /// The problem and its solution.
+    pub error: String,
+    /// `bad_request`, `unauthorized`, `forbidden`, `not_found`, `conflict`, `rate_limited`, `unavailable`, `timeout` or `internal`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub code: String,
+    /// The reason of an account or a room that has refused, such as `policy-violation` (RFC 6120 §8.3.3).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// Only for a login that needs a one-time code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totp: Option<TotpChallenge>,
+}
+
+/// A refused request.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+pub(crate) struct ApiError {
+    status: StatusCode,
+    error: String,
+    condition: Option<Condition>,
+    totp: Option<TotpChallenge>,
+}
+
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
+        Self { status, error: error.into(), condition: None, totp: None }
+    }
+
+    /// Adds the name of a condition of RFC 6120 §8.3.3. Other names are ignored.
+    pub(crate) fn with_condition(self, name: &str) -> Self {
+        Self { condition: Condition::parse(name), ..self }
+    }
+
+    pub(crate) fn with_totp(self, challenge: TotpChallenge) -> Self {
+        Self { totp: Some(challenge), ..self }
+    }
+
+    pub(crate) fn bad_request(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, error)
+    }
+
+    pub(crate) fn not_found(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, error)
+    }
+
+    pub(crate) fn unavailable(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
+    }
+
+    pub(crate) fn starting() -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
+    }
+}
+
+/// The error for a malformed body, path or query.
+pub(super) fn malformed(error: &impl std::fmt::Display) -> ApiError {
+    ApiError::bad_request(error.to_string())
+}
+
+impl ResponseError for ApiError {
+    fn status_code(&self) -> StatusCode {
+        self.status
+    }
+
+    fn error_response(&self) -> HttpResponse {
+        let other = if self.status.is_client_error() { "bad_request" } else { "internal" };
+        let code =
+            ERRORS.iter().find(|(status, ..)| *status == self.status.as_u16()).map_or(other, |it| it.1);
+        HttpResponse::build(self.status).json(Refusal {
+            error: self.error.clone(),
+            code: code.to_owned(),
+            condition: self.condition.map(|it| it.name().to_owned()),
+            totp: self.totp.clone(),
+        })
+    }
+}
+
+impl From<UserError> for ApiError {
+    fn from(error: UserError) -> Self {
+        let status = match &error {
+            UserError::Jid(..) | UserError::Domain(_) | UserError::Line(_) | UserError::Password(..) => {
+                StatusCode::BAD_REQUEST
+            }
+            UserError::Keys(_) | UserError::AmbiguousDomain | UserError::TooManyInvitations(..) => {
+                StatusCode::BAD_REQUEST
+            }
+            UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => StatusCode::CONFLICT,
+            UserError::Source(..)
+            | UserError::Elsewhere(..)
+            | UserError::Held(_)
+            | UserError::Quota(..)
+            | UserError::ClosedGroup(_) => StatusCode::CONFLICT,
+            UserError::Unknown(_) | UserError::UnknownGroup(_) => StatusCode::NOT_FOUND,
+            UserError::Store(_) | UserError::SourceUnavailable(_) | UserError::Unavailable(..) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<StoreError> for ApiError {
+    fn from(error: StoreError) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string())
+    }
+}
+
+/// Passes a result stanza through, and converts an error stanza into an HTTP error.
+///
+/// # Errors
+/// The answer is an error (RFC 6120 §8.3).
+pub(super) fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
+    let Some(error) = answer.child("error", ns::CLIENT) else { return Ok(answer) };
+    let condition = error.children().find(|child| child.name() != "text").map_or("", |child| child.name());
+    let status = match condition {
+        "item-not-found" => StatusCode::NOT_FOUND,
+        "conflict" => StatusCode::CONFLICT,
+        "resource-constraint" | "internal-server-error" | "remote-server-timeout" => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        _ => StatusCode::BAD_REQUEST,
+    };
+    let text = error.children().find(|child| child.name() == "text").map(|text| text.text());
+    Err(ApiError::new(status, text.unwrap_or_else(|| condition.to_owned())).with_condition(condition))
+}

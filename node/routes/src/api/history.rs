@@ -1,0 +1,130 @@
+//! Lists of past events: the audit log, backups and abuse reports. Each site has its own.
+
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use muster_features::account::reports::{REPORTS, Report};
+use muster_proto::authorization::{Scope, Target};
+use muster_proto::store::{CLUSTER, Store};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::accounts::{PAGE, PAGE_MAX};
+use super::caller::Caller;
+use super::error::ApiError;
+use super::{ApiResult, Done, system};
+use crate::state::Shared;
+use muster_admin::backup::history::{BACKUP_RUNS, BackupRun};
+use muster_runtime::audit_log::{self, AuditPage};
+
+/// The parameters of a page in a list that begins with the newest entry.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct HistoryCursor {
+    /// Only older entries: `next` of the previous page.
+    #[serde(default)]
+    after: String,
+    /// The maximum number of entries: 50 by default, at most 1000.
+    limit: Option<usize>,
+}
+
+impl HistoryCursor {
+    fn limit(&self) -> usize {
+        self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX)
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+pub(super) struct AuditFilter {
+    /// Only entries that contain this text, such as an address or the name of a token.
+    #[serde(default)]
+    search: String,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct BackupList {
+    /// The runs, newest first.
+    backups: Vec<BackupRun>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct AbuseReportPage {
+    /// The reports, newest first.
+    reports: Vec<AbuseReport>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AbuseReport {
+    /// The id, for closing the report.
+    id: String,
+    /// The time, in milliseconds since 1970.
+    at: u64,
+    /// The account or the other server that has sent the report.
+    reporter: String,
+    /// The address that the report is about.
+    reported: String,
+    /// `spam`, `abuse` or `unknown`.
+    reason: String,
+    /// The comment of the reporter.
+    text: String,
+}
+
+pub(super) async fn audit(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    filter: Query<AuditFilter>,
+    cursor: Query<HistoryCursor>,
+) -> ApiResult<AuditPage> {
+    let system = system(&shared)?;
+    // The log has logins of users, which only their own site and the primary site may read.
+    if let Some(why) = system.options().site_limit(caller.principal(), Scope::Nodes, Target::Cluster) {
+        return Err(caller.forbidden(&why));
+    }
+    audit_log::flush(&system).await;
+    Ok(Json(audit_log::read(&system.accounts(), &filter.search, &cursor.after, cursor.limit()).await?))
+}
+
+pub(super) async fn backups(shared: Data<Shared>) -> ApiResult<BackupList> {
+    let runs = BACKUP_RUNS.get(CLUSTER).read(&system(&shared)?.accounts()).await?;
+    Ok(Json(BackupList { backups: runs.unwrap_or_default() }))
+}
+
+fn require_domain(caller: &Caller, shared: &Shared, name: &str) -> Result<(), ApiError> {
+    caller.require(Target::Domain(name))?;
+    let unknown = || ApiError::not_found(format!("{name} is not a domain of this server"));
+    shared.options().domain(name).map(drop).ok_or_else(unknown)
+}
+
+pub(super) async fn reports(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    domain: Path<String>,
+    cursor: Query<HistoryCursor>,
+) -> ApiResult<AbuseReportPage> {
+    require_domain(&caller, &shared, &domain)?;
+    let mut pages = REPORTS.pages(domain.as_str(), cursor.limit()).after(&cursor.after);
+    let stored = pages.next(&system(&shared)?.accounts()).await?.unwrap_or_default();
+    let reports = stored.into_iter().map(|(id, Report { at, reporter, reported, reason, text })| {
+        AbuseReport { id, at: at.0, reporter, reported, reason, text }
+    });
+    Ok(Json(AbuseReportPage { reports: reports.collect(), next: pages.position() }))
+}
+
+pub(super) async fn close_report(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    path: Path<(String, String)>,
+) -> ApiResult {
+    let ((domain, id), store) = (path.into_inner(), system(&shared)?.accounts());
+    require_domain(&caller, &shared, &domain)?;
+    let report = REPORTS.get(&domain, &id).read(&store).await?;
+    let report = report.ok_or_else(|| ApiError::not_found("there is no such report, or it is closed"))?;
+    // An administrator of the domain must not hide a report about an account with more rights.
+    if let Ok(reported) = jid::Jid::new(&report.reported).map(|it| it.to_bare()) {
+        if reported.domain().as_str() == domain && shared.options().has_role(&reported) {
+            caller.require(Target::Address(&reported))?;
+        }
+        caller.record(reported);
+    }
+    store.write(vec![REPORTS.remove(&domain, &id)]).await?;
+    Ok(Json(Done {}))
+}

@@ -1,0 +1,158 @@
+//! Invitations: creation, lists and revocation.
+
+use std::cmp::Reverse;
+
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use jid::BareJid;
+use muster_actors::storage::Batch;
+use muster_proto::datetime;
+use muster_proto::groups::{self, GroupId};
+use muster_proto::invitations::{Invitation, Token};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::accounts::{PAGE, PAGE_MAX};
+use super::caller::Caller;
+use super::error::ApiError;
+use super::groups::require_grants;
+use super::{ApiResult, Created, Done, WithStatus};
+use crate::state::Shared;
+use muster_admin::invitations::{self, Links, NewInvitation};
+
+/// The number of groups of one invitation. Each new invitation reads all others of its owner.
+const GROUPS_MAX: usize = 20;
+
+/// The parameters of a page of invitations.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct InvitationQuery {
+    /// Only those of this account or domain. Default: those of the caller's domains.
+    owner: Option<String>,
+    /// Only those after this one: `next` of the previous page.
+    after: Option<String>,
+    /// The maximum number of entries: 50 by default, at most 1000.
+    limit: Option<usize>,
+}
+
+/// A page of invitations.
+#[derive(Serialize, ToSchema)]
+pub(super) struct InvitationPage {
+    invitations: Vec<ListedInvitation>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedInvitation {
+    /// A digest of the token. It can revoke the invitation, but not use it.
+    token: String,
+    /// The account that invites, or a domain.
+    owner: String,
+    expires: String,
+    /// Whether the invitation permits a registration.
+    account: bool,
+    /// Whether the inviting account becomes a contact of the new user.
+    contact: bool,
+    /// The address that is reserved for the invited user.
+    name: Option<String>,
+    /// The ids of the shared groups that the new user joins.
+    groups: Vec<String>,
+    used_by: Option<String>,
+}
+
+pub(super) async fn invite(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    request: Json<NewInvitation>,
+) -> Created<Links> {
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let (domain, owner, name) = invitations::addresses(system.options(), &request)?;
+    [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
+    if request.groups.len() > GROUPS_MAX {
+        return Err(ApiError::bad_request(format!("an invitation can name {GROUPS_MAX} groups")));
+    }
+    if !request.groups.is_empty() && !system.options().sites.is_primary() {
+        return Err(
+            caller.forbidden("only the primary site changes groups, so this invitation must be stored there")
+        );
+    }
+    let host = system.accounts();
+    for id in request.groups.iter().map(|id| GroupId::new(&domain.name, id)) {
+        let group = groups::get(&host, &id).await?;
+        group.iter().try_for_each(|group| require_grants(&caller, &system, &id, group))?;
+    }
+    let issuer = caller.session().map(|session| &session.account);
+    let links = invitations::create(&host, &request, issuer).await?;
+    Ok(WithStatus(links))
+}
+
+/// The sort key of the list: the latest expiry comes first.
+fn sort_key((token, invitation): &(Token, Invitation)) -> (Reverse<u64>, String) {
+    (Reverse(invitation.expires.0), token.to_string())
+}
+
+fn cursor(text: &str) -> Option<(Reverse<u64>, String)> {
+    let (expires, token) = text.split_once('-')?;
+    Some((Reverse(expires.parse().ok()?), token.to_owned()))
+}
+
+fn to_listed((token, invitation): &(Token, Invitation)) -> ListedInvitation {
+    ListedInvitation {
+        token: token.to_string(),
+        owner: token.owner.to_string(),
+        expires: datetime::stamp(invitation.expires),
+        account: invitation.account,
+        contact: invitation.contact,
+        name: invitation.name.clone(),
+        groups: invitation.groups.iter().cloned().collect(),
+        used_by: invitation.used_by.clone(),
+    }
+}
+
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    page_query: Query<InvitationQuery>,
+) -> ApiResult<InvitationPage> {
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let storage = system.storage();
+    let owners = match &page_query.owner {
+        Some(owner) => vec![owner.clone()],
+        None => caller.domains(),
+    };
+    let mut found = Vec::new();
+    let list = async |owner: &String| {
+        let owner = BareJid::new(owner)
+            .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
+        caller.authorize(owner.as_str())?;
+        Ok::<_, ApiError>(invitations::list(&*storage, &owner).await?)
+    };
+    for some in owners.chunks(super::accounts::DOMAINS_AT_ONCE) {
+        found.extend(futures_util::future::try_join_all(some.iter().map(list)).await?.into_iter().flatten());
+    }
+    if let Some(after) = &page_query.after {
+        let after =
+            cursor(after).ok_or_else(|| ApiError::bad_request("after is not the \"next\" of a page"))?;
+        found.retain(|entry| sort_key(entry) > after);
+    }
+    found.sort_by_key(sort_key);
+    let limit = page_query.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
+    let next = found.get(limit).and_then(|_| found.get(limit - 1)).map(|entry| {
+        let (Reverse(expires), token) = sort_key(entry);
+        format!("{expires}-{token}")
+    });
+    let page: Vec<_> = found.iter().take(limit).map(to_listed).collect();
+    Ok(Json(InvitationPage { invitations: page, next }))
+}
+
+pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> ApiResult {
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let storage = system.storage();
+    let configured = system.options().domains.configured().map(|domain| domain.name.clone());
+    let domains = Vec::from_iter(configured.chain(caller.domains()));
+    let found = invitations::find(&*storage, &domains, &token).await?;
+    let (token, invitation) = found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
+    caller.authorize(token.owner.as_str())?;
+    invitation.name.iter().try_for_each(|name| caller.authorize(name))?;
+    storage.write(Batch::unfenced(invitation.removal_writes(&token))).await?;
+    Ok(Json(Done {}))
+}

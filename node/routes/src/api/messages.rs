@@ -1,0 +1,268 @@
+//! Messages that programs send to accounts and rooms.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::time::{Duration, Instant};
+
+use actix_web::dev::Payload;
+use actix_web::web::{Data, Json, Path, ReqData};
+use actix_web::{FromRequest, HttpRequest};
+use data_encoding::HEXLOWER;
+use jid::{BareJid, Jid};
+use muster_proto::authorization::Target;
+use muster_proto::ns;
+use muster_proto::options::Options;
+use muster_proto::session::{indirect_receivers, submission};
+use muster_proto::site::Location;
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::xml::reader::{Event, Reader};
+use muster_proto::xml::{Build, el};
+use openssl::sha::sha256;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa::openapi::path::ParameterIn;
+
+use super::accounts::users;
+use super::caller::Caller;
+use super::error::{ApiError, check_stanza};
+use super::openapi::{Argument, Description, text_parameter};
+use super::{ApiResult, Done, rooms, system};
+use crate::state::Shared;
+use muster_admin::users::{UserError, Users};
+
+/// The time for which this node keeps an idempotency key. The first entity on the way and its replica keep it equally long.
+const KEY_LIFETIME: Duration = Duration::from_secs(600);
+/// The number of remembered keys. Beyond it the oldest are removed.
+const KEYS_MAX: usize = 10_000;
+
+/// Clients trust these children if the sender is a bare address, as it is here (XEP-0280 §11, XEP-0313 §8.2).
+const SERVER_PAYLOADS: Facts = Facts::CARBON.union(Facts::RESULT).union(Facts::PUBSUB_EVENT);
+
+/// A message.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Message {
+    /// An account, one of its clients, or a room.
+    to: String,
+    /// The text.
+    body: Option<String>,
+    /// The subject.
+    subject: Option<String>,
+    /// Further children of the message, as XML.
+    payload: Option<String>,
+    /// `chat`, `groupchat`, `normal` or `headline`. Default: `groupchat` for a room of this server, otherwise `chat`.
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    /// An account of this server. A room also accepts a name that no occupant has. Default: the server or the room.
+    from: Option<String>,
+}
+
+impl Message {
+    /// The stanza without addresses. The reader of client streams checks it, and removes internal elements.
+    fn to_stanza(&self, default: MessageType, options: &Options) -> Result<Stanza, ApiError> {
+        let kind = match self.kind.as_deref().map(|name| (name, Kind::parse("message", Some(name)))) {
+            None => Kind::Message(default),
+            Some(("chat" | "groupchat" | "normal" | "headline", Some(kind))) => kind,
+            Some(_) => return Err(ApiError::bad_request("the type is chat, groupchat, normal or headline")),
+        };
+        let mut texts = Stanza::new(kind);
+        for (name, text) in [("subject", &self.subject), ("body", &self.body)] {
+            text.iter().for_each(|text| texts.push(&el(name, ns::CLIENT).text_of(text.as_str())));
+        }
+        let payload = self.payload.as_deref().unwrap_or_default().trim();
+        let xml = format!("<message>{}{payload}</message>", String::from_utf8_lossy(&texts.inner));
+        let mut rest = xml.as_bytes();
+        let problem = match Reader::of_messages(&options.limits.xml()).read(&mut rest) {
+            Ok(Some(Event::Stanza(stanza))) if stanza.children().is_empty() => {
+                "it needs a body, a subject or a payload with an element".to_owned()
+            }
+            Ok(Some(Event::Stanza(stanza))) if stanza.facts.intersects(SERVER_PAYLOADS) => {
+                "only the server creates carbon copies, archive results and publish-subscribe events"
+                    .to_owned()
+            }
+            Ok(Some(Event::Stanza(mut stanza))) if rest.is_empty() => {
+                stanza.kind = kind;
+                return Ok(stanza);
+            }
+            Ok(Some(Event::Skipped(_, _, error))) | Err(error) => error.to_string(),
+            Ok(_) => "the payload is not a sequence of complete XML elements".to_owned(),
+        };
+        Err(ApiError::bad_request(format!("the message is invalid: {problem}")))
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSubject {
+    /// An empty text removes the subject.
+    subject: String,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct SendResult {
+    /// The `id` attribute of the message.
+    id: String,
+    /// This node has sent a message with this key before, and did not send it again.
+    repeated: bool,
+    /// The message waits in the store of this site for the home of its receiver. A later error goes to the account in `from`.
+    queued: bool,
+}
+
+/// The header `idempotency-key`.
+pub(super) struct IdempotencyKey(Option<String>);
+
+impl FromRequest for IdempotencyKey {
+    type Error = Infallible;
+    type Future = Ready<Result<Self, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
+        ready(Ok(Self(key.map(str::to_owned))))
+    }
+}
+
+impl Argument for IdempotencyKey {
+    fn describe(description: &mut Description<'_>) {
+        let text = "A message with the same key, sender and receiver is sent once in ten minutes.";
+        let header = text_parameter("idempotency-key", ParameterIn::Header);
+        description.parameter(header.description(Some(text)).build());
+    }
+}
+
+/// The ids of recently sent messages with an idempotency key. Unlike a key, an id has a fixed size.
+#[derive(Default)]
+pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
+
+impl SentMessages {
+    fn contains(&self, key: &str) -> bool {
+        let sent = self.0.lock();
+        sent.get(key).is_some_and(|at| at.elapsed() < KEY_LIFETIME)
+    }
+
+    fn insert(&self, key: String) {
+        let mut sent = self.0.lock();
+        if sent.len() >= KEYS_MAX {
+            sent.retain(|_, at| at.elapsed() < KEY_LIFETIME);
+            let oldest = sent.iter().min_by_key(|(_, at)| **at).map(|(key, _)| key.clone());
+            oldest.filter(|_| sent.len() >= KEYS_MAX).map(|key| sent.remove(&key));
+        }
+        sent.insert(key, Instant::now());
+    }
+}
+
+/// Whether the home of this receiver cannot be reached or is changing. The site that is asked then handles the message.
+pub(super) fn must_wait(options: &Options, to: &Jid) -> bool {
+    match options.location(to) {
+        Location::Here => false,
+        Location::At(site) => options.sites.is_down(site),
+        Location::Moving => true,
+    }
+}
+
+/// Refuses a message that cannot wait here for the home of its receiver.
+fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), ApiError> {
+    let problem = if options.domain(to.domain().as_str()).is_some() && options.home_record(to).is_none() {
+        "only that site knows whether the account exists"
+    } else if has_key {
+        "only the home can check an Idempotency-Key. Repeat the call later, or send it without the key to let the message wait"
+    } else {
+        return Ok(());
+    };
+    let cause = match (options.location(to), options.sites.table()) {
+        (Location::At(site), Some(table)) => format!("the site {} cannot be reached now", table.name(site)),
+        _ => format!("{to} is moving to another site"),
+    };
+    Err(ApiError::unavailable(format!("{cause}, and {problem}")))
+}
+
+/// Whether `from` has the form of an account of this server. Another text is a name in a room.
+pub(super) fn is_account(options: &Options, from: &str) -> bool {
+    Jid::new(from).is_ok_and(|it| it.node().is_some() && options.domain(it.domain().as_str()).is_some())
+}
+
+/// The account in whose name the caller sends.
+async fn sender(caller: &Caller, users: &Users, from: &str) -> Result<BareJid, ApiError> {
+    caller.authorize(from)?;
+    let account = users.existing(from).await?;
+    if users.host.providers.is_disabled(&account).await? {
+        return Err(UserError::Disabled(account).into());
+    }
+    Ok(account)
+}
+
+pub(super) async fn send(
+    IdempotencyKey(key): IdempotencyKey,
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    message: Json<Message>,
+) -> ApiResult<SendResult> {
+    let (system, users) = users(&shared)?;
+    let to = Jid::new(&message.to)
+        .map_err(|error| ApiError::bad_request(format!("{:?} is not an address: {error}", message.to)))?;
+    caller.record(to.to_bare());
+    let options = system.options();
+    let require_receiver = |to: &Jid| match options.host(to.domain().as_str()) {
+        Some(_) => caller.require(Target::Domain(to.domain().as_str())),
+        None => Ok(()),
+    };
+    require_receiver(&to)?;
+    let is_room = options.conference(to.domain().as_str()).is_some();
+    let account = match message.from.as_deref().filter(|from| !is_room || is_account(options, from)) {
+        Some(from) => Some(sender(&caller, &users, from).await?),
+        None => None,
+    };
+    // The key of a tenant must not suppress a message of another domain.
+    let tenant = caller.session().map(|session| session.account.as_str()).or(caller.token_domain());
+    let key = key.map(|key| serde_json::json!([tenant, key, message.from, message.to]).to_string());
+    // A repeated message has the same id, so that clients can recognise it, too.
+    let id =
+        sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
+    let id = HEXLOWER.encode(&id[..12]);
+    let queued = !system.options().is_here(&to);
+    if queued && account.is_none() && to.node().is_some() {
+        check_queueing(system.options(), &to.to_bare(), key.is_some())?;
+    }
+    let answer = |repeated| Json(SendResult { id: id.clone(), repeated, queued });
+    if key.is_some() && shared.sent.contains(&id) {
+        return Ok(answer(true));
+    }
+    let kind = if is_room && to.is_bare() { MessageType::Groupchat } else { MessageType::Chat };
+    let stanza = message.to_stanza(kind, options)?.with_to(to.clone()).with_id(&id);
+    indirect_receivers(&stanza).iter().try_for_each(require_receiver)?;
+    if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
+        users.existing(to.to_bare().as_str()).await?;
+    }
+    let stanza = match account {
+        Some(account) => submission::envelope(&account, stanza),
+        None => {
+            let nick = message.from.as_deref().map(|name| el("nick", ns::NICK).text_of(name));
+            nick.iter().fold(stanza, Stanza::with).with_from(server_address(&caller, options, &to)?)
+        }
+    };
+    system.send(stanza, key.as_deref()).await?.map(check_stanza).transpose()?;
+    key.into_iter().for_each(|_| shared.sent.insert(id.clone()));
+    Ok(answer(false))
+}
+
+/// The domain of a local receiver, or else the first domain of the caller.
+fn server_address(caller: &Caller, options: &Options, to: &Jid) -> Result<BareJid, ApiError> {
+    let own = options.domains.find(to.domain().as_str()).map(|(domain, _)| domain);
+    let name = own.or_else(|| caller.permitted().next()).map(|domain| domain.name.clone());
+    BareJid::new(&name.unwrap_or_default()).map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+pub(super) async fn set_subject(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+    new: Json<NewSubject>,
+) -> ApiResult {
+    let (system, room) = (system(&shared)?, Jid::from(rooms::room(&shared, &jid)?));
+    let message = Message { subject: Some(new.into_inner().subject), ..Message::default() };
+    let stanza = message.to_stanza(MessageType::Groupchat, system.options())?;
+    let stanza = stanza.with_from(server_address(&caller, system.options(), &room)?).with_to(room);
+    system.send(stanza, None).await?.map(check_stanza).transpose()?;
+    Ok(Json(Done {}))
+}

@@ -1,0 +1,172 @@
+//! Rooms: lists, details, creation and destruction.
+
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use muster_proto::ns;
+use muster_proto::room::{Listing, ROOMS};
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::accounts::{Address, inspect, read_page};
+use super::caller::Caller;
+use super::connections::{Cursor, DomainFilter};
+use super::error::{ApiError, check_stanza};
+use super::placement::find_site;
+use super::{ApiResult, Created, Done, WithStatus, system};
+use crate::state::Shared;
+use muster_admin::site_calls::own_name;
+
+/// A new room.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewRoom {
+    /// The address of the room.
+    jid: String,
+    /// The name that clients show.
+    #[serde(default)]
+    name: String,
+    /// The account that owns the room.
+    owner: Option<String>,
+    /// Whether the list of public rooms has the room.
+    public: Option<bool>,
+    /// Whether only members can join.
+    members_only: Option<bool>,
+    /// The home site. Default: the site that is asked.
+    site: Option<String>,
+}
+
+/// A page of rooms.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RoomPage {
+    rooms: Vec<ListedRoom>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+    /// The sites that have not answered. Their entries are missing. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_sites: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedRoom {
+    jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
+    name: String,
+    public: bool,
+    open: bool,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Room {
+    jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
+    name: String,
+    description: String,
+    subject: Option<String>,
+    persistent: bool,
+    public: bool,
+    members_only: bool,
+    moderated: bool,
+    password: bool,
+    anonymous: bool,
+    owners: Vec<String>,
+    admins: Vec<String>,
+    members: u64,
+    banned: u64,
+    pub(super) occupants: Vec<Occupant>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Occupant {
+    pub(super) nick: String,
+    pub(super) jid: String,
+    role: String,
+    affiliation: String,
+    clients: u64,
+}
+
+pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
+    let room = BareJid::strict(jid).ok().filter(|room| room.node().is_some());
+    room.filter(|room| shared.options().conference(room.domain().as_str()).is_some()).ok_or_else(|| {
+        let example = shared.options().domains.first().map(|it| it.conference.clone()).unwrap_or_default();
+        ApiError::bad_request(format!("{jid:?} is not the address of a room, such as hall@{example}"))
+    })
+}
+
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    cursor: Query<Cursor>,
+    domain: Query<DomainFilter>,
+) -> ApiResult<RoomPage> {
+    let system = system(&shared)?;
+    let query = |domain: String, names| ROOMS.names(domain, names).query.into();
+    // The filter names a service, or the domain that has it.
+    let mut services = domain.select(caller.conferences());
+    if services.is_empty() {
+        let service = |name: String| system.options().domain(&name).map(|it| it.conference.clone());
+        services.extend(domain.select(caller.domains()).into_iter().filter_map(service));
+    }
+    let (found, next) = read_page(&system, query, &cursor, services).await?;
+    let storage = system.storage();
+    let found: Vec<_> = found.iter().flat_map(|jid| BareJid::stored(jid)).collect();
+    let listings = found.iter().map(|jid| ROOMS.get(jid.domain().as_str(), jid).read(&*storage));
+    let mut rooms = Vec::new();
+    for (jid, listing) in found.iter().zip(try_join_all(listings).await?) {
+        // An administrator must also see a room with a damaged listing.
+        let Listing { name, public, is_open: open, .. } = listing.unwrap_or_default();
+        rooms.push(ListedRoom { jid: jid.to_string(), site: own_name(system.options()), name, public, open });
+    }
+    Ok(Json(RoomPage { rooms, next, unanswered_sites: vec![] }))
+}
+
+pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Room> {
+    let room = room(&shared, &jid)?;
+    Ok(Json(Room { site: own_name(shared.options()), ..inspect(&system(&shared)?, &room, "room").await? }))
+}
+
+pub(super) async fn create(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    new: Json<NewRoom>,
+) -> Created<Address> {
+    let room = room(&shared, &new.jid)?;
+    caller.authorize_new(room.as_str())?;
+    new.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
+    let owner = new.owner.as_deref().map(BareJid::new).transpose();
+    let owner =
+        owner.map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
+    owner.iter().for_each(|owner| caller.record(owner.clone()));
+    let payload = el("room", ns::INSPECTION)
+        .with("name", new.name.as_str())
+        .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
+        .with_some("public", new.public.map(|public| public.to_string()))
+        .with_some("members-only", new.members_only.map(|only| only.to_string()));
+    request(&shared, IqType::Set, &room, &payload).await?;
+    Ok(WithStatus(Address { jid: room.to_string() }))
+}
+
+pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+    let room = room(&shared, &jid)?;
+    let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
+    let destroy = el("destroy", ns::MUC_OWNER).child(reason);
+    request(&shared, IqType::Set, &room, &el("query", ns::MUC_OWNER).child(destroy)).await?;
+    Ok(Json(Done {}))
+}
+
+/// Sends a request to a room or an account in the name of the server, and returns the result.
+pub(super) async fn request(
+    shared: &Shared,
+    kind: IqType,
+    to: &BareJid,
+    payload: &minidom::Element,
+) -> Result<Stanza, ApiError> {
+    let request = Stanza::iq(kind, "", Some(payload)).with_to(to.clone());
+    check_stanza(system(shared)?.request(request).await?)
+}

@@ -1,0 +1,310 @@
+//! Delivery rules: their lists, their counters, and the explanation of a decision.
+
+use actix_web::web::{Data, Json, Query, ReqData};
+use jid::{BareJid, Jid};
+use muster_actors::System;
+use muster_proto::accounts::references::is_local;
+use muster_proto::authorization::Target;
+use muster_proto::domains::DomainState;
+use muster_proto::options::HostKind;
+use muster_proto::rules::{self, ALL_DOMAINS, Match, RULES, RuleList, Traffic};
+use muster_proto::session::roster::ROSTER;
+use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::store::{CLUSTER, StoreError};
+use muster_proto::xml::{Build, el};
+use muster_proto::{groups, ns};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::caller::Caller;
+use super::error::{ApiError, malformed};
+use super::{ApiResult, system};
+use crate::state::Shared;
+use muster_admin::rpc::{self, query_all};
+
+/// The choice of a list.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct ListOwner {
+    /// The domain of the list. Default: the list of the cluster.
+    domain: Option<String>,
+}
+
+/// A rule. It matches if all given conditions hold. A list holds if one of its entries matches.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct DeliveryRule {
+    /// A name that is unique in the list.
+    name: String,
+    /// Senders: a bare address, `DOMAIN`, `*.DOMAIN`, `group:DOMAIN/ID`, `any:hosted` or `any:external`.
+    #[serde(default)]
+    from: Vec<String>,
+    /// Receivers, in the same forms.
+    #[serde(default)]
+    to: Vec<String>,
+    /// Whether the rule also matches with `from` and `to` exchanged.
+    #[serde(default)]
+    both_ways: bool,
+    #[serde(default)]
+    kinds: Vec<RuleKind>,
+    /// Whether the two have a presence subscription, or the receiver has asked for one.
+    contact: Option<bool>,
+    /// Whether the two belong to one hosted domain.
+    same_domain: Option<bool>,
+    /// Parts of the text, in any case. Each has at most 100 bytes.
+    #[serde(default)]
+    text: Vec<String>,
+    /// Names of `[[block_list]]` settings. One of these lists has the sender.
+    #[serde(default)]
+    on_list: Vec<String>,
+    action: RuleAction,
+    /// The name of the `[[filter]]` setting for the action `ask`.
+    filter: Option<String>,
+    /// The text of a refusal, which the sender sees.
+    reason: Option<String>,
+    /// Whether the rule only counts its matches.
+    #[serde(default)]
+    count_only: bool,
+}
+
+/// A kind of traffic.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum RuleKind {
+    Message,
+    Groupchat,
+    Call,
+    Invitation,
+    Subscription,
+    Request,
+    Presence,
+    Room,
+}
+
+/// The effect of a rule.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum RuleAction {
+    Pass,
+    Refuse,
+    Drop,
+    Ask,
+}
+
+/// A list of rules.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeliveryRules {
+    /// The rules in their order: at most 2,000, and 512 KiB as JSON.
+    rules: Vec<DeliveryRule>,
+}
+
+/// The counters of a list at one site.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RuleCounters {
+    counters: Vec<RuleCounter>,
+    /// The nodes that have not answered. They read a changed list by themselves.
+    unanswered: Vec<String>,
+}
+
+/// The counter of a rule.
+#[derive(Serialize, ToSchema)]
+struct RuleCounter {
+    name: String,
+    /// The stanzas that the rule has matched since the start of each running node.
+    matches: u64,
+}
+
+/// The traffic whose decision is explained. The default is a chat message.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct Question {
+    /// The sender.
+    from: String,
+    /// The receiver.
+    to: String,
+    /// The text of the message.
+    text: Option<String>,
+    /// A stanza as XML, in place of the message.
+    stanza: Option<String>,
+    /// A kind of traffic in place of the message, such as `presence` or `room`.
+    kind: Option<String>,
+    /// Whether the two are contacts. Default: as the contact lists at this site say.
+    contact: Option<bool>,
+}
+
+/// A decision with its reasons.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RuleExplanation {
+    action: RuleAction,
+    /// The matching rules in their order, from the lists that the caller may read.
+    matches: Vec<RuleMatch>,
+}
+
+/// A rule that matches.
+#[derive(Serialize, ToSchema)]
+struct RuleMatch {
+    /// The domain, or `*` for the cluster.
+    list: String,
+    name: String,
+    action: RuleAction,
+    /// Whether the rule decides for its list.
+    decides: bool,
+}
+
+/// Converts between a type of the API and the type of [`rules`] with the same JSON.
+fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, ApiError> {
+    serde_json::to_value(value).and_then(serde_json::from_value).map_err(|error| malformed(&error))
+}
+
+fn unavailable(error: impl ToString) -> ApiError {
+    ApiError::unavailable(error.to_string())
+}
+
+impl ListOwner {
+    /// The owner of the list, if the caller may perform the requested operation there.
+    fn authorized(&self, caller: &Caller, system: &System) -> Result<String, ApiError> {
+        match &self.domain {
+            Some(name) => super::groups::hosted(caller, system, name),
+            None => caller.require(Target::Cluster).map(|()| ALL_DOMAINS.to_owned()),
+        }
+    }
+}
+
+pub(super) async fn list(
+    shared: Data<Shared>,
+    caller: ReqData<Caller>,
+    owner: Query<ListOwner>,
+) -> ApiResult<DeliveryRules> {
+    let system = system(&shared)?;
+    let stored = RULES.get(CLUSTER, &owner.authorized(&caller, &system)?).read(&system.accounts()).await;
+    Ok(Json(DeliveryRules { rules: convert(&stored.map_err(unavailable)?.unwrap_or_default())? }))
+}
+
+pub(super) async fn replace(
+    shared: Data<Shared>,
+    caller: ReqData<Caller>,
+    owner: Query<ListOwner>,
+    new: Json<DeliveryRules>,
+) -> ApiResult<RuleCounters> {
+    let system = system(&shared)?;
+    let (owner, host) = (owner.authorized(&caller, &system)?, system.accounts());
+    if system.options().domain(&owner).is_some_and(|domain| domain.state == DomainState::Removing) {
+        return Err(ApiError::not_found(format!("{owner} is being removed")));
+    }
+    let (config, given) = (shared.settings.config(), convert::<Vec<rules::Rule>>(&new.rules)?);
+    given.iter().try_for_each(|rule| config.check_rule(rule, &owner)).map_err(ApiError::bad_request)?;
+    let list = RuleList::new(&owner, given).map_err(ApiError::bad_request)?;
+    // A misspelt group would leave a wall without effect.
+    for id in list.groups() {
+        let group = groups::get(&host, id).await.map_err(unavailable)?;
+        group.ok_or_else(|| ApiError::bad_request(format!("the group {id} does not exist")))?;
+    }
+    caller.record_change(format!("{} rules", new.rules.len()));
+    rules::store(&host, &list).await.map_err(unavailable)?;
+    Ok(Json(count(&system, owner).await))
+}
+
+pub(super) async fn counters(
+    shared: Data<Shared>,
+    caller: ReqData<Caller>,
+    owner: Query<ListOwner>,
+) -> ApiResult<RuleCounters> {
+    let system = system(&shared)?;
+    Ok(Json(count(&system, owner.authorized(&caller, &system)?).await))
+}
+
+/// Lets all nodes read the rules, and adds their counters.
+async fn count(system: &System, owner: String) -> RuleCounters {
+    let nodes = query_all(system, &rpc::ReadRules(owner.clone())).await;
+    let counter = |(name, _): (String, u64)| RuleCounter {
+        matches: nodes.values().flatten().filter_map(|it| it.get(&name)).sum(),
+        name,
+    };
+    let list = system.options().rules.list(&owner).unwrap_or_default();
+    let counters = list.counts().map(counter).collect();
+    let unanswered = nodes.into_iter().filter(|(_, counts)| counts.is_none()).map(|(node, _)| node).collect();
+    RuleCounters { counters, unanswered }
+}
+
+pub(super) async fn explain(
+    shared: Data<Shared>,
+    caller: ReqData<Caller>,
+    question: Query<Question>,
+) -> ApiResult<RuleExplanation> {
+    let system = system(&shared)?;
+    let parse = |text: &str| Jid::new(text).map_err(|error| malformed(&error));
+    let (from, to) = (parse(&question.from)?, parse(&question.to)?);
+    if !caller.may(Target::Cluster) && !caller.may(Target::Domain(from.domain().as_str())) {
+        caller.require(Target::Domain(to.domain().as_str()))?;
+    }
+    let stanza = match &question.stanza {
+        Some(xml) => {
+            parse_stanza(xml).ok_or_else(|| ApiError::bad_request("`stanza` is not a valid stanza"))?
+        }
+        None => Stanza::message(MessageType::Chat)
+            .with(&el("body", ns::CLIENT).text_of(question.text.as_deref().unwrap_or_default())),
+    };
+    let stanza = stanza.with_from(from.clone()).with_to(to.clone());
+    let traffic = match &question.kind {
+        Some(kind) => Some(Traffic::new(convert(kind)?, &from, &to)),
+        None => Traffic::of(&stanza, system.options()),
+    };
+    let Some(mut traffic) = traffic else {
+        return Ok(Json(RuleExplanation { action: RuleAction::Pass, matches: vec![] }));
+    };
+    let is_service =
+        |jid: &Jid| system.options().host(jid.domain().as_str()).is_some_and(|it| it != HostKind::Users);
+    let is_account = |jid: &Jid| is_local(&jid.to_bare(), system.options());
+    if question.kind.as_deref() == Some("groupchat") && is_account(&from) && is_account(&to) {
+        return Err(ApiError::bad_request("the receiver of a room message is the room; name that room"));
+    }
+    traffic.is_contact = match question.contact {
+        _ if is_service(&from) || is_service(&to) || question.kind.as_deref() == Some("room") => None,
+        None => Some(are_contacts(&system, &from.to_bare(), &to.to_bare()).await.map_err(unavailable)?),
+        given => given,
+    };
+    let decision = traffic.decide(system.options());
+    let may_read = |it: &&Match| {
+        caller.may(if it.list.owner == ALL_DOMAINS {
+            Target::Cluster
+        } else {
+            Target::Domain(&it.list.owner)
+        })
+    };
+    let describe = |it: &Match| {
+        let (list, rule) = (it.list.owner.clone(), it.rule());
+        convert(&rule.action).map(|action| RuleMatch {
+            list,
+            name: rule.name.clone(),
+            action,
+            decides: rule.decides(),
+        })
+    };
+    let matches = decision.matches.iter().filter(may_read).map(describe).collect::<Result<_, _>>()?;
+    let asking = decision.matches.iter().map(Match::rule).find(|rule| rule.asks().is_some());
+    let action =
+        asking.or(decision.stopped_by()).map_or(Ok(RuleAction::Pass), |rule| convert(&rule.action))?;
+    Ok(Json(RuleExplanation { action, matches }))
+}
+
+/// Reads a stanza, which may omit its namespace.
+fn parse_stanza(xml: &str) -> Option<Stanza> {
+    let stream =
+        muster_proto::xml::parse(format!("<stream xmlns='{}'>{xml}</stream>", ns::CLIENT).as_bytes())?;
+    Stanza::from_element(stream.children().next()?).ok()
+}
+
+/// [`Traffic::is_contact`], from the stored contact lists.
+async fn are_contacts(system: &System, from: &BareJid, to: &BareJid) -> Result<bool, StoreError> {
+    for (own, other) in
+        [(to, from), (from, to)].into_iter().filter(|(own, _)| is_local(own, system.options()))
+    {
+        for contact in [other, &other.to_domain()] {
+            let item = ROSTER.get(own, contact).read(&system.accounts()).await?;
+            if item.is_some_and(|item| item.to || item.from || item.ask && own == to) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(system.options().groups.visible(to, system.options()).iter().any(|list| list.member(from).is_some()))
+}

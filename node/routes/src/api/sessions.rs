@@ -1,0 +1,292 @@
+//! Login to the dashboard with an administrator's account, and logout.
+
+use actix_web::cookie::{Cookie, SameSite, time};
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, ReqData};
+use actix_web::{CustomizeResponder, HttpRequest, Responder};
+use jid::BareJid;
+use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
+use muster_actors::{System, now};
+use muster_proto::audit;
+use muster_proto::authorization::Target;
+use muster_proto::sasl::{Credentials, Failure, NO_ACCOUNT, Refusal};
+use muster_proto::site::SiteId;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::caller::{Caller, Credential};
+use super::domains::require_active;
+use super::error::ApiError;
+use super::{ApiResult, Done, Scope};
+use crate::state::Shared;
+use crate::{forwarding, reply};
+use muster_admin::rpc::{self, query_all};
+use muster_admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
+use muster_admin::site_calls::{Call, Origin, other_home};
+use muster_config::Service;
+use muster_http::{HttpListener, listener};
+
+pub(super) const COOKIE: &str = "muster-admin";
+
+/// The result of a handler that sets the cookie.
+type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
+
+/// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a host, and for all its pages.
+fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
+    if !request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.serves(Service::Dashboard)) {
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "this listener needs an API token"));
+    }
+    if listener::is_cross_origin(request.head()) {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "pages of other origins cannot use the dashboard"));
+    }
+    Ok(())
+}
+
+/// The session of this browser, for an operation of this scope.
+pub(super) async fn current(
+    shared: &Shared,
+    scope: Scope,
+    request: &HttpRequest,
+) -> Result<SessionToken, ApiError> {
+    require_dashboard(request)?;
+    let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
+    let token = request
+        .cookie(COOKIE)
+        .and_then(|cookie| SessionToken::parse(cookie.value()))
+        .ok_or_else(unauthorized)?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let validity = match other_home(system.options(), &token.account).map_err(ApiError::unavailable)? {
+        None => shared.admin.sessions.check(system.providers(), &token, now()).await?,
+        Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
+        Some(home) => {
+            let checked = Call::CheckSession(token.to_string()).send(&system.accounts(), home).await;
+            checked.map_err(ApiError::unavailable)?
+        }
+    };
+    match validity {
+        Validity::Ended => Err(unauthorized()),
+        Validity::Cached if scope != Scope::Read => {
+            let why = "the dashboard cannot make changes while the store is unavailable";
+            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
+        }
+        Validity::Confirmed | Validity::Cached => Ok(token),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+pub(super) struct LoginRequest {
+    /// The address, or its part before the @.
+    jid: String,
+    password: String,
+    /// The one-time code (TOTP), if the server requires one.
+    code: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Session {
+    name: String,
+    scopes: Vec<String>,
+    /// Whether the caller may see the nodes and all domains.
+    cluster: bool,
+    /// The value of the header `x-csrf-token` for every change; null for tokens.
+    csrf: Option<String>,
+    domains: Vec<String>,
+    /// The services that host rooms.
+    rooms: Vec<String>,
+    /// The origins of other nodes.
+    others: Vec<String>,
+    /// Whether nodes can be killed and started here.
+    development: bool,
+    /// The name of this site, if the cluster is one.
+    site: Option<String>,
+    /// The names of all sites.
+    sites: Vec<String>,
+}
+
+pub(super) async fn log_in(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    listener: Data<HttpListener>,
+    login: Json<LoginRequest>,
+) -> WithCookie<Session> {
+    let peer = request.peer_addr().map(|peer| peer.ip());
+    let peer =
+        peer.filter(|peer| listener.serves(Service::Dashboard) && (listener.is_secure || peer.is_loopback()));
+    if peer.is_none() {
+        let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
+    }
+    require_dashboard(&request)?;
+    let LoginRequest { jid, password, code } = login.into_inner();
+    let jid = match listener.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
+        Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
+        _ => jid,
+    };
+    let account = BareJid::strict(&jid).map_err(|_| wrong_credentials())?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let origin = forwarding::origin(&request);
+    let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {
+        None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
+        Some(home) => {
+            let call = Call::LogIn(origin, account.clone(), password, code);
+            reply::session_of(&account, &forwarding::send(&system, home, &call).await?.text()?)?
+        }
+    };
+    let cookie = session_cookie(&token, &listener);
+    let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.settings.options());
+    Ok(Json(describe_session(&caller, &shared, &listener)).customize().add_cookie(&cookie))
+}
+
+/// Checks the password of an account whose home is this site, and begins its session.
+pub(crate) async fn log_in_here(
+    shared: &Shared,
+    origin: &Origin,
+    account: &BareJid,
+    password: &str,
+    code: Option<&str>,
+) -> Result<SessionToken, ApiError> {
+    let (address, client) = (origin.address.ok_or_else(wrong_credentials)?, origin.software.as_deref());
+    let attempt = LoginAttempt { account, address, transport: "dashboard", mechanism: "password", client };
+    let system = super::system(shared)?;
+    let credentials = authenticate(&system, &attempt, password, origin.site).await?;
+    if shared.options().roles.totp_required && shared.options().has_role(account) {
+        super::totp::require(&system, &attempt, code, origin.site).await?;
+    }
+    begin_session(shared, &attempt, &credentials, origin.site).await
+}
+
+/// Begins the session of an authenticated user, if the user is an administrator.
+pub(crate) async fn begin_session(
+    shared: &Shared,
+    attempt: &LoginAttempt<'_>,
+    credentials: &Credentials,
+    site: Option<SiteId>,
+) -> Result<SessionToken, ApiError> {
+    let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
+    require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
+    let token = SessionToken::new(account.clone()).through(site);
+    let caller =
+        Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.settings.options());
+    if !caller.has_scope(Scope::Read) {
+        system.record_login(
+            attempt,
+            LoginResult::Failed { reason: "the account is not an administrator", exists: true },
+        );
+        let why = format!(
+            "the account {account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
+        );
+        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
+    }
+    shared.admin.sessions.begin(&*system.storage(), &token, credentials, now()).await?;
+    system.record_login(attempt, LoginResult::Succeeded);
+    Ok(token)
+}
+
+/// The cookie of a new session.
+pub(crate) fn session_cookie(token: &SessionToken, listener: &HttpListener) -> Cookie<'static> {
+    cookie(token.to_string(), SESSION_SECONDS.into(), listener.is_secure)
+}
+
+/// Ends the session of an account whose home is this site.
+pub(crate) async fn end_session(shared: &Shared, session: &SessionToken) -> Result<(), ApiError> {
+    let system = super::system(shared)?;
+    shared.admin.sessions.end(&*system.storage(), session).await?;
+    query_all(&system, &rpc::Logout).await;
+    Ok(())
+}
+
+/// Checks a password within the rate limits. Only the login history gets the reason of a failure.
+pub(crate) async fn authenticate(
+    system: &System,
+    attempt: &LoginAttempt<'_>,
+    password: &str,
+    site: Option<SiteId>,
+) -> Result<Credentials, ApiError> {
+    let (account, peer) = (attempt.account, attempt.address);
+    require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
+    let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
+    let source = muster_actors::LoginSource::new(peer, site);
+    let wait = system.login_attempt(source, Some(account)).ok_or_else(|| {
+        record(RATE_LIMITED, false);
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
+    })?;
+    tokio::time::sleep(wait).await;
+    let checked = system.accounts().log_in(account, password, system.iterations()).await;
+    if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason, .. }) = &checked {
+        record(reason, false);
+        system.login_undecided(source, Some(account));
+        let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+    }
+    let result = checked
+        .and_then(|found| if found.disabled { Err(Failure::AccountDisabled.into()) } else { Ok(found) });
+    audit!(system.options(), site, "password", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
+    let credentials = result.map_err(|refusal| {
+        record(&refusal.reason, refusal.reason != NO_ACCOUNT);
+        wrong_credentials()
+    })?;
+    system.login_succeeded(source, account);
+    Ok(credentials)
+}
+
+fn wrong_credentials() -> ApiError {
+    ApiError::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
+}
+
+fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
+    Cookie::build(COOKIE, value)
+        .path("/")
+        .http_only(true)
+        .secure(is_secure)
+        .same_site(SameSite::Strict)
+        .max_age(time::Duration::seconds(seconds))
+        .finish()
+}
+
+fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -> Session {
+    let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
+    Session {
+        name: caller.name().to_owned(),
+        scopes: scopes.map(|scope| scope.name().to_owned()).collect(),
+        cluster: caller.may(Target::Cluster),
+        csrf: caller.session().map(SessionToken::csrf),
+        domains: caller.domains(),
+        rooms: caller.conferences(),
+        others: listener.peer_origins.clone(),
+        development: shared.access.cluster_directory.is_some(),
+        site: shared.options().sites.table().map(|table| table.name(table.me).to_owned()),
+        sites: shared
+            .options()
+            .sites
+            .table()
+            .iter()
+            .flat_map(|table| table.iter().map(|(id, _)| table.name(id).to_owned()))
+            .collect(),
+    }
+}
+
+pub(super) async fn show(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    listener: Data<HttpListener>,
+) -> ApiResult<Session> {
+    Ok(Json(describe_session(&caller, &shared, &listener)))
+}
+
+pub(super) async fn log_out(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    listener: Data<HttpListener>,
+) -> WithCookie<Done> {
+    if let Some(session) = caller.session() {
+        let system = shared.system().ok_or_else(ApiError::starting)?;
+        match other_home(system.options(), &session.account).map_err(ApiError::unavailable)? {
+            None => end_session(&shared, session).await?,
+            Some(home) => {
+                let ended = Call::EndSession(session.to_string()).send::<()>(&system.accounts(), home).await;
+                ended.map_err(ApiError::unavailable)?;
+            }
+        }
+    }
+    Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, listener.is_secure)))
+}

@@ -1,0 +1,71 @@
+//! The second factor in the API: the request for a code at login, and the reset.
+
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, Path};
+use muster_actors::System;
+use muster_actors::diagnostics::{LoginAttempt, LoginResult};
+use muster_proto::accounts::AccountEnvironment;
+use muster_proto::site::SiteId;
+use muster_proto::{audit, uri};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::error::ApiError;
+use super::{ApiResult, Done, accounts};
+use crate::invite::qr_code;
+use crate::state::Shared;
+use muster_admin::rpc::{self, query_all};
+use muster_admin::totp::{self, Outcome};
+
+/// The client must repeat the login with `code`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TotpChallenge {
+    /// For an enrolment: the new secret, in Base32.
+    secret: Option<String>,
+    /// For an enrolment: the QR code for an authenticator app, as an SVG image.
+    qr: Option<String>,
+}
+
+/// Checks the code of an administrator who has given the right password.
+pub(super) async fn require(
+    system: &System,
+    attempt: &LoginAttempt<'_>,
+    code: Option<&str>,
+    site: Option<SiteId>,
+) -> Result<(), ApiError> {
+    let (account, key) = (attempt.account, totp::sealing_key(system.options()));
+    let outcome = totp::check(&*system.storage(), &key, account, code, system.accounts().clocks()).await?;
+    if code.is_some() {
+        let (peer, right) = (attempt.address, outcome == Outcome::Accepted);
+        audit!(system.options(), site, "one-time code", who = %account, %peer, right, "second factor for the dashboard");
+    }
+    let ask = |text, challenge| Err(ApiError::new(StatusCode::UNAUTHORIZED, text).with_totp(challenge));
+    let (status, reason) = match outcome {
+        Outcome::Accepted => return Ok(()),
+        Outcome::CodeMissing => {
+            return ask("enter the code from your authenticator app", TotpChallenge::default());
+        }
+        Outcome::Enrol(secret) => {
+            let link = format!(
+                "otpauth://totp/Muster:{}?secret={secret}&issuer=Muster",
+                uri::encode(account.as_str())
+            );
+            let challenge = TotpChallenge { secret: Some(secret), qr: qr_code(&link, "this secret") };
+            return ask("add this secret to an authenticator app, and enter its code", challenge);
+        }
+        Outcome::Wrong => (StatusCode::UNAUTHORIZED, "the code is wrong, or was used before"),
+        Outcome::RateLimited => {
+            (StatusCode::TOO_MANY_REQUESTS, "too many codes were wrong: please wait five minutes")
+        }
+        Outcome::Conflict => (StatusCode::CONFLICT, "another login is in progress: please try the next code"),
+    };
+    system.record_login(attempt, LoginResult::Failed { reason, exists: true });
+    Err(ApiError::new(status, reason))
+}
+
+pub(super) async fn reset(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+    let (system, users) = accounts::users(&shared)?;
+    totp::reset(&users, &jid).await?;
+    query_all(&system, &rpc::Logout).await;
+    Ok(Json(Done {}))
+}

@@ -1,0 +1,88 @@
+//! The credentials of the web chat after single sign-on: a device password that expires.
+//!
+//! The page must log in at another node when its own node dies. An access token would have expired by then.
+
+use std::time::Duration;
+
+use actix_web::web::{Data, Json};
+use actix_web::{HttpRequest, HttpResponse};
+use jid::BareJid;
+use muster_actors::System;
+use muster_actors::diagnostics::{LoginAttempt, LoginResult};
+use muster_proto::accounts::device_passwords;
+use muster_proto::sasl::Credentials;
+use serde::{Deserialize, Serialize};
+
+use super::api::ApiError;
+use super::forwarding::HomePage;
+use super::invite::starting;
+use super::page::{escaped, private, with_scripts};
+use super::state::Shared;
+use muster_http::HttpListener;
+
+/// The time after which the chat needs a new login at the provider. An open session continues.
+const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+
+/// Creates a device password for the chat.
+pub(super) async fn begin_session(
+    system: &System,
+    attempt: &LoginAttempt<'_>,
+    found: &Credentials,
+) -> Result<String, ApiError> {
+    let host = system.accounts();
+    let password =
+        host.create_device_password(attempt.account, found, "Web chat".into(), Some(LIFETIME)).await?;
+    system.record_login(attempt, LoginResult::Succeeded);
+    Ok(password)
+}
+
+/// The page whose script passes a device password to the chat.
+pub(super) fn open(account: &BareJid, password: &str) -> HttpResponse {
+    let (account, password) = (escaped(account.as_str()), escaped(password));
+    let body = format!(
+        "<p>The chat opens. It needs JavaScript.</p>\n\
+         <script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" data-sso=\"true\"></script>\n"
+    );
+    with_scripts(private("Chat", actix_web::http::StatusCode::OK, &body))
+}
+
+/// The credentials that a page gives up.
+#[derive(Deserialize)]
+pub(super) struct Logout {
+    jid: String,
+    password: String,
+}
+
+/// The result of [`log_out`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct LoggedOut;
+
+impl HomePage for LoggedOut {
+    fn account(_: &HttpRequest, _: &System, body: &str) -> Option<BareJid> {
+        BareJid::new(&serde_json::from_str::<Logout>(body).ok()?.jid).ok()
+    }
+
+    fn render(self, _: &HttpRequest, _: &System, _: &HttpListener) -> HttpResponse {
+        HttpResponse::NoContent().finish()
+    }
+}
+
+/// `/chat/logout`: revokes the device password of a page. The answer does not show whether the password was right.
+pub(super) async fn log_out(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    logout: Json<Logout>,
+) -> Result<HttpResponse, ApiError> {
+    let Some(system) = shared.system() else { return Ok(starting()) };
+    let account = BareJid::new(&logout.jid).map_err(|_| ApiError::bad_request("jid is not an address"))?;
+    let devices = system.providers().exists(&account).await?.map(|found| found.devices).unwrap_or_default();
+    if let Some(device) = devices.into_iter().find(|it| it.expires.is_some() && it.matches(&logout.password))
+    {
+        let host = system.accounts();
+        // The revocation has its own task, because the page may close at once.
+        let revoked =
+            actix_rt::spawn(async move { device_passwords::revoke(&host, &account, &device.id).await });
+        revoked.await.unwrap_or(Ok(()))?;
+    }
+    Ok(LoggedOut.respond(&request, &system))
+}

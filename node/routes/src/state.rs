@@ -1,0 +1,110 @@
+//! State that the node's main thread and its HTTP threads share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use muster_actors::System;
+use muster_actors::tasks::Tasks;
+use muster_proto::options::Options;
+
+use super::api::{Access, SentMessages};
+use muster_admin::AdminState;
+use muster_admin::doctor::Doctor;
+use muster_config::{Config, Node};
+use muster_runtime::certificates::Certificates;
+use muster_runtime::domains::StoredDomains;
+use muster_runtime::settings::StoredSettings;
+
+/// The time without a heartbeat after which `/live` reports that the event loop hangs.
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// State that the node's main thread and its HTTP threads share.
+pub struct Shared {
+    system: OnceLock<System>,
+    started: Instant,
+    heartbeat_ms: AtomicU64,
+    /// The background tasks. Some start before the actors.
+    pub tasks: Tasks,
+    /// The file with the node's token for the admin API.
+    pub(crate) token_file: std::path::PathBuf,
+    /// Authorisation of API requests.
+    pub(crate) access: Access,
+    /// The idempotency keys of messages that the API has sent.
+    pub(crate) sent: SentMessages,
+    /// The state that this node keeps for administrators.
+    pub admin: Arc<AdminState>,
+    /// The certificates of the domains.
+    pub certificates: Arc<Certificates>,
+    /// The domains that were added at run time.
+    pub stored_domains: Arc<StoredDomains>,
+    /// The settings of the cluster.
+    pub settings: Arc<StoredSettings>,
+    /// The checks of the health page.
+    pub(crate) doctor: Doctor,
+    /// The `[node]` settings, for the timeouts of a drain.
+    pub(crate) node: Node,
+    /// The `[sites]` settings.
+    pub(crate) sites: muster_config::Sites,
+}
+
+impl Shared {
+    /// The state of a node whose actors have not started.
+    pub fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
+        let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
+        let mut admin = AdminState::default();
+        admin.sessions.settings = Some(stored_domains.settings.clone());
+        Self {
+            system: OnceLock::new(),
+            started: Instant::now(),
+            heartbeat_ms: AtomicU64::new(0),
+            tasks: Tasks::default(),
+            token_file: config.admin_token_file(),
+            access: Access::new(config),
+            sent: SentMessages::default(),
+            admin: Arc::new(admin),
+            settings: stored_domains.settings.clone(),
+            doctor: Doctor::new(certificates.clone(), stored_domains.clone()),
+            stored_domains,
+            certificates,
+            node: config.node.clone(),
+            sites: config.sites.clone(),
+        }
+    }
+
+    /// Makes the started actors available to the HTTP threads.
+    pub fn set_system(&self, system: System) {
+        // The system is set once in the life of a node.
+        let _ = self.system.set(system);
+    }
+
+    /// The domains and limits. Before the actors have started, they are those of the file.
+    pub(crate) fn options(&self) -> &Options {
+        self.system.get().map_or(&self.stored_domains.config.options, System::options)
+    }
+
+    /// The actors, if they have started.
+    pub fn system(&self) -> Option<System> {
+        self.system.get().cloned()
+    }
+
+    /// Whether the node accepts clients, or the reason why it does not.
+    pub fn is_ready(&self) -> Result<(), &'static str> {
+        match self.system.get() {
+            Some(system) => system.is_ready(),
+            None => Err("starting: the store or the other nodes have not answered yet"),
+        }
+    }
+
+    /// Records a heartbeat of the event loop.
+    pub fn record_heartbeat(&self) {
+        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.heartbeat_ms.store(now, Ordering::Relaxed);
+    }
+
+    /// Whether the last heartbeat is recent.
+    pub(crate) fn is_live(&self) -> bool {
+        let heard = Duration::from_millis(self.heartbeat_ms.load(Ordering::Relaxed));
+        self.started.elapsed().saturating_sub(heard) < HEARTBEAT_AGE_MAX
+    }
+}

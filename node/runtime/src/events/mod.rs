@@ -1,0 +1,148 @@
+//! Sends events to programs: to webhooks, and to streams of Redis.
+//!
+//! Each queue has one sender in the cluster, and the nodes share a receiver's queues evenly. After a death another node
+//! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
+
+mod backlog;
+mod redis_stream;
+mod sender;
+mod webhook;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::System;
+use muster_actors::tasks::{Assignments, Singleton};
+use muster_proto::events::QUEUES;
+use tokio::sync::SemaphorePermit;
+
+use super::settings::StoredSettings;
+use muster_config::Config;
+use redis_stream::RedisStream;
+use sender::Sender;
+use webhook::Webhook;
+
+/// An empty queue is read again after the interval.
+const TASK: Singleton =
+    Singleton { name: "events", interval: Duration::from_millis(500), takes_turns: false };
+/// The time limit for the answer of a receiver.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
+/// The number of events in one read.
+const PAGE: usize = 100;
+
+muster_metrics::declare! {
+    Counter muster_events_sent_total(receiver): "Events that programs have accepted, by receiver.";
+    Counter muster_events_refused_total(receiver): "Attempts to send an event that a program did not accept, by receiver.";
+    Counter muster_events_dropped_total(receiver): "Events dropped because a program accepted none for a day, by receiver.";
+}
+
+/// A destination of events.
+enum Receiver {
+    Webhook(Box<Webhook>),
+    RedisStream(Box<RedisStream>),
+}
+
+/// An event that waits in a queue.
+struct Event {
+    /// The name of its field in the queue.
+    field: String,
+    /// The account or room.
+    address: String,
+    /// Whether it is too old for a further attempt.
+    is_expired: bool,
+    /// The event in JSON.
+    json: Vec<u8>,
+}
+
+impl Receiver {
+    fn name(&self) -> &str {
+        match self {
+            Self::Webhook(webhook) => &webhook.name,
+            Self::RedisStream(stream) => &stream.name,
+        }
+    }
+
+    fn is_journal(&self) -> bool {
+        matches!(self, Self::Webhook(webhook) if webhook.settings.journal)
+    }
+
+    /// The number of events in one batch. The receiver accepts all of them or none.
+    fn batch_size(&self) -> usize {
+        match self {
+            Self::Webhook(webhook) => webhook.settings.batch_max,
+            Self::RedisStream(_) => PAGE,
+        }
+    }
+
+    /// Waits until the receiver can take a further request of this node.
+    async fn permit(&self) -> Option<SemaphorePermit<'_>> {
+        match self {
+            Self::Webhook(webhook) => webhook.permits.acquire().await.ok(),
+            Self::RedisStream(_) => None,
+        }
+    }
+
+    /// Sends events and waits until they are accepted.
+    async fn send(&self, events: &[Event]) -> Result<(), String> {
+        match self {
+            Self::RedisStream(stream) => stream.send(events).await,
+            Self::Webhook(webhook) => webhook.send(events).await,
+        }
+    }
+}
+
+/// One queue of a receiver. A receiver with new settings gets new senders.
+#[derive(Clone)]
+struct Queue {
+    /// The name for [`System::on_owner_of_partition`].
+    name: String,
+    number: u8,
+    receiver: Arc<Receiver>,
+}
+
+impl AsRef<str> for Queue {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
+}
+
+impl PartialEq for Queue {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.receiver, &other.receiver)
+    }
+}
+
+/// The queues of all receivers.
+fn queues(config: &Config) -> Vec<Queue> {
+    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Box::new).map(Receiver::Webhook);
+    let streams =
+        config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
+    let receivers: Vec<_> = webhooks.chain(streams).map(Arc::new).collect();
+    // Without a receiver, the counters exist with an empty label.
+    for name in receivers.iter().map(|receiver| receiver.name()).chain(receivers.is_empty().then_some("")) {
+        muster_events_sent_total(name.to_owned()).increment(0);
+        muster_events_refused_total(name.to_owned()).increment(0);
+        muster_events_dropped_total(name.to_owned()).increment(0);
+    }
+    let all = receivers.iter().flat_map(|receiver| (0..QUEUES).map(|number| (receiver.clone(), number)));
+    all.map(|(receiver, number)| Queue { name: format!("{}.{number}", receiver.name()), number, receiver })
+        .collect()
+}
+
+/// Sends events as long as the node runs.
+pub fn start(system: System, settings: Arc<StoredSettings>) {
+    backlog::start(&system);
+    let mut known = settings.config();
+    let mut all = queues(&known);
+    let list = move || {
+        let old = std::mem::replace(&mut known, settings.config());
+        if (&old.webhooks, &old.redis_streams) != (&known.webhooks, &known.redis_streams) {
+            all = queues(&known);
+        }
+        all.clone()
+    };
+    system.on_owner_of_partition().for_each(TASK, Assignments::<Queue>::default(), list, move |assignment| {
+        let sender = Sender::new(system.clone(), assignment);
+        async move || Ok(sender.run().await?)
+    });
+}

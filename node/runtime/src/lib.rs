@@ -1,0 +1,33 @@
+//! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics and the delivery of events.
+
+pub mod accounts;
+pub mod acme;
+pub mod audit_log;
+pub mod auth_password;
+pub mod certificates;
+pub mod credentials;
+pub mod data_dir;
+pub mod directories;
+pub mod domains;
+pub mod drain;
+pub mod duplicate_id;
+pub mod error;
+pub mod escape;
+pub mod events;
+pub mod file_store;
+pub mod filters;
+pub mod http_client;
+pub mod listen;
+pub mod log;
+pub mod members_file;
+pub mod metrics;
+pub mod proxy_protocol;
+pub mod push;
+pub mod resources;
+pub mod retention;
+pub mod sealing;
+pub mod secrets;
+pub mod settings;
+pub mod setup;
+pub mod sites;
+pub mod tls;

@@ -1,0 +1,221 @@
+//! Sends notifications to APNs, FCM and Web Push, on the thread of the account.
+//!
+//! The node makes one attempt and reports its outcome. The account repeats a failed notification, and ends registrations.
+
+mod apns;
+mod fcm;
+mod http2;
+mod web_push;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http1::Response;
+use muster_actors::{FairSemaphore, System};
+use muster_metrics::Outage;
+use muster_proto::options::Options;
+use muster_proto::push::{DirectPush, Provider, PushError, PushFailure, Service, Urgency, provider};
+use openssl::ecdsa::EcdsaSig;
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::pkey::{Id, PKey, Private};
+use openssl::sign::Signer;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::http_client::Limits;
+
+/// The limits of an attempt. `requests_max` also limits the HTTP/1 requests of the whole node, because each takes a thread.
+const LIMITS: Limits =
+    Limits { time_max: Duration::from_secs(10), body_bytes_max: 16 * 1024, requests_max: 512 };
+/// The HTTP/1 requests of one domain to one host. So a host that does not answer leaves threads for the others.
+const HOST_REQUESTS_MAX: usize = 128;
+/// The notifications of one domain for one service that wait or are being sent.
+const PENDING_MAX: usize = 10_000;
+/// The time that a notification waits for its turn.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The pause after a failure to connect or to get a token. Notifications fail at once meanwhile.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// A failed attempt, with a text for the log. The text has no token and no endpoint.
+#[derive(Clone, Debug)]
+struct Failure {
+    error: PushError,
+    text: String,
+}
+
+impl Failure {
+    fn new(reason: PushFailure, text: impl Into<String>) -> Self {
+        Self { error: reason.into(), text: text.into() }
+    }
+
+    /// The failure for an HTTP error. `code` is the service's name of the error, and `is_gone` ends the registration.
+    fn of(response: &Response<Vec<u8>>, code: &Value, is_gone: bool) -> Self {
+        let status = response.status().as_u16();
+        let reason = match status {
+            _ if is_gone => PushFailure::Refused,
+            408 | 429 | 500.. => PushFailure::Error,
+            _ => PushFailure::Rejected,
+        };
+        let mut failure =
+            Self::new(reason, format!("status {status} {:.64}", code.as_str().unwrap_or_default()));
+        let pause = response.headers().get("retry-after").and_then(|value| value.to_str().ok()?.parse().ok());
+        failure.error.retry_seconds = pause.unwrap_or(0);
+        failure
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::new(PushFailure::Unreachable, error.to_string())
+    }
+}
+
+impl From<ErrorStack> for Failure {
+    fn from(error: ErrorStack) -> Self {
+        Self::new(PushFailure::Error, error.to_string())
+    }
+}
+
+enum Client {
+    Apns(Box<apns::Apns>),
+    Fcm(Box<fcm::Fcm>),
+    WebPush(web_push::WebPush),
+}
+
+/// The connections and tokens of one domain for one service.
+struct Sender {
+    provider: Arc<Provider>,
+    key: PKey<Private>,
+    client: Client,
+    pending: Semaphore,
+    outage: Outage,
+}
+
+/// The senders of a node.
+struct Senders {
+    /// Only the registries and the rules of federation are read, which all revisions of the options share.
+    options: Options,
+    by_domain: Mutex<HashMap<(String, Service), Arc<Sender>>>,
+    /// A device has one open request, and one for calls. This keeps the order, and limits the threads of one user.
+    devices: FairSemaphore,
+    threads: FairSemaphore,
+}
+
+/// Lets the accounts of this node send notifications.
+pub fn start(system: &System) {
+    let senders = Arc::new(Senders {
+        options: Options::clone(system.options()),
+        by_domain: Mutex::default(),
+        devices: FairSemaphore::new(usize::MAX, 1),
+        threads: FairSemaphore::new(LIMITS.requests_max, HOST_REQUESTS_MAX),
+    });
+    system.send_pushes_with(Box::new(move |push| Box::pin(senders.clone().send(push))));
+}
+
+impl Senders {
+    async fn send(self: Arc<Self>, push: &DirectPush) -> Result<(), PushError> {
+        let (domain, service) = (push.account.domain().as_str(), push.device.service.name());
+        let sender = self.sender(domain, push.device.service).ok_or(PushFailure::Rejected)?;
+        let Err(Failure { error, text }) = self.attempt(&sender, push).await else {
+            if let Some(seconds) = sender.outage.ends() {
+                tracing::info!(domain, service, seconds, "push notifications are accepted again");
+            }
+            return Ok(());
+        };
+        if error.reason != PushFailure::Refused && sender.outage.begins() {
+            tracing::warn!(domain, service, error = text, "push notifications fail, and are repeated");
+        }
+        Err(error)
+    }
+
+    /// The sender for the present settings. `None`: the domain has none for this service.
+    fn sender(&self, domain: &str, service: Service) -> Option<Arc<Sender>> {
+        let (current, name) = (provider(&self.options, domain, service)?, (domain.to_owned(), service));
+        let mut senders = self.by_domain.lock();
+        if let Some(known) = senders.get(&name).filter(|known| known.provider == current) {
+            return Some(known.clone());
+        }
+        senders.retain(|(domain, service), _| provider(&self.options, domain, *service).is_some());
+        let sender = Arc::new(Sender {
+            key: PKey::private_key_from_der(&current.key).ok()?,
+            client: match service {
+                Service::Apns => Client::Apns(Box::default()),
+                Service::Fcm => Client::Fcm(Box::new(fcm::Fcm::new(&current))),
+                Service::WebPush => {
+                    Client::WebPush(web_push::WebPush::new(&current, &self.options.federation))
+                }
+            },
+            pending: Semaphore::new(PENDING_MAX),
+            outage: Outage::of(service.name(), domain),
+            provider: current,
+        });
+        senders.insert(name, sender.clone());
+        Some(sender)
+    }
+
+    async fn attempt(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
+        let busy = || Failure::new(PushFailure::Timeout, "too many notifications wait for the service");
+        let _pending = sender.pending.try_acquire().map_err(|_| busy())?;
+        let turn = async {
+            let device = format!("{} {} {}", push.account, push.device.token, push.urgency == Urgency::Call);
+            let device = self.devices.acquire(&device).await;
+            if push.device.service == Service::Apns {
+                return (device, None);
+            }
+            // The token of FCM names no host.
+            let host = push.device.token.split('/').nth(2).unwrap_or_default();
+            (device, Some(self.threads.acquire(&format!("{} {host}", push.account.domain().as_str())).await))
+        };
+        let _turn = timeout(WAIT_MAX, turn).await.map_err(|_| busy())?;
+        let request = async {
+            match &sender.client {
+                Client::Apns(client) => client.send(sender, push).await,
+                Client::Fcm(client) => client.send(sender, push).await,
+                Client::WebPush(client) => client.send(sender, push).await,
+            }
+        };
+        timeout(LIMITS.time_max, request)
+            .await
+            .map_err(|_| Failure::new(PushFailure::Timeout, "no answer"))?
+    }
+}
+
+impl Sender {
+    /// A JSON Web Token with these claims, signed by ES256 or RS256 (RFC 7518 §3).
+    fn sign(&self, claims: &Value) -> Result<String, ErrorStack> {
+        let is_ecdsa = self.key.id() == Id::EC;
+        let mut header = json!({ "typ": "JWT", "alg": if is_ecdsa { "ES256" } else { "RS256" } });
+        if self.provider.service != Service::WebPush {
+            header["kid"] = self.provider.key_id.as_str().into();
+        }
+        let signed = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let mut signature =
+            Signer::new(MessageDigest::sha256(), &self.key)?.sign_oneshot_to_vec(signed.as_bytes())?;
+        if is_ecdsa {
+            // OpenSSL writes DER, but a token has the two numbers with 32 bytes each.
+            let numbers = EcdsaSig::from_der(&signature)?;
+            signature = [numbers.r().to_vec_padded(32)?, numbers.s().to_vec_padded(32)?].concat();
+        }
+        Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    }
+}
+
+/// The time that a service keeps a notification for a device that is offline. 0: it delivers at once or never.
+fn lifetime_seconds(urgency: Urgency) -> u64 {
+    if urgency == Urgency::Call { 0 } else { 14 * 86_400 }
+}
+
+fn unix_seconds() -> u64 {
+    muster_actors::now().0 / 1_000
+}
+
+/// The body of a response, or null.
+fn json_body(response: &Response<Vec<u8>>) -> Value {
+    serde_json::from_slice(response.body()).unwrap_or_default()
+}

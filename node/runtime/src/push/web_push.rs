@@ -1,0 +1,116 @@
+//! Web Push (RFC 8030), with encryption (RFC 8291) and VAPID (RFC 8292). The user chooses the URL.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http1::Request;
+use muster_proto::federation::Federation;
+use muster_proto::push::{DirectPush, Provider, PushFailure, Urgency};
+use muster_proto::sasl::Hash;
+use openssl::bn::BigNumContext;
+use openssl::derive::Deriver;
+use openssl::ec::{EcGroup, EcKey, EcPoint};
+use openssl::error::ErrorStack;
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Private};
+use openssl::symm::{Cipher, encrypt_aead};
+use serde_json::{Value, json};
+use url::Url;
+
+use super::{Failure, LIMITS, Sender, lifetime_seconds, unix_seconds};
+use crate::http_client::HttpClient;
+use muster_config::is_confidential;
+use muster_config::push::public_point;
+
+/// The lifetime of a token. RFC 8292 §2 allows a day, but clocks differ.
+const TOKEN_SECONDS: u64 = 12 * 3_600;
+/// The record size in the header (RFC 8188 §2.1). A message is one record.
+const RECORD_BYTES: u32 = 4_096;
+
+pub(super) struct WebPush(HttpClient);
+
+impl WebPush {
+    pub(super) fn new(provider: &Provider, rules: &Federation) -> Self {
+        Self(HttpClient::trusting("", provider.ca.as_deref(), LIMITS).with_other_hosts(rules))
+    }
+
+    pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
+        let malformed = || Failure::new(PushFailure::Refused, "the subscription is malformed");
+        let endpoint = &push.device.token;
+        let url = Url::parse(endpoint).ok().filter(|_| is_confidential(endpoint)).ok_or_else(malformed)?;
+        let [receiver, secret] =
+            push.device.keys.as_ref().ok_or_else(malformed)?.each_ref().map(|it| decode(it));
+        let own = EcKey::generate(&*EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?)?;
+        let body = encrypt(push.data.to_string().as_bytes(), &receiver, &secret, own, rand::random());
+        let (origin, end) = (url.origin().ascii_serialization(), unix_seconds() + TOKEN_SECONDS);
+        let token = sender.sign(&json!({ "aud": origin, "exp": end, "sub": sender.provider.issuer }))?;
+        let request = Request::post(url.as_str())
+            .header("authorization", format!("vapid t={token}, k={}", sender.provider.key_id))
+            .header("content-encoding", "aes128gcm")
+            .header("content-type", "application/octet-stream")
+            .header("ttl", lifetime_seconds(push.urgency))
+            .header("urgency", if push.urgency == Urgency::Background { "normal" } else { "high" });
+        let response = self.0.exchange(request, body.map_err(|_| malformed())?).await?;
+        match response.status().as_u16() {
+            200..300 => Ok(()),
+            status => Err(Failure::of(&response, &Value::Null, matches!(status, 404 | 410))),
+        }
+    }
+}
+
+fn decode(text: &str) -> Vec<u8> {
+    URL_SAFE_NO_PAD.decode(text).unwrap_or_default()
+}
+
+/// The body of a request (RFC 8291 §3.4, §4). `own` and `salt` must be new. It fails if `receiver` is not a point of the curve.
+fn encrypt(
+    content: &[u8],
+    receiver: &[u8],
+    secret: &[u8],
+    own: EcKey<Private>,
+    salt: [u8; 16],
+) -> Result<Vec<u8>, ErrorStack> {
+    let mut context = BigNumContext::new()?;
+    let point = EcPoint::from_bytes(own.group(), receiver, &mut context)?;
+    let peer = PKey::from_ec_key(EcKey::from_public_key(own.group(), &point)?)?;
+    let (public, own) = (public_point(&own)?, PKey::from_ec_key(own)?);
+    let mut agreement = Deriver::new(&own)?;
+    agreement.set_peer(&peer)?;
+    // HKDF with one block of output (RFC 5869).
+    let derive = |salt: &[u8], input: &[u8], info: &[u8]| {
+        Hash::Sha256.hmac(&Hash::Sha256.hmac(salt, input), &[info, &[1]].concat())
+    };
+    let input =
+        derive(secret, &agreement.derive_to_vec()?, &[&b"WebPush: info\0"[..], receiver, &public].concat());
+    let key = derive(&salt, &input, b"Content-Encoding: aes128gcm\0");
+    let nonce = derive(&salt, &input, b"Content-Encoding: nonce\0");
+    // The byte 2 marks the last record.
+    let (record, mut tag) = ([content, &[2]].concat(), [0; 16]);
+    let record = encrypt_aead(Cipher::aes_128_gcm(), &key[..16], Some(&nonce[..12]), &[], &record, &mut tag)?;
+    Ok([&salt[..], &RECORD_BYTES.to_be_bytes(), &[65], &public, &record, &tag].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use openssl::bn::BigNum;
+
+    use super::*;
+
+    #[test]
+    fn the_example_of_rfc_8291_is_reproduced() {
+        let public =
+            "BP4z9KsN6nGRTbVYI_c7VJSPQTBtkgcy27mlmlMoZIIgDll6e3vCYLocInmYWAmS6TlzAC8wEqKK6PBru3jl7A8";
+        let receiver =
+            "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4";
+        let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
+        let point = EcPoint::from_bytes(&group, &decode(public), &mut BigNumContext::new().unwrap()).unwrap();
+        let number = BigNum::from_slice(&decode("yfWPiYE-n46HLnH0KqZOF1fJJU3MYrct3AELtAQ-oRw")).unwrap();
+        let own = EcKey::from_private_components(&group, &number, &point).unwrap();
+        let salt = decode("DGv6ra1nlYgDCS1FRnbzlw").try_into().unwrap();
+        let (text, secret) = (b"When I grow up, I want to be a watermelon", decode("BTBZMqHH6r4Tts7J_aSIgg"));
+        assert_eq!(
+            URL_SAFE_NO_PAD.encode(encrypt(text, &decode(receiver), &secret, own.clone(), salt).unwrap()),
+            "DGv6ra1nlYgDCS1FRnbzlwAAEABBBP4z9KsN6nGRTbVYI_c7VJSPQTBtkgcy27mlmlMoZIIgDll6e3vCYLocInmYWAmS6Tlz\
+             AC8wEqKK6PBru3jl7A_yl95bQpu6cVPTpK4Mqgkf1CXztLVBSt2Ks3oZwbuwXPXLWyouBWLVWGNWQexSgSxsj_Qulcy4a-fN"
+        );
+        assert!(encrypt(text, &[4; 65], &secret, own, salt).is_err());
+    }
+}

@@ -1,0 +1,270 @@
+//! The settings of the cluster. The store has one copy, and each node follows it.
+//!
+//! A node reads the settings before it enters its cluster, when it is told of a change, and every five seconds.
+//! It then replaces its configuration, the options of its actors, and the providers of accounts that have changed.
+
+mod document;
+mod editor;
+mod node_files;
+#[cfg(test)]
+mod tests;
+mod usable;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use muster_actors::storage::Storage;
+use muster_actors::tasks::{Next, Refresher};
+use muster_actors::{AccountProviders, ClientListener, Federation, ListenerTls, System};
+use muster_proto::options::Options;
+use muster_proto::store::StoreError;
+use muster_proto::stream::Profile;
+use serde::Deserialize;
+
+use super::certificates::Certificates;
+use super::tls::{self, TlsError};
+pub use document::CLUSTER_SETTINGS;
+pub use document::{SettingChange, SettingsDocument, Stored, TOKEN};
+pub use editor::{Edit, Editor, SettingsError, SettingsOutcome, SettingsPatch};
+use muster_config::Config;
+use muster_config::cluster_keys::Values;
+use muster_config::tokens::StoredToken;
+pub use node_files::forget_file;
+use usable::Usable;
+
+/// The interval at which a node reads the settings.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of polls between two attempts to use the settings that have a problem.
+const RETRY_POLLS: u64 = 12;
+
+/// The settings of the cluster on this node.
+pub struct StoredSettings {
+    config: ArcSwap<Config>,
+    options: ArcSwap<Options>,
+    /// The node's file at the start, or at the last SIGHUP.
+    file: ArcSwap<Config>,
+    status: ArcSwap<Status>,
+    certificates: Arc<Certificates>,
+    /// The TLS settings of connections to other servers: with STARTTLS, and direct.
+    outgoing: [Arc<ClientListener>; 2],
+    store: OnceLock<(Arc<dyn Storage>, Arc<AccountProviders>)>,
+    /// Requests a read of the store and of the secrets that the node's file names.
+    pub refresher: Refresher<()>,
+}
+
+/// The result of the last read.
+#[derive(Clone, Default)]
+pub struct Status {
+    /// The document that was read.
+    pub document: SettingsDocument,
+    /// The API tokens, by name.
+    pub tokens: BTreeMap<String, StoredToken>,
+    /// Why this node does not use some settings.
+    pub problems: Vec<String>,
+    /// Why the changes in the node's file are not applied.
+    pub(crate) refusal: Option<String>,
+    /// The keys in the node's file that have no effect.
+    pub difference: Option<String>,
+    /// The keys in the node's file. `None`: nothing was read yet.
+    file: Option<Result<Values, String>>,
+    /// The settings in use. `None`: those of the file.
+    used: Option<Values>,
+}
+
+impl Status {
+    /// All that an administrator should repair.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.problems.iter().map(|why| format!("a setting is not used: {why}")).chain(self.refusal.clone())
+    }
+}
+
+impl StoredSettings {
+    pub(crate) fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
+        let outgoing = |tls| Arc::new(ClientListener::new(tls, false, None).with_profile(Profile::Server));
+        let file = Arc::new(config.clone());
+        Self {
+            config: file.clone().into(),
+            options: ArcSwap::from_pointee(config.options.clone()),
+            file: file.into(),
+            status: ArcSwap::default(),
+            certificates,
+            outgoing: [ListenerTls::StartTls, ListenerTls::Direct].map(outgoing),
+            store: OnceLock::new(),
+            refresher: Refresher::default(),
+        }
+    }
+
+    /// The configuration in use. Until the store has answered, it is that of the file.
+    pub fn config(&self) -> Arc<Config> {
+        self.config.load_full()
+    }
+
+    /// The options of that configuration.
+    pub fn options(&self) -> Arc<Options> {
+        self.options.load_full()
+    }
+
+    /// The result of the last read.
+    pub fn status(&self) -> Arc<Status> {
+        self.status.load_full()
+    }
+
+    /// The TLS settings of connections to other servers. The certificate authorities are loaded when federation begins.
+    pub fn federation(&self, config: &Config) -> Result<Federation, TlsError> {
+        let [starttls, direct] = self.outgoing.clone();
+        if config.federates() && direct.context().is_none() {
+            let context = tls::server_context(config, &self.certificates)?;
+            self.outgoing.iter().for_each(|listener| listener.reload(context.clone()));
+        }
+        Ok(Federation { starttls, direct })
+    }
+
+    /// Takes the node's file again.
+    pub fn reload(&self, file: Config) {
+        self.file.store(Arc::new(file));
+        self.refresher.request(None);
+    }
+
+    /// Reads the settings into the options of a starting node, and waits for a store that fails.
+    pub async fn open(
+        &self,
+        storage: Arc<dyn Storage>,
+        providers: Arc<AccountProviders>,
+        options: &mut Options,
+    ) {
+        self.store.get_or_init(|| (storage, providers));
+        let config = self.config();
+        // A killed process leaves its files behind.
+        for file in config.node.data.read_dir().into_iter().flatten().flatten() {
+            if file.file_name().to_string_lossy().starts_with(&config.secret_prefix()) {
+                let _ = std::fs::remove_file(file.path());
+            }
+        }
+        let mut has_warned = false;
+        while let Err(error) = self.refresh(None, false).await {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%error, "the settings cannot be read; the node waits for the store");
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        if self.status().used.is_some() {
+            options.clone_from(&self.options());
+        }
+    }
+
+    /// Follows the changes as long as the node runs.
+    pub fn follow(self: &Arc<Self>, system: System) {
+        let (settings, mut poll) = (self.clone(), 0);
+        system.tasks().clone().follow("cluster-settings", POLL_INTERVAL, &self.refresher, async move |_| {
+            poll += 1;
+            settings.refresh(Some(&system), poll % RETRY_POLLS == 0).await?;
+            Ok(Next::Interval)
+        });
+    }
+
+    async fn refresh(&self, system: Option<&System>, may_retry: bool) -> Result<(), StoreError> {
+        let Some((storage, _)) = self.store.get() else { return Ok(()) };
+        let (config, old, file) = (self.config(), self.status(), self.file.load().cluster_values());
+        let (editor, mut refusal) = (Editor::new(&config, &**storage), old.refusal.clone());
+        let is_due = old.file.as_ref() != Some(&file) || may_retry && old.warnings().next().is_some();
+        if is_due {
+            let merge = async { editor.merge_file(&file.clone().map_err(SettingsError::Invalid)?).await };
+            refusal = match merge.await {
+                Err(SettingsError::Store(error @ StoreError::Unavailable(_))) => return Err(error),
+                merged => merged.err().map(node_files::refused),
+            };
+        }
+        let read = editor.read().await;
+        if !is_due && read.as_ref() == Ok(&old.document) {
+            return Ok(());
+        }
+        let mut new = Status { refusal, file: Some(file.clone()), ..Status::clone(&old) };
+        match read {
+            // The node keeps its settings if the store has none that could replace them.
+            Err(StoreError::Damaged(_)) => {
+                new.problems =
+                    vec!["the stored settings are damaged (`muster config apply` replaces them)".into()];
+            }
+            Ok(empty) if empty.revision() == 0 && old.document.revision() > 0 => {
+                new.problems =
+                    vec!["the store has lost the settings (restore it, or run `muster config apply`)".into()];
+            }
+            Ok(empty) if empty.revision() == 0 && new.refusal.is_some() => {}
+            read => {
+                new.document = read?;
+                new.difference = file.ok().and_then(|file| editor.difference(&new.document, &file));
+                if let Err(problem) = self.install(new.document.values(&editor.sealing), system, &mut new) {
+                    new.problems.push(problem);
+                }
+            }
+        }
+        log_changes(&old, &new);
+        self.status.store(Arc::new(new));
+        Ok(())
+    }
+
+    /// Uses these settings from now on.
+    fn install(&self, values: Values, system: Option<&System>, status: &mut Status) -> Result<(), String> {
+        let Some((storage, providers)) = self.store.get() else { return Ok(()) };
+        (status.tokens, status.problems) = Default::default();
+        for (name, value) in values.iter().filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)))
+        {
+            match StoredToken::deserialize(value) {
+                Ok(token) => drop(status.tokens.insert(name.to_owned(), token)),
+                Err(_) => {
+                    status.problems.push(format!("{TOKEN}{name}: cannot be decrypted (remove the token)"))
+                }
+            }
+        }
+        let old = self.config();
+        let mut usable = Usable::of(&old, values)?;
+        status.problems.append(&mut usable.problems);
+        let new = &usable.combined.config;
+        // The path of a secret changes when the operator's file no longer has the cluster's value.
+        let has_same_files = (&new.account_sources, &new.webhooks, &new.redis_streams, &new.calls)
+            == (&old.account_sources, &old.webhooks, &old.redis_streams, &old.calls);
+        if has_same_files && new.filters == old.filters && status.used.as_ref() == Some(&usable.values) {
+            return Ok(());
+        }
+        self.federation(new).map_err(|error| error.to_string())?;
+        if system.is_some_and(|system| !system.replace_options(new.options.clone())) {
+            return Err("this process has applied too many revisions (restart the node)".into());
+        }
+        for domain in &mut usable.combined.domains {
+            let [before, sources] =
+                [&*old, new].map(|it| it.account_sources.get(&domain.name).cloned().unwrap_or_default());
+            if sources != before {
+                match super::accounts::provider(
+                    &domain.name,
+                    &sources,
+                    &new.options.federation,
+                    storage.clone(),
+                ) {
+                    Ok(provider) => providers.replace(&domain.name, provider),
+                    Err(error) => status.problems.push(error.to_string()),
+                }
+            }
+            domain.provider = providers.capabilities(&domain.name);
+        }
+        status.used = Some(usable.values.clone());
+        let new = Arc::new(usable.publish());
+        self.certificates.update_names(&new);
+        self.options.store(Arc::new(new.options.clone()));
+        self.config.store(new);
+        Ok(())
+    }
+}
+
+fn log_changes(old: &Status, new: &Status) {
+    if let Some(last) = new.document.revisions.last().filter(|last| last.number != old.document.revision()) {
+        tracing::info!(revision = last.number, "the node uses a new revision of the cluster's settings");
+    }
+    for warning in new.warnings().filter(|warning| old.warnings().all(|known| known != *warning)) {
+        tracing::warn!("{warning}");
+    }
+    if let Some(difference) = new.difference.as_ref().filter(|_| old.file != new.file) {
+        tracing::warn!("{difference}");
+    }
+}
