@@ -5,6 +5,7 @@ use std::task::{self, Poll};
 
 use actix::{Actor, ActorFuture, Addr, AsyncContext, Context};
 use actix_rt::ArbiterHandle;
+use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -22,7 +23,8 @@ impl Executor {
     pub fn run(&self, work: impl FnOnce() + Send + 'static) {
         match self {
             Self::Arbiter(arbiter) => drop(arbiter.spawn_fn(work)),
-            Self::Local => drop(actix_rt::spawn(async move { work() })),
+            // The box gives all such tasks one type, so the program has one copy of tokio's code for them.
+            Self::Local => drop(actix_rt::spawn(async move { work() }.boxed_local())),
         }
     }
 

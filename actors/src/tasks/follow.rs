@@ -90,7 +90,7 @@ impl OnOwner {
         mut read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
     ) {
         let (pending, wake, mut next_comparison) = (refresher.pending.clone(), refresher.wake.clone(), None);
-        self.tasks.repeat(name, interval, wake.clone(), async move || {
+        let step = async move || {
             // This step covers all earlier requests, so none of them may end the next pause.
             _ = wake.notified().now_or_never();
             let (mut changes, success) = std::mem::replace(&mut *pending.lock(), nothing());
@@ -109,6 +109,7 @@ impl OnOwner {
             };
             let at = *next_comparison.insert(planned.unwrap_or(Instant::now() + pause));
             Ok(Next::After(at.duration_since(Instant::now())))
-        });
+        };
+        self.tasks.repeat(name, interval, refresher.wake.clone(), Box::new(step));
     }
 }

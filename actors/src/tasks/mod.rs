@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::{sleep, timeout};
@@ -43,6 +44,17 @@ pub enum Next {
 /// The result of one step. The supervisor logs and counts an error, and repeats the step with backoff.
 pub type Outcome = Result<Next, Box<dyn std::error::Error>>;
 
+/// An asynchronous closure without its type. So the program has one copy of the supervisor's code, and not one for each task.
+trait Work<T> {
+    fn run(&mut self) -> LocalBoxFuture<'_, T>;
+}
+
+impl<T, F: AsyncFnMut() -> T> Work<T> for F {
+    fn run(&mut self) -> LocalBoxFuture<'_, T> {
+        Box::pin(async { self().await })
+    }
+}
+
 /// The background tasks of one node. Clones share them.
 #[derive(Clone, Default)]
 pub struct Tasks(Arc<Shared>);
@@ -63,15 +75,19 @@ impl Tasks {
         interval: Duration,
         step: impl AsyncFnMut() -> Outcome + 'static,
     ) {
-        self.repeat(name, interval, Arc::default(), step);
+        self.repeat(name, interval, Arc::default(), Box::new(step));
     }
 
     /// Runs work that waits for its own input, such as a listener. The work starts again after a panic, and ends by returning.
-    pub fn serve(&self, name: &'static str, mut work: impl AsyncFnMut() + 'static) {
+    pub fn serve(&self, name: &'static str, work: impl AsyncFnMut() + 'static) {
+        self.serve_boxed(name, Box::new(work));
+    }
+
+    fn serve_boxed(&self, name: &'static str, mut work: Box<dyn Work<()>>) {
         let mut instance = self.register(name, false);
         actix_rt::spawn(async move {
             let mut backoff = BACKOFF_MIN;
-            while instance.catch_panic(work()).await.is_none() {
+            while instance.catch_panic(work.run()).await.is_none() {
                 sleep(backoff).await;
                 backoff = BACKOFF_MAX.min(backoff * 2);
                 instance.clear_failures();
@@ -82,6 +98,10 @@ impl Tasks {
 
     /// Runs work without which the node must not continue. Its end or its panic completes [`Tasks::failure`].
     pub fn critical(&self, name: &'static str, work: impl Future + 'static) {
+        self.critical_boxed(name, Box::pin(async { drop(work.await) }));
+    }
+
+    fn critical_boxed(&self, name: &'static str, work: LocalBoxFuture<'static, ()>) {
         let (tasks, mut instance) = (self.clone(), self.register(name, true));
         actix_rt::spawn(async move {
             instance.catch_panic(work).await;
@@ -127,7 +147,7 @@ impl Tasks {
         name: &'static str,
         interval: Duration,
         wake: Arc<Notify>,
-        mut step: impl AsyncFnMut() -> Outcome + 'static,
+        mut step: Box<dyn Work<Outcome>>,
     ) {
         let (tasks, mut instance) = (self.clone(), self.register(name, false));
         actix_rt::spawn(async move {
@@ -139,7 +159,7 @@ impl Tasks {
                         Some(Duration::ZERO) => tokio::task::yield_now().await,
                         Some(pause) => _ = timeout(pause, wake.notified()).await,
                     }
-                    if tasks.is_stopped() { Ok(Next::End) } else { step().await }
+                    if tasks.is_stopped() { Ok(Next::End) } else { step.run().await }
                 };
                 let backoff = BACKOFF_MIN * 2_u32.saturating_pow(instance.failures);
                 pause = Some(match instance.catch_panic(pause_and_step).await {

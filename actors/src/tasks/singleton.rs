@@ -97,14 +97,16 @@ impl OnOwner {
                     continue;
                 }
                 let (mut step, owns, turn) = (start(assignment.clone()), owns.clone(), turn.clone());
-                tasks.repeat(task.name, task.interval, assignment.wake.clone(), async move || {
+                let wake = assignment.wake.clone();
+                let step = async move || {
                     let _turn = if task.takes_turns { Some(turn.acquire().await?) } else { None };
                     if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
                         return Ok(Next::End);
                     }
-                    // The box keeps thousands of waiting instances small.
+                    // The box keeps thousands of instances small while they wait for their turn.
                     Box::pin(step()).await.map_err(|error| format!("{name}: {error}").into())
-                });
+                };
+                tasks.repeat(task.name, task.interval, wake, Box::new(step));
             }
             Ok(Next::Interval)
         });

@@ -44,8 +44,9 @@ use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::middleware::{DefaultHeaders, from_fn};
-use actix_web::web::{self, Json, JsonConfig, PathConfig, QueryConfig, ServiceConfig};
-use actix_web::{HttpRequest, HttpResponse, Resource, Responder, Route};
+use actix_web::web::{self, Json, JsonConfig, PathConfig, Payload, QueryConfig, ServiceConfig};
+use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, Route};
+use futures_util::future::LocalBoxFuture;
 use muster_actors::System;
 use muster_proto::authorization::Scope;
 use serde::Serialize;
@@ -95,7 +96,10 @@ struct Operation {
     handler: &'static str,
     /// The required permission. `None`: no authentication is required.
     permission: Option<(Scope, ScopeLevel)>,
+    /// The route for the method, without a handler.
     route: fn() -> Route,
+    /// The handler. All have this type, so the program has one copy of the code that actix-web puts around a handler.
+    call: fn(HttpRequest, Payload) -> LocalBoxFuture<'static, HttpResponse>,
     describe: fn(&mut openapi::Description<'_>),
 }
 
@@ -121,6 +125,20 @@ const fn by_handler(scope: Scope) -> Option<(Scope, ScopeLevel)> {
     Some((scope, ScopeLevel::Handler))
 }
 
+/// Extracts the arguments of a handler, and calls it.
+fn call<Args: FromRequest + 'static>(
+    handler: impl Handler<Args, Output: Responder>,
+    request: HttpRequest,
+    payload: Payload,
+) -> LocalBoxFuture<'static, HttpResponse> {
+    Box::pin(async move {
+        match Args::from_request(&request, &mut payload.into_inner()).await {
+            Ok(arguments) => handler.call(arguments).await.respond_to(&request).map_into_boxed_body(),
+            Err(error) => HttpResponse::from_error(error),
+        }
+    })
+}
+
 macro_rules! operations {
     ($(#[doc = $summary:literal] $method:ident $path:literal $permission:expr => $handler:path;)*) => {
         &[$(Operation {
@@ -129,7 +147,8 @@ macro_rules! operations {
             summary: $summary,
             handler: stringify!($handler),
             permission: $permission,
-            route: || web::$method().to($handler),
+            route: web::$method,
+            call: |request, payload| call($handler, request, payload),
             describe: |description| description.handler($handler),
         }),*]
     };
@@ -409,7 +428,7 @@ fn resource(operations: &'static [Operation]) -> Resource {
     let mut resource = web::resource(path).app_data(json.limit(body_bytes_max(path)));
     for operation in operations {
         let checked = from_fn(move |request, next| access::check(operation, request, next));
-        resource = resource.route((operation.route)().wrap(checked));
+        resource = resource.route((operation.route)().to(operation.call).wrap(checked));
     }
     resource.default_service(web::to(|| async {
         <ApiResult>::Err(ApiError::new(
