@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use base64::Engine;
@@ -14,6 +13,7 @@ use muster_kit::{eventually, free_address};
 use super::Scene;
 use super::account_services::{SECRET, sign};
 use super::directory::{between, request_token, scram, stored_keys};
+use crate::{http_client, make_private};
 
 /// Starts an account service that knows every name, and an OpenID provider with a forged line in a URL.
 fn start_service() -> String {
@@ -81,8 +81,7 @@ impl Server {
             accounts.oidc = {{ issuer = "{url}/hostile", client_id = "muster" }}
             "#
         ));
-        std::fs::set_permissions(scene.file("secret", SECRET), std::fs::Permissions::from_mode(0o600))
-            .unwrap();
+        make_private(scene.file("secret", SECRET));
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
         command.args(["serve", "--config"]).arg(&scene.config);
         let _process = Process::start(command, scene.file("log", "").as_ref()).unwrap();
@@ -98,11 +97,7 @@ impl Server {
     }
 
     fn get(&self, path: &str, cookie: &str) -> Result<ureq::http::Response<ureq::Body>, ureq::Error> {
-        let config = ureq::Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
-        ureq::Agent::from(config.build())
-            .get(format!("http://{}{path}", self.http))
-            .header("cookie", cookie)
-            .call()
+        http_client().get(format!("http://{}{path}", self.http)).header("cookie", cookie).call()
     }
 
     /// Begins a single sign-on for one domain, and returns at the redirect URI of another or the same one.

@@ -1,8 +1,7 @@
 //! The replacement of secrets while nodes run: by a command, by files, and at two sites.
 
-use std::os::unix::fs::PermissionsExt;
-
 use super::*;
+use crate::make_private;
 
 const OLD: &str = "the-first-secret-of-the-server";
 const NEW: &str = "the-second-secret-of-the-server";
@@ -16,7 +15,7 @@ impl Scene {
     }
 
     fn secret(&self, name: &str, content: &str) {
-        std::fs::set_permissions(self.file(name, content), PermissionsExt::from_mode(0o600)).unwrap();
+        make_private(self.file(name, content));
     }
 
     fn content(&self, name: &str) -> String {

@@ -4,7 +4,6 @@
 //! It skips `muster doctor`, which needs DNS. `tests/package` follows the installation with the real package.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use muster_config::Kind;
 use muster_dev::child::Process;
@@ -16,6 +15,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use rustix::process::Signal;
 
 use super::*;
+use crate::{embedded, make_private};
 
 const DOMAIN: &str = "chat.example.org";
 /// The answer to each prompt, and romeo's password in the directory.
@@ -62,7 +62,7 @@ impl Machine {
     }
 
     fn write(&self, name: &str, content: &str) {
-        fs::set_permissions(self.scene.file(name, content), PermissionsExt::from_mode(0o600)).unwrap();
+        make_private(self.scene.file(name, content));
     }
 
     /// Runs all commands of a section, and returns their output.

@@ -1,7 +1,5 @@
 //! A provider of accounts that another crate adds: it is read-only and can only verify passwords, like an LDAP directory.
 
-#![allow(clippy::unwrap_used)] // all of it is a test
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

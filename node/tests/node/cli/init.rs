@@ -2,11 +2,11 @@
 
 use std::io::Read;
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 
 use super::*;
+use crate::{make_private, start_node};
 
 pub(super) const PORTS: [&str; 7] =
     ["https", "dashboard", "client", "client-tls", "server", "server-tls", "admin"];
@@ -23,7 +23,7 @@ pub(super) fn init_with_files(scene: &Scene) -> (String, u16) {
     let signed = rcgen::generate_simple_self_signed(names).unwrap();
     let certificate = scene.file("tls.crt", &signed.cert.pem());
     let key = scene.file("tls.key", &signed.signing_key.serialize_pem());
-    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
+    make_private(&key);
     let ports = PORTS.map(|_| free_port());
     let options: Vec<_> =
         PORTS.iter().zip(ports).map(|(name, port)| format!("--{name}-port={port}")).collect();
@@ -63,9 +63,7 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
     assert!(read("turnserver.conf").contains(&format!("static-auth-secret={}\n", read("turn.secret"))));
     assert!(!scene.says(&["check"], "").contains("warning"));
 
-    embedded::ASSETS.install();
-    let running = Node::start(scene.config()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(scene.config());
     let status = |host, request: &str, kind, body| https(port, host, request, kind, body)[9..12].to_owned();
     let (pages, files) = ("capulet.lit", "upload.capulet.lit");
     let set_password = |output: &str| {
@@ -138,7 +136,7 @@ fn a_store_that_does_not_answer_leaves_no_files() {
     assert!(init(scene.folder.path(), &options).1.contains("--postgres"));
     let certificate = rcgen::generate_simple_self_signed(["capulet.lit".to_owned()]).unwrap();
     let key = scene.file("tls.key", &certificate.signing_key.serialize_pem());
-    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
+    make_private(&key);
     let files = ["--key", text(&key), "--certificate"];
     let certificate = scene.file("tls.crt", &certificate.cert.pem());
     let (is_done, output) = init(

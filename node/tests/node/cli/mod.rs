@@ -1,15 +1,11 @@
 //! Tests of the command line: exit codes, output, and accounts with and without a running node.
 
-#![allow(clippy::unwrap_used)] // all of it is a test
-
 mod account_services;
 mod backup;
 mod counters;
 mod derived;
 mod directory;
 mod domains;
-#[path = "../../src/embedded.rs"]
-mod embedded;
 mod guides;
 mod init;
 mod join;
@@ -29,6 +25,8 @@ use std::time::Duration;
 use muster_cli::serve::Node;
 use muster_config::Config;
 use muster_kit::{free_address, free_port, wait_until};
+
+use crate::{http_client, start_node};
 
 struct Scene {
     folder: tempfile::TempDir,
@@ -140,8 +138,7 @@ fn accounts_are_kept_without_a_node_and_with_one() {
     assert!(code == 1 && words.contains("exists already"), "{words}");
     assert_eq!(scene.says(&["user", "list"], ""), "juliet@capulet.lit\n");
 
-    let running = Node::start(scene.config()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(scene.config());
     scene.says(&["user", "import", text(&import)], "");
     scene.says(&["user", "password", "tybalt@capulet.lit"], "rat-catcher\n");
     scene.says(&["user", "remove", "nurse@capulet.lit"], "");
@@ -163,8 +160,7 @@ fn the_command_line_speaks_to_a_node_by_its_unix_socket_alone() {
     assert!(scene.config().admin_listener().is_none());
     let (_, words) = scene.refuses(&["cluster", "status"], "");
     assert!(words.contains("no node answers on") && words.contains("admin"), "{words}");
-    let running = Node::start(scene.config()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(scene.config());
     scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     let status = scene.says(&["cluster", "status"], "");
     assert!(status.contains(&scene.config().node.id), "{status}");
@@ -175,16 +171,13 @@ fn the_command_line_speaks_to_a_node_by_its_unix_socket_alone() {
 #[test]
 fn health_is_for_everybody_and_administration_for_those_with_the_token() {
     let scene = Scene::new("");
-    let running = Node::start(scene.config()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(scene.config());
     let address = scene.config().admin_listener().unwrap().address;
-    let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build();
-    let agent: ureq::Agent = agent.into();
+    let agent = http_client();
     let status = |path: &str, token: &str| {
         let request = agent.get(format!("http://{address}{path}")).header("authorization", token);
         request.call().unwrap().status().as_u16()
     };
-    embedded::ASSETS.install();
     for path in ["/", "/manual", "/manual/readme", "/live", "/ready", "/metrics"] {
         assert_eq!(status(path, ""), 200, "{path}");
     }

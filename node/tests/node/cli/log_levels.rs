@@ -1,7 +1,6 @@
 //! The log of a node through a first start, a join, a death, and outages of a webhook, a directory and the store.
 
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
 
 use muster_dev::child::Process;
 use muster_dev::redis::Redis;
@@ -12,6 +11,7 @@ use rustix::process::Signal;
 
 use super::membership::members;
 use super::*;
+use crate::make_private;
 
 impl Scene {
     fn serve(&self) -> Process {
@@ -56,7 +56,7 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     let slapd = Slapd::create(&a.folder.path().join("ldap"), Ports::free(1).unwrap(), &romeo).unwrap();
     let (mut ldap, url, xmpp) = (slapd.start(0).unwrap(), start_webhook(), free_address());
     let secret = a.file("secret", &"A".repeat(32));
-    std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).unwrap();
+    make_private(&secret);
     for scene in [&a, &b] {
         scene.edit("path = \"db\"", &format!("kind = \"redis\"\naddresses = [\"{}\"]", redis.address));
         let webhook = format!(

@@ -1,19 +1,18 @@
 //! Logins with a JWT and at the manual's example of an account service, and device passwords from the account page.
 
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use muster_cli::serve::{Node, Running};
+use muster_cli::serve::Running;
 use muster_config::Kind;
 use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
 
 use super::Scene;
 use super::directory::{between, register, request_token};
+use crate::{http_client, make_private, start_node};
 
 pub(super) const SECRET: &str = "a secret of more than thirty-two bytes";
 const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'/>";
@@ -29,7 +28,7 @@ fn scene() -> Scene {
         "serves = [\"chat\", \"dashboard\"]\n[admin]\nadmins = [\"nurse@capulet.lit\"]\n\
          [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\nrate_limited = false\n",
     );
-    std::fs::set_permissions(scene.file("secret", SECRET), std::fs::Permissions::from_mode(0o600)).unwrap();
+    make_private(scene.file("secret", SECRET));
     scene.says(&["user", "add", "nurse@capulet.lit"], "well a day\n");
     scene
 }
@@ -39,8 +38,7 @@ impl Server {
         scene.file("muster.toml", &(std::fs::read_to_string(&scene.config).unwrap() + table));
         let mut config = scene.config();
         config.listeners.iter_mut().for_each(|listener| listener.address.set_port(0));
-        let node = Node::start(config).unwrap();
-        assert!(node.wait_until_ready(Duration::from_secs(60)));
+        let node = start_node(config);
         Self { node, scene }
     }
 
@@ -68,8 +66,7 @@ impl Server {
     }
 
     fn post(&self, path: &str) -> ureq::RequestBuilder<ureq::typestate::WithBody> {
-        let config = ureq::Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
-        ureq::Agent::from(config.build()).post(format!("http://{}{path}", self.node.addresses(Kind::Http)[0]))
+        http_client().post(format!("http://{}{path}", self.node.addresses(Kind::Http)[0]))
     }
 
     /// Submits a form of the account page. Returns the status and the page.
@@ -197,7 +194,7 @@ impl Drop for Service {
 }
 
 fn example(scene: &Scene, arguments: &[&str], input: &str) -> Child {
-    let program = between(include_str!("../../../docs/account-services.md"), "# customers.py\n", "```");
+    let program = between(include_str!("../../../../docs/account-services.md"), "# customers.py\n", "```");
     let mut command = Command::new("python3");
     command.args(["-c", program, "customers.db"]).args(arguments).current_dir(scene.folder.path());
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -11,6 +11,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use super::diagnostics::{Cluster, message};
 use super::roles::PASSWORD;
 use super::*;
+use crate::make_private;
 
 const VERONA: &str = "verona.example";
 const PRINCE: &str = "prince@verona.example";
@@ -116,7 +117,7 @@ fn start(settings: Value) -> (Api, tempfile::TempDir) {
     let (files, (chain, key)) = (tempfile::tempdir().unwrap(), certificate("capulet.lit"));
     let pem = files.path().join("pem");
     std::fs::write(&pem, chain + &key).unwrap();
-    std::fs::set_permissions(&pem, PermissionsExt::from_mode(0o600)).unwrap();
+    make_private(&pem);
     let api = Api::with(&format!(
         "[[listener]]\nkind = 'client'\naddress = '{plain}'\ntls = 'none'\n\
          [[listener]]\nkind = 'client'\naddress = '{direct}'\ntls = 'direct'\n\

@@ -1,6 +1,7 @@
 //! Listeners behind proxies: each kind reads the address of the client, limits it, and trusts only its proxies.
 
 use super::*;
+use crate::start_node;
 
 const ROMEO: &str = "192.0.2.1";
 const TYBALT: &str = "2001:db8::2";
@@ -19,9 +20,7 @@ fn node_with(folder: &std::path::Path, listeners: &[(&str, &str)]) -> Running {
         let free = free_address();
         text += &format!("[[listener]]\nkind = \"{kind}\"\naddress = \"{free}\"\n{more}\n");
     }
-    let running = Node::start(Config::parse(&folder.join("muster.toml"), &text, &[]).unwrap()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
-    running
+    start_node(Config::parse(&folder.join("muster.toml"), &text, &[]).unwrap())
 }
 
 fn proxied(address: SocketAddr, client: &str) -> TcpStream {

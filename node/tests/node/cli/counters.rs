@@ -1,4 +1,4 @@
-//! The counters of a new process.
+//! The metrics of a new process.
 
 use std::process::Command;
 
@@ -20,7 +20,7 @@ fn every_documented_counter_exists_from_the_start() {
         let text = agent.get(&url).call().ok().and_then(|mut answer| answer.body_mut().read_to_string().ok());
         text.filter(|text| text.contains("\nmuster_ready 1")).ok_or("the node is not ready".into())
     });
-    let rows = include_str!("../../../docs/metrics.md").lines().filter(|row| row.contains("| counter |"));
+    let rows = include_str!("../../../../docs/metrics.md").lines().filter(|row| row.contains("| counter |"));
     let documented: Vec<_> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert!(documented.len() > 40);
     let exists = |name: &str| text.lines().any(|line| line.split([' ', '{']).next() == Some(name));
@@ -32,5 +32,7 @@ fn every_documented_counter_exists_from_the_start() {
     let is_expected = |name: &&str| !of_servers.contains(name) && !of_sites(name);
     let missing: Vec<_> = documented.into_iter().filter(is_expected).filter(|name| !exists(name)).collect();
     assert!(missing.is_empty(), "declare values for the labels of these counters: {missing:?}");
+    assert!(text.contains("\nmuster_storage_reachable 1\n"), "a store that nobody has used is reachable");
+    assert!(text.contains("\nmuster_push_failures_total{reason=\"no_route\"} 0\n"), "{text}");
     assert!(text.contains("muster_storage_writes_refused_total{reason=\"full\"} 0"));
 }

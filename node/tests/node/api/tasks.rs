@@ -74,7 +74,7 @@ fn every_task_runs_again_after_a_panic() {
     assert!(others.len() >= 30, "{others:?}");
     others.iter().for_each(|task| tasks.inject_panic(&task.name));
     for name in others.into_iter().map(|task| task.name) {
-        let is_documented = include_str!("../../../docs/operations.md").contains(&format!("`{name}`"));
+        let is_documented = include_str!("../../../../docs/operations.md").contains(&format!("`{name}`"));
         assert!(is_documented || name.starts_with("site-"), "docs/operations.md lacks the task {name}");
         wait_for(&api, "/cluster/health", "/cluster/health", |health| {
             let all = health["nodes"][&api.config.node.id]["tasks"].as_array().unwrap();

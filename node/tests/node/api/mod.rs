@@ -1,49 +1,31 @@
 //! The HTTP API of a node: every answer is as `openapi.json` describes, and only authorised requests get one.
 
-#![allow(clippy::unwrap_used)] // all of it is a test
-
-#[path = "api/content.rs"]
 mod content;
-#[path = "api/dashboard.rs"]
 mod dashboard;
-#[path = "api/diagnostics.rs"]
 mod diagnostics;
-#[path = "api/domains.rs"]
 mod domains;
-#[path = "api/filters.rs"]
 mod filters;
-#[path = "api/groups.rs"]
 mod groups;
-#[path = "api/journal.rs"]
 mod journal;
-#[path = "api/link.rs"]
 mod link;
-#[path = "api/live.rs"]
 mod live;
-#[path = "api/password_links.rs"]
 mod password_links;
-#[path = "api/push.rs"]
 mod push;
-#[path = "api/roles.rs"]
 mod roles;
-#[path = "api/rules.rs"]
 mod rules;
-#[path = "api/settings.rs"]
 mod settings;
-#[path = "api/tasks.rs"]
 mod tasks;
-#[path = "api/tenants.rs"]
 mod tenants;
 
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
-use muster_cli::serve::{Node, Running};
+use muster_cli::serve::Running;
 use muster_config::Config;
 use muster_kit::client::Client;
 use muster_kit::{eventually, free_address, free_port};
 use serde_json::{Value, json};
+
+use crate::{http_client, make_private, start_node};
 
 struct Api {
     running: Option<Running>,
@@ -76,22 +58,20 @@ impl Api {
         let address = free_address();
         let tokens = folder.path().join("tokens");
         std::fs::write(&tokens, "grafana read 0123456789abcdef\n").unwrap();
-        std::fs::set_permissions(&tokens, std::fs::Permissions::from_mode(0o600)).unwrap();
+        make_private(&tokens);
         let text = format!(
             "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n\
              [[listener]]\nkind = \"http\"\naddress = \"{address}\"\nserves = [\"admin\", \"dashboard\", \"chat\", \"websocket\"]\n{sections}"
         );
         let config = Config::parse(&folder.path().join("muster.toml"), &text, environment).unwrap();
-        let running = Node::start(config.clone()).unwrap();
-        assert!(running.wait_until_ready(Duration::from_secs(20)));
-        let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build();
+        let running = start_node(config.clone());
         let token = format!("Bearer {}", std::fs::read_to_string(config.admin_token_file()).unwrap());
         let mut api = Self {
             running: Some(running),
             config,
             folder,
             address,
-            agent: agent.into(),
+            agent: http_client(),
             document: Value::Null,
             token,
         };
@@ -104,8 +84,7 @@ impl Api {
         // A new process knows only the domains of its file.
         let configured = self.config.options.domains.configured();
         self.config.options.registries.domains = configured.map(|domain| (*domain).clone()).collect();
-        let running = self.running.insert(Node::start(self.config.clone()).unwrap());
-        assert!(running.wait_until_ready(Duration::from_secs(20)));
+        self.running = Some(start_node(self.config.clone()));
         self.token = format!("Bearer {}", std::fs::read_to_string(self.config.admin_token_file()).unwrap());
     }
 

@@ -3,11 +3,9 @@
 mod link;
 mod synchronisation;
 
-use std::time::Duration;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use muster_cli::serve::{Node, Running};
+use muster_cli::serve::Running;
 use muster_config::Kind;
 use muster_dev::child::Process;
 use muster_dev::slapd::{self, Ports, Slapd};
@@ -17,6 +15,7 @@ use openssl::hash::MessageDigest;
 use rustix::process::Signal;
 
 use super::Scene;
+use crate::start_node;
 
 const TOKEN: &str = "HT-SHA-256-NONE";
 const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
@@ -66,8 +65,7 @@ impl Company {
         scene.says(&["user", "add", "nurse@capulet.lit"], "well a day\n");
         let mut config = scene.config();
         config.listeners[1].address.set_port(0);
-        let node = Node::start(config).unwrap();
-        assert!(node.wait_until_ready(Duration::from_secs(60)));
+        let node = start_node(config);
         Self { node, servers, slapd, scene }
     }
 

@@ -1,23 +1,18 @@
 //! HTTP listeners: WebSockets and their access rules, BOSH, and request bodies.
 
-#![allow(clippy::unwrap_used)] // all of it is a test
-
-#[path = "web/budget.rs"]
 mod budget;
-#[path = "../src/embedded.rs"]
-mod embedded;
-#[path = "web/proxies.rs"]
 mod proxies;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use muster_cli::serve::{Node, Running};
+use muster_cli::serve::Running;
 use muster_config::{Config, Kind};
 use muster_kit::free_address;
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
+
+use crate::{make_private, start_node};
 
 const OPEN: &str = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='capulet.lit' version='1.0'/>";
 
@@ -26,7 +21,7 @@ fn write_certificate(folder: &std::path::Path) {
     let certificate = rcgen::CertificateParams::new(vec!["capulet.lit".to_owned()]).unwrap();
     std::fs::write(folder.join("tls.crt"), certificate.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(folder.join("tls.key"), key.serialize_pem()).unwrap();
-    std::fs::set_permissions(folder.join("tls.key"), PermissionsExt::from_mode(0o600)).unwrap();
+    make_private(folder.join("tls.key"));
 }
 
 /// A node with an HTTP listener in the clear, and one with TLS.
@@ -46,8 +41,7 @@ fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
         free_address(),
         free_address()
     );
-    let running = Node::start(Config::parse(&folder.join("muster.toml"), &text, &[]).unwrap()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(Config::parse(&folder.join("muster.toml"), &text, &[]).unwrap());
     let addresses = running.addresses(Kind::Http);
     (running, addresses[0], addresses[1])
 }
@@ -302,7 +296,6 @@ fn head(mut stream: impl Read + Write, request: &str, headers: &str) -> String {
 
 #[test]
 fn only_built_in_pages_run_scripts() {
-    embedded::ASSETS.install();
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
     for request in

@@ -1,15 +1,12 @@
 //! Tests of certificates: reloading without a restart, keeping the old ones if the new ones are invalid, and client login.
 
-#![allow(clippy::unwrap_used)] // all of it is a test
-
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
 use std::time::Duration;
 
-use muster_cli::serve::{Command, Node};
+use muster_cli::serve::Command;
 use muster_config::{Config, Kind};
 use muster_kit::client::Client;
 use muster_kit::client::pipe::Tls;
@@ -22,6 +19,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     OtherNameValue, SanType,
 };
+
+use crate::{make_private, start_node};
 
 /// `id-on-xmppAddr` (RFC 6120 §13.7.1.4).
 const XMPP_ADDR: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 8, 5];
@@ -67,7 +66,7 @@ impl Authority {
 
 fn write(folder: &Path, name: &str, text: &str) {
     std::fs::write(folder.join(name), text).unwrap();
-    std::fs::set_permissions(folder.join(name), PermissionsExt::from_mode(0o600)).unwrap();
+    make_private(folder.join(name));
 }
 
 fn config(folder: &Path) -> Config {
@@ -115,8 +114,7 @@ fn a_certificate_is_taken_up_on_sighup_and_on_change_and_a_wrong_one_is_not() {
     let x509 = |pem: String| X509::from_pem(pem.as_bytes()).unwrap();
     let first = x509(authority.server(folder.path()));
     let config = config(folder.path());
-    let running = Node::start(config).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(config);
     let address = running.addresses(Kind::Client)[0];
     assert_eq!(served(address), first);
     let comes = |certificate: &X509| wait_until(|| served(address) == *certificate);
@@ -150,8 +148,7 @@ fn a_client_logs_in_with_a_certificate_that_names_its_account() {
     add.stdin.take().unwrap().write_all(b"r0m30\n").unwrap();
     assert!(add.wait().unwrap().success());
 
-    let running = Node::start(config).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(config);
     let address = running.addresses(Kind::Client)[0];
     assert_eq!(external(address, Some(&authority.client("juliet@capulet.lit"))), (true, true));
     assert_eq!(external(address, Some(&authority.client("nobody@capulet.lit"))), (true, false));

@@ -9,6 +9,7 @@ use openssl::ssl::{SslAcceptor, SslConnector, SslFiletype, SslMethod, SslVerifyM
 use openssl::x509::X509;
 
 use super::*;
+use crate::make_private;
 
 impl Scene {
     /// A server with a component and uploads, which `muster cluster create` has made the first node of a cluster.
@@ -18,8 +19,8 @@ impl Scene {
              [upload]\nstore = \"directory\"\ndirectory = \".\"\nurl = \"https://upload.capulet.lit\"\n",
         );
         scene.edit("[node]", "[admin]\ntokens_file = 'tokens'\n[node]\nid = \"a\"");
-        std::fs::set_permissions(scene.file("tokens", ""), PermissionsExt::from_mode(0o600)).unwrap();
-        std::fs::set_permissions(scene.file("irc", "a secret"), PermissionsExt::from_mode(0o600)).unwrap();
+        make_private(scene.file("tokens", ""));
+        make_private(scene.file("irc", "a secret"));
         let before = secrets(&scene.run());
         assert!(scene.config().cluster.key_file.is_none());
         let ports = [format!("--link-port={}", free_port()), format!("--gossip-port={}", free_port())];

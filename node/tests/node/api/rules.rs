@@ -11,7 +11,7 @@ fn a_wall_is_set_explained_and_applied_to_the_api() {
         let Answer(status, answer, _) = api.send(headers, &format!("{method} {path}{body}"));
         (status, answer.to_string())
     };
-    let file = include_str!("../../../docs/rules/wall.toml").replace("example.org", "capulet.lit");
+    let file = include_str!("../../../../docs/rules/wall.toml").replace("example.org", "capulet.lit");
     let mut list: Value = toml::from_str(&file).unwrap();
     let (status, answer) = send(&token, "PUT", "/rules", &list);
     assert!(status == 400 && answer.contains("does not exist"), "{answer}");

@@ -4,6 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_config::Kind;
 
 use super::*;
+use crate::make_private;
 
 const JULIET: &str = "juliet@capulet.lit";
 const ROMEO: &str = "romeo@montague.lit";
@@ -39,7 +40,7 @@ impl Cluster {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             std::fs::write(directory.path().join(name), text).unwrap();
-            std::fs::set_permissions(directory.path().join(name), PermissionsExt::from_mode(0o600)).unwrap();
+            make_private(directory.path().join(name));
         };
         let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -1,13 +1,8 @@
 //! docs/metrics.md lists every declared metric, with its kind, unit, labels and help. After a change:
-//! `MUSTER_BLESS=1 cargo test -p muster --test metrics` writes the list again.
-
-#![allow(clippy::unwrap_used)] // all of it is a test
+//! `MUSTER_BLESS=1 cargo test --workspace --test node metrics` writes the list again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-
-// Links the declarations of all crates of the server.
-use muster_cli as _;
 
 #[test]
 fn every_metric_is_in_the_documentation() {

@@ -291,7 +291,7 @@ fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
     );
     let known = BTreeSet::from_iter(SIZES.iter().chain(NUMBERS).map(|row| row.0).chain(WITHOUT_GROWTH));
     assert_eq!(BTreeSet::from_iter(open.iter().map(String::as_str)), known);
-    open.retain(|operation| !include_str!("../../../docs/domains.md").contains(&format!("`{operation}`")));
+    open.retain(|operation| !include_str!("../../../../docs/domains.md").contains(&format!("`{operation}`")));
     assert!(open.is_empty(), "docs/domains.md lacks {open:?}");
 }
 

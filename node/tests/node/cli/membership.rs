@@ -5,14 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use muster_cli::serve::Running;
 
 use super::*;
+use crate::{make_private, start_node};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Scene {
     pub(super) fn run(&self) -> Running {
-        let running = Node::start(self.config()).unwrap();
-        assert!(running.wait_until_ready(PATIENCE));
-        running
+        start_node(self.config())
     }
 
     pub(super) fn edit(&self, from: &str, to: &str) {
@@ -45,7 +44,7 @@ pub(super) fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
         scene.edit("[node]", &format!("[node]\nid = \"{id}\""));
         scene.file("crt", &issued.cert.pem());
         let key = scene.file("key", &issued.signing_key.serialize_pem());
-        std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).unwrap();
+        make_private(key);
         scene
     })
 }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use muster_cli::serve::Node;
 use pulldown_cmark::{Event, Options, Parser, Tag};
 
-use super::{Scene, embedded};
+use super::Scene;
+use crate::{embedded, start_node};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -41,10 +40,8 @@ fn failed_searches(get: impl Fn(&str) -> String) -> Vec<String> {
 
 #[test]
 fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
-    embedded::ASSETS.install();
     let scene = Scene::new("");
-    let running = Node::start(scene.config()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let running = start_node(scene.config());
     let address = scene.config().admin_listener().unwrap().address;
     let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
     let get = |path: &str| {
@@ -70,7 +67,7 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
             faults.push(format!("{file} is not in the sidebar: add it to node/src/embedded.rs"));
         }
     }
-    let help = include_str!("../../web/admin/main.js").split("help: \"").skip(1);
+    let help = include_str!("../../../web/admin/main.js").split("help: \"").skip(1);
     served.insert("the dashboard".to_owned(), help.map(|rest| format!("<a href=\"/manual/{rest}")).collect());
     for (path, html) in &served {
         for link in html.split("<a href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {

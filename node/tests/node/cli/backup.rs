@@ -4,15 +4,14 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::init::init_with_files;
 use super::*;
+use crate::start_node;
 
 fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
 }
 
 fn start(scene: &Scene) -> muster_cli::serve::Running {
-    let running = Node::start(scene.config()).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(60)));
-    running
+    start_node(scene.config())
 }
 
 #[test]
