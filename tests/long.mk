@@ -73,11 +73,6 @@ long-large-room: $(if $(MUSTER),,quick) ## On four real nodes: the cost of a del
 	$(call need,command -v python3,python3)
 	python3 -B tests/system/large_room.py $(or $(MUSTER),$(QUICK)) var/large-room 4 $(or $(OCCUPANTS),50000)
 
-.PHONY: long-import-mariadb
-long-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
-	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
-	$(TEST) $(PLAIN) --lib -- --ignored mariadb_by_url
-
 .PHONY: long-push
 long-push: $(if $(MUSTER),,quick) ## APNs, FCM and Web Push on three nodes against stand-ins, with outages, wrong keys and a killed node
 	$(call need,command -v npm && command -v openssl && python3 -c 'import venv$(,) ensurepip',nodejs npm openssl python3-venv)

@@ -50,7 +50,7 @@ and 1 if --strict finds something left out. After any failure, the same command 
 #[derive(Args)]
 #[command(after_help = EXIT_CODES)]
 pub(super) struct Import {
-    /// The unpacked data: a directory, a file, or the URL of a database (postgres://…, mysql://…)
+    /// The unpacked data: a directory, a file, or the URL of a database (postgres://…)
     #[arg(value_name = "PATH")]
     source: String,
     /// Write nothing; only show what an import would do. The nodes may be running

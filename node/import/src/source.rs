@@ -30,7 +30,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Recognises a directory, a file, or a URL that begins with `postgres://` or `mysql://`.
+    /// Recognises a directory, a file, or a URL that begins with `postgres://`.
     ///
     /// # Errors
     /// The location cannot be opened, has no known format, or has the data of several servers.

@@ -1,8 +1,7 @@
-//! Tables of Prosody and ejabberd, from a dump, an SQLite file or a database server.
+//! Tables of Prosody and ejabberd, from a dump, an SQLite file or a PostgreSQL server.
 
 mod dump;
 mod lexer;
-mod mariadb;
 mod postgres;
 mod server;
 mod sqlite;
@@ -96,17 +95,12 @@ trait Connection: Send {
     /// Streams the result of a query. Returns the reason if a damaged page has ended it early.
     fn query(&mut self, query: &str, visit: RowVisitor<'_>) -> Result<Option<String>, Error>;
 
-    /// The character around a name.
-    fn quote(&self) -> &'static str {
-        "\""
-    }
-
     /// Reads up to `limit` rows of a table.
     fn scan(&mut self, name: &str, limit: Option<u32>, visit: Visitor<'_>) -> Result<(), Error> {
         let limit = limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();
         let (table, mut number) = (name.to_lowercase(), 0);
         let damage =
-            self.query(&format!("SELECT * FROM {}{limit}", self.quoted(name)), &mut |columns, cells| {
+            self.query(&format!("SELECT * FROM {}{limit}", quoted(name)), &mut |columns, cells| {
                 number += 1;
                 let _ = visit(Event::Row(&Row {
                     table: &table,
@@ -122,15 +116,14 @@ trait Connection: Send {
 
     /// The number of rows of a table.
     fn count(&mut self, name: &str) -> Result<u64, Error> {
-        let query = format!("SELECT count(*) FROM {}", self.quoted(name));
+        let query = format!("SELECT count(*) FROM {}", quoted(name));
         Ok(first_column(self, &query)?.first().and_then(|rows| rows.parse().ok()).unwrap_or(0))
     }
+}
 
-    /// A name for a query.
-    fn quoted(&self, name: &str) -> String {
-        let quote = self.quote();
-        format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)))
-    }
+/// A name for a query.
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// The first value of each row of a small result.
@@ -180,17 +173,14 @@ impl Database {
         Ok(Self { location: path.display().to_string(), name, storage, tables })
     }
 
-    /// Connects to a server.
+    /// Connects to a PostgreSQL server.
     pub fn connect(url: &str) -> Result<Self, Error> {
         let server = server::Server::parse(url)?;
-        let (storage, connection): (_, Box<dyn Connection>) = match server.is_postgres {
-            true => ("PostgreSQL database", Box::new(postgres::connect(&server)?)),
-            false => ("MariaDB database", Box::new(mariadb::connect(&server)?)),
-        };
+        let connection = Box::new(postgres::connect(&server)?);
         Ok(Self {
             location: server.to_string(),
             name: server.database,
-            storage,
+            storage: "PostgreSQL database",
             tables: Tables::Connected(connection),
         })
     }

@@ -1,4 +1,4 @@
-//! The URL of a database server. No error and no display contains its password.
+//! The URL of a PostgreSQL server. No error and no display contains its password.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,6 +11,9 @@ use crate::Error;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for which a server may send nothing. Counting a large table takes minutes.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The error for the URL of a MariaDB or MySQL server.
+const NEEDS_DUMP: &str = "The import reads MariaDB and MySQL only from a dump. \
+    Run `mysqldump --single-transaction DATABASE > old.sql`, and import that file.";
 const PARAMETERS: [&str; 8] =
     ["sslmode", "sslrootcert", "password_file", "password", "user", "host", "socket", "port"];
 
@@ -21,7 +24,6 @@ pub fn is_url(location: &str) -> bool {
 
 /// Where and how to connect.
 pub(super) struct Server {
-    pub is_postgres: bool,
     pub user: String,
     pub password: Option<String>,
     /// A name, an IP address, or a path for a Unix socket.
@@ -39,13 +41,13 @@ fn decode(text: &str) -> String {
 }
 
 impl Server {
-    /// Parses `SCHEME://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS`. The password may lack percent-encoding.
+    /// Parses `postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS`. The password may lack percent-encoding.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let invalid = |advice: &str| Error(format!("The URL of the database is invalid. {advice}"));
-        let (is_postgres, rest) = match url.split_once("://") {
-            Some(("postgres" | "postgresql", rest)) => (true, rest),
-            Some(("mysql" | "mariadb", rest)) => (false, rest),
-            _ => return Err(invalid("It must begin with postgres:// or mysql://.")),
+        let rest = match url.split_once("://") {
+            Some(("postgres" | "postgresql", rest)) => rest,
+            Some(("mysql" | "mariadb", _)) => return Err(Error(NEEDS_DUMP.into())),
+            _ => return Err(invalid("It must begin with postgres://.")),
         };
         let is_query =
             |at: &usize| PARAMETERS.iter().any(|name| rest[at + 1..].starts_with(&format!("{name}=")));
@@ -84,16 +86,13 @@ impl Server {
         } else if database.is_empty() || host.is_empty() {
             return Err(invalid("It needs a host and a database, as in postgres://user@host/database."));
         }
-        let usual_port = if is_postgres { 5432 } else { 3306 };
-        let port = if port.is_empty() { Ok(usual_port) } else { port.parse() };
+        let port = if port.is_empty() { Ok(5432) } else { port.parse() };
         let is_local = host.starts_with('/')
             || host == "localhost"
             || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
         Ok(Self {
-            is_postgres,
             user: if user.is_empty() { std::env::var("USER").unwrap_or_default() } else { user },
-            password: password
-                .or_else(|| std::env::var(if is_postgres { "PGPASSWORD" } else { "MYSQL_PWD" }).ok()),
+            password: password.or_else(|| std::env::var("PGPASSWORD").ok()),
             host,
             port: port.map_err(|_| invalid("Its port is not a number."))?,
             database: decode(database),
@@ -135,8 +134,7 @@ fn reason(error: &dyn std::error::Error) -> String {
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.is_postgres { "postgres" } else { "mysql" };
-        write!(f, "{scheme}://{}@{}:{}/{}", self.user, self.host, self.port, self.database)
+        write!(f, "postgres://{}@{}:{}/{}", self.user, self.host, self.port, self.database)
     }
 }
 
@@ -155,15 +153,26 @@ mod tests {
             assert_eq!(server.to_string(), "postgres://ada@db.example:5432/old");
             assert!(server.uses_tls && server.password.as_deref() == Some(password));
         }
-        for url in
-            ["mysql://ada:s3cret/old", "oracle://ada:s3cret@db/old", "mysql://ada:s3cret@db/old?pass=s3cret"]
-        {
+        for url in [
+            "postgres://ada:s3cret/old",
+            "oracle://ada:s3cret@db/old",
+            "postgres://ada:s3cret@db/old?pass=s3cret",
+        ] {
             assert!(!Server::parse(url).err().unwrap().to_string().contains("s3cret"));
         }
-        for url in
-            ["mysql://a@[::1]:3307/old", "mysql://a@/old?socket=/run/s", "mysql://a@db/old?sslmode=disable"]
-        {
+        for url in [
+            "postgres://a@[::1]:3307/old",
+            "postgres://a@/old?socket=/run/s",
+            "postgres://a@db/old?sslmode=disable",
+        ] {
             assert!(!Server::parse(url).unwrap().uses_tls);
+        }
+    }
+
+    #[test]
+    fn the_url_of_mariadb_gets_the_advice_to_make_a_dump() {
+        for url in ["mysql://ada:s3cret@db/old", "mariadb://db/old"] {
+            assert_eq!(Server::parse(url).err().unwrap().to_string(), NEEDS_DUMP);
         }
     }
 }

@@ -1,8 +1,7 @@
-//! The dumps of `tests/import/make-dumps.sh`, as files and in real database servers.
+//! The dumps of `tests/import/make-dumps.sh`, as files and in a real PostgreSQL server.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
 
 use super::*;
@@ -49,9 +48,9 @@ struct Server {
 }
 
 impl Server {
-    fn new(user: &'static str, port: u16) -> Self {
+    fn new(port: u16) -> Self {
         let directory = directory(&[("password", "s3cret\n")]);
-        let user = (directory.path().metadata().unwrap().uid() == 0).then_some(user);
+        let user = (directory.path().metadata().unwrap().uid() == 0).then_some("postgres");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
         let server = Self { directory, port, user };
         run(&mut server.command(
@@ -66,9 +65,8 @@ impl Server {
         let switch =
             self.user.map(|user| format!("setpriv --reuid={user} --regid=$(id -g {user}) --clear-groups"));
         let line = format!("exec {} {line}", switch.unwrap_or_default());
-        let line = format!("PATH=$PATH:/usr/sbin; {}", self.expand(&line));
         let mut command = Command::new("sh");
-        command.args(["-c", &line]).current_dir(self.directory.path());
+        command.args(["-c", &self.expand(&line)]).current_dir(self.directory.path());
         command
     }
 
@@ -77,8 +75,8 @@ impl Server {
     }
 
     /// Reads both databases with TLS, as a user that can only select. Then tries wrong settings.
-    fn check(&self, scheme: &str) {
-        let url = |text: &str| self.expand(&format!("{scheme}://{text}"));
+    fn check(&self) {
+        let url = |text: &str| self.expand(&format!("postgres://{text}"));
         for (name, case) in CASES {
             check(
                 &url(&format!(
@@ -103,7 +101,7 @@ impl Server {
 #[test]
 fn postgres_by_url() {
     let mut postgres = Postgres::temporary().unwrap();
-    let server = Server::new("postgres", postgres.address.port());
+    let server = Server::new(postgres.address.port());
     postgres.create(&["--no-sync"]).unwrap();
     let rules = "host all muster all trust\nhost all all all scram-sha-256\n";
     fs::write(postgres.data().join("pg_hba.conf"), rules).unwrap();
@@ -120,31 +118,9 @@ fn postgres_by_url() {
         client("createdb", name);
         client("psql", &format!("-v ON_ERROR_STOP=1 -1 -f HERE/{name}-postgres {name}"));
     }
-    server.check("postgres");
+    server.check();
     for ((name, case), option) in CASES.into_iter().zip(["--column-inserts", "--rows-per-insert=50"]) {
         client("pg_dump", &format!("{option} -f HERE/inserts {name}"));
         check(&server.expand("HERE/inserts"), case);
     }
-}
-
-#[test]
-#[ignore = "needs MariaDB: make test-long T=import-mariadb"]
-fn mariadb_by_url() {
-    let server = Server::new("nobody", muster_kit::free_port());
-    run(&mut server.command("mariadb-install-db --no-defaults --datadir=HERE/data --skip-test-db --auth-root-authentication-method=normal"));
-    let client = "mariadb --no-defaults -S HERE/socket -u root";
-    let command = server.command(
-        "mariadbd --no-defaults --datadir=HERE/data --socket=HERE/socket --bind-address=127.0.0.1 --port=PORT \
-         --ssl-cert=HERE/certificate.pem --ssl-key=HERE/key.pem",
-);
-    let _process = Process::start(command, &server.directory.path().join("log")).unwrap();
-    muster_kit::wait_until(|| server.command(&format!("{client} -e ''")).output().unwrap().status.success());
-    run(&mut server
-        .command(&format!("{client} -e \"GRANT SELECT ON *.* TO reader@localhost IDENTIFIED BY 's3cret'\"")));
-    for (name, _) in CASES {
-        dump(&format!("{name}-mariadb"), server.directory.path());
-        run(&mut server.command(&format!("{client} -e 'CREATE DATABASE {name}'")));
-        run(&mut server.command(&format!("{client} {name} < {name}-mariadb")));
-    }
-    server.check("mysql");
 }
