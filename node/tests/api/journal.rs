@@ -1,8 +1,6 @@
 //! Batches of events, a journal with its commands, and legal holds, on a running node.
 
-use muster_actors::storage::Batch;
 use muster_kit::poll_until;
-use muster_proto::events::{EVENTS, queue};
 
 use super::tenants::next_event;
 use super::*;
@@ -84,25 +82,6 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
     assert!(send(&api));
     let later = receive(&listener, 1);
     assert!(verify(&later, " --since heads").0 && !verify(&later, "").0);
-}
-
-#[test]
-fn old_and_large_records_of_a_suspended_domain_arrive_after_a_refusal() {
-    let api = Api::new();
-    post(&api, "/domains", json!({ "name": "a.test" }));
-    post(&api, "/domains/a.test/suspend", Value::Null);
-    let listener = webhook(&api, json!({ "journal": true }));
-    let record = |id| {
-        let json = json!([id, "x".repeat(600_000)]).to_string();
-        EVENTS.set(queue("vault", 0), &format!("a.test u@a.test {id:016}"), &json.into())
-    };
-    let store = api.running.as_ref().unwrap().system().unwrap().storage();
-    let write = async { store.write(Batch::unfenced([1, 2].map(record).into())).await };
-    actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
-    drop(eventually(|| listener.accept().map_err(|error| error.to_string())));
-    for id in [1, 2] {
-        assert_eq!(Vec::from_iter(receive(&listener, 1).iter().map(|it| it[0].clone())), [id]);
-    }
 }
 
 #[test]

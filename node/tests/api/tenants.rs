@@ -1,4 +1,4 @@
-//! The limits for the administrators of a hosted domain, the turns of domains, and the work that a suspension stops.
+//! The limits for the administrators of a hosted domain, and the work that a suspension stops.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write as _};
@@ -6,10 +6,9 @@ use std::net::TcpStream;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_actors::storage::Batch;
-use muster_proto::events::EVENTS;
 use muster_proto::invitations::INVITATIONS;
+use muster_proto::ns;
 use muster_proto::store::{Codec, Write};
-use muster_proto::{events, ns};
 use openssl::asn1::Asn1Time;
 use openssl::pkey::{PKey, Private};
 use openssl::rsa::Rsa;
@@ -338,66 +337,17 @@ fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
     assert_eq!(work(), [true, true, false]);
 }
 
-/// The connection and the body of the next request.
-fn next_request(webhook: &TcpListener) -> (TcpStream, String) {
-    let (socket, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
+/// Accepts one event, and returns its body.
+pub(super) fn next_event(webhook: &TcpListener) -> String {
+    let (mut socket, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
     let (mut reader, mut body) = (BufReader::new(&socket), String::new());
     let head = reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
     let bytes = head
         .filter_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse::<u64>().ok())
         .sum();
     reader.take(bytes).read_to_string(&mut body).unwrap();
-    (socket, body)
-}
-
-/// Answers a request, and returns its body.
-fn accept((mut socket, body): (TcpStream, String)) -> String {
     socket.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").unwrap();
     body
-}
-
-/// Accepts one event, and returns its body.
-pub(super) fn next_event(webhook: &TcpListener) -> String {
-    accept(next_request(webhook))
-}
-
-#[test]
-fn domains_take_turns_in_a_queue_of_events_and_a_suspended_one_waits() {
-    let (webhook, secret) =
-        (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::NamedTempFile::new().unwrap());
-    webhook.set_nonblocking(true).unwrap();
-    std::fs::write(&secret, text(32)).unwrap();
-    let tenant = Tenant::new(&format!(
-        "[[webhook]]\nname = 'shop'\nurl = 'http://{}/'\nsecret_file = {:?}\nevents = ['message']\naddresses = ['*']\n",
-        webhook.local_addr().unwrap(),
-        secret.path()
-    ));
-    tenant.act("suspend");
-    let event = |(domain, id): (&str, u8)| {
-        EVENTS.set(events::queue("shop", 0), &format!("{domain} u@{domain} {id:016}"), &id.to_string().into())
-    };
-    tenant.store((0..102).map(|id| ("b.test", id)).chain([(DOMAIN, 200)]).map(event));
-    // An open request delays only its own address.
-    let slow = next_request(&webhook);
-    tenant.store(std::iter::once(event(("c.test", 201))));
-    assert_eq!(next_event(&webhook), "201");
-    assert_eq!(accept(slow), "0");
-    (1..102).for_each(|id| assert_eq!(next_event(&webhook), id.to_string()));
-    tenant.act("resume");
-    assert_eq!(next_event(&webhook), "200");
-
-    // A node has 32 requests open, each for another address. The turn of a domain has 100 events.
-    let of_user = |user: u8| {
-        EVENTS.set(events::queue("shop", 0), &format!("b.test {user}@b.test {:016}", 1), &b"1".to_vec())
-    };
-    tenant.store((0..200).map(of_user).chain([event(("c.test", 202))]));
-    let mut bodies = vec![];
-    for _ in 0..4 {
-        let open = Vec::from_iter((0..32).map(|_| next_request(&webhook)));
-        assert!(webhook.accept().is_err());
-        bodies.extend(open.into_iter().map(accept));
-    }
-    assert!(bodies.contains(&"202".to_owned()));
 }
 
 #[test]

@@ -48,7 +48,6 @@ pub fn skip(time: Duration) {
 }
 
 /// Advances all wall clocks and the cluster time, so that the deadlines of entities pass. Running timers keep their delays.
-#[cfg(test)]
 pub fn skip_with_deadlines(time: Duration) {
     skip(time);
     SKIPPED_CLUSTER_TIME.set(SKIPPED_CLUSTER_TIME.get() + time);

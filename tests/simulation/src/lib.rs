@@ -24,11 +24,15 @@ mod rng;
 mod runner;
 pub mod sites;
 mod store;
+mod tasks;
 
+pub use environment::skip_with_deadlines;
 pub use fault::{Fault, FaultTargets, ScheduledFault};
 pub use invariant::{FaultTolerance, Invariant};
 pub use log::aloud;
 pub use parser::Element;
 pub use platform::Defect;
+pub use rng::Rng;
 pub use runner::{Outcome, Script, play, play_script};
 pub use store::{Snapshot, Store};
+pub use tasks::{NodeTasks, play_with_tasks};

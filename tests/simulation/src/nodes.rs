@@ -29,6 +29,7 @@ use crate::note;
 use crate::rng::Rng;
 use crate::sites::links::Uplink;
 use crate::store::Store;
+use crate::tasks::NodeTasks;
 
 /// All nodes. A handle.
 #[derive(Clone)]
@@ -45,6 +46,7 @@ struct NodesState {
     setting: NodeConfig,
     since: Instant,
     longest_drain: Duration,
+    tasks: Option<Arc<dyn NodeTasks>>,
 }
 
 /// The configuration of all nodes.
@@ -113,6 +115,7 @@ impl Nodes {
             setting,
             since,
             longest_drain: Duration::ZERO,
+            tasks: None,
         })))
     }
 
@@ -132,6 +135,12 @@ impl Nodes {
     /// Changes the options of the nodes that start from now on.
     pub fn configure(&self, change: impl FnOnce(&mut Options)) {
         change(&mut self.0.borrow_mut().setting.options);
+    }
+
+    /// Gives these tasks to the nodes that start from now on.
+    pub(crate) fn set_tasks(&self, tasks: Arc<dyn NodeTasks>) {
+        self.configure(|options| *options = tasks.options());
+        self.0.borrow_mut().tasks = Some(tasks);
     }
 
     /// The number of nodes.
@@ -210,6 +219,7 @@ impl Nodes {
         if let Some(uplink) = &all.setting.uplink {
             tokio::task::spawn_local(uplink.listen(place, system.clone()));
         }
+        all.tasks.iter().for_each(|tasks| tasks.start(place, system.clone()));
         drop(outside);
         drop(guard);
         let run = NodeProcess { local: Rc::new(RefCell::new(local)), environment, system, line: line_task };

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_kit::platform::{GROUPS, PlatformProbe, USERS};
@@ -25,6 +26,7 @@ use crate::invariant::Invariant;
 use crate::oracle::{Oracle, Phase};
 use crate::rng::Rng;
 use crate::store::Store;
+use crate::tasks::NodeTasks;
 
 const JOURNAL: &str = "vault";
 /// The number of the first user's account.
@@ -33,6 +35,8 @@ const FIRST: usize = 200;
 const SPREAD_TIME: Duration = Duration::from_secs(7);
 /// The time limit for reading the archives and the last lists.
 const QUERY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The time limit for sending the last records: the longest pause of a sender, and a minute.
+const SEND_TIME_MAX: Duration = Duration::from_secs(360);
 
 /// A deliberate defect, which one invariant must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +49,7 @@ pub enum Defect {
     LostMarkers,
 }
 
-/// Switches on the lists of conversations, and a journal of all addresses. Its records stay in the store.
+/// Switches on the lists of conversations, and a journal of all addresses. Without a sender, its records stay in the store.
 pub(crate) fn configure(options: &mut Options) {
     options.inbox = true;
     options.receivers = vec![Receiver::journal(JOURNAL, &["*"])];
@@ -62,6 +66,7 @@ pub(crate) struct Platform {
     /// Gives these users their phase. The other clients check the invariants of sessions.
     phases: Rc<Oracle>,
     defect: Option<Defect>,
+    tasks: Option<Arc<dyn NodeTasks>>,
 }
 
 impl Platform {
@@ -101,7 +106,12 @@ impl Platform {
             tokio::task::spawn_local(client.with_probe(probe.clone()).run());
             probe
         };
-        Self { probes: (0..USERS).map(start).collect(), phases, defect }
+        Self { probes: (0..USERS).map(start).collect(), phases, defect, tasks: None }
+    }
+
+    /// Lets the check use the records that these tasks have sent.
+    pub fn with_tasks(self, tasks: Option<Arc<dyn NodeTasks>>) -> Self {
+        Self { tasks, ..self }
     }
 
     /// The users stop sending.
@@ -120,18 +130,38 @@ impl Platform {
             probe.wall_violations().iter().for_each(|what| oracle.fault(Invariant::WallHolds, what));
             probe.unread_violations().iter().for_each(|what| oracle.fault(Invariant::UnreadCounts, what));
         }
-        let mut records: Vec<Value> = vec![];
-        for (store, queue) in stores.iter().flat_map(|store| (0..QUEUES).map(move |queue| (store, queue))) {
-            let events = store.select(EVENTS.all(events::queue(JOURNAL, queue))).await;
-            records
-                .extend(events.iter().map(|(_, json)| serde_json::from_slice::<Value>(json).expect("JSON")));
-        }
+        let mut records = match &self.tasks {
+            Some(tasks) => sent_records(&**tasks, stores).await,
+            None => waiting(stores, JOURNAL).await,
+        };
         if self.defect == Some(Defect::LostRecords) {
             records.retain(|record| record["number"].as_u64().is_some_and(|number| number % 10 != 5));
         }
         check_messages(&records, oracle);
         check_chains(records, stores, oracle);
     }
+}
+
+/// The events in the queues of a receiver.
+async fn waiting(stores: &[Store], receiver: &str) -> Vec<Value> {
+    let mut all = vec![];
+    for (store, queue) in stores.iter().flat_map(|store| (0..QUEUES).map(move |queue| (store, queue))) {
+        let events = store.select(EVENTS.all(events::queue(receiver, queue))).await;
+        all.extend(events.iter().map(|(_, json)| serde_json::from_slice::<Value>(json).expect("JSON")));
+    }
+    all
+}
+
+/// Waits until the queues of all receivers are empty. Returns the records that the journal has accepted.
+async fn sent_records(tasks: &dyn NodeTasks, stores: &[Store]) -> Vec<Value> {
+    let since = Instant::now();
+    for receiver in tasks.options().receivers {
+        while !waiting(stores, &receiver.name).await.is_empty() {
+            assert!(since.elapsed() < SEND_TIME_MAX, "the events of {} are not sent", receiver.name);
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+    tasks.accepted(JOURNAL)
 }
 
 /// Each accepted message has one record at its sender, and one at its receiver or room.

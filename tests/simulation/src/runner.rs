@@ -40,6 +40,7 @@ use crate::oracle::{Oracle, Phase};
 use crate::platform::{self, Defect, Platform};
 use crate::rng::Rng;
 use crate::store::Store;
+use crate::tasks::NodeTasks;
 
 /// The time limit for the last messages.
 const SERVICE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -99,6 +100,8 @@ pub struct Script {
     pub defect: Option<Defect>,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
+    /// The background tasks of each node. Not with `external`.
+    pub tasks: Option<Arc<dyn NodeTasks>>,
 }
 
 /// Runs the history of a seed. One history in four has a fault during a planned operation. A verbose history is printed
@@ -149,6 +152,7 @@ pub(crate) fn simulate<F: Future + 'static>(
         if script.platform {
             nodes.configure(platform::configure);
         }
+        script.tasks.iter().for_each(|tasks| nodes.set_tasks(tasks.clone()));
         clusters.borrow_mut().push(nodes.clone());
         direct(FaultTargets { nodes, network, store, history }, script, rng)
     })
@@ -303,7 +307,8 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         store
             .put(Batch::unfenced(platform::users().map(|it| account(&format!("{it}@{DOMAIN}"))).into()))
             .await;
-        platform = Some(Platform::start(std::slice::from_ref(&scene), script.defect, &mut rng).await);
+        let started = Platform::start(std::slice::from_ref(&scene), script.defect, &mut rng).await;
+        platform = Some(started.with_tasks(script.tasks));
     }
     crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
     if script.external {
@@ -361,7 +366,7 @@ pub(crate) async fn exchange_last_messages(oracle: &Oracle, roles: &[Role]) {
     sleep(Duration::from_secs(1)).await;
 }
 
-async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTargets, rng: &mut Rng) {
+pub(crate) async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTargets, rng: &mut Rng) {
     let end = acts.iter().map(ScheduledFault::end).max().unwrap_or(Duration::from_secs(1));
     let playing: Vec<_> =
         acts.into_iter().map(|act| tokio::task::spawn_local(act.play(scene.clone(), rng.fork()))).collect();

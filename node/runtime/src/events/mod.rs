@@ -21,6 +21,7 @@ use muster_config::Config;
 use redis_stream::RedisStream;
 use sender::Sender;
 use webhook::Webhook;
+pub use webhook::{NewClient, WebhookClient};
 
 /// An empty queue is read again after the interval.
 const TASK: Singleton =
@@ -113,8 +114,13 @@ impl PartialEq for Queue {
 }
 
 /// The queues of all receivers.
-fn queues(config: &Config) -> Vec<Queue> {
-    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Box::new).map(Receiver::Webhook);
+fn queues(config: &Config, new_client: &NewClient) -> Vec<Queue> {
+    let webhooks = config
+        .webhooks
+        .iter()
+        .filter_map(|it| Webhook::new(it, new_client))
+        .map(Box::new)
+        .map(Receiver::Webhook);
     let streams =
         config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
     let receivers: Vec<_> = webhooks.chain(streams).map(Arc::new).collect();
@@ -131,13 +137,18 @@ fn queues(config: &Config) -> Vec<Queue> {
 
 /// Sends events as long as the node runs.
 pub fn start(system: System, settings: Arc<StoredSettings>) {
+    start_with(system, settings, Box::new(webhook::http_client));
+}
+
+/// As [`start`], with other clients for the webhooks. A simulation supplies its own.
+pub fn start_with(system: System, settings: Arc<StoredSettings>, new_client: Box<NewClient>) {
     backlog::start(&system);
     let mut known = settings.config();
-    let mut all = queues(&known);
+    let mut all = queues(&known, &*new_client);
     let list = move || {
         let old = std::mem::replace(&mut known, settings.config());
         if (&old.webhooks, &old.redis_streams) != (&known.webhooks, &known.redis_streams) {
-            all = queues(&known);
+            all = queues(&known, &*new_client);
         }
         all.clone()
     };

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt, future, stream};
 use muster_actors::System;
@@ -20,7 +20,7 @@ use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, parse_field};
 use muster_proto::store::{FieldRange, StoreError};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{
     Event, PAGE, Queue, Receiver, TASK, muster_events_dropped_total, muster_events_refused_total,

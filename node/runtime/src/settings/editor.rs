@@ -93,7 +93,7 @@ impl<'a> Editor<'a> {
 
     /// Checks a change together with all other settings, and stores it as one revision.
     pub async fn change(&self, author: &str, edit: &Edit<'_>) -> Result<SettingsOutcome, SettingsError> {
-        let (id, mut result) = (rand::random(), SettingsDocument::default());
+        let (id, mut result) = (muster_cluster::simulation::random(), SettingsDocument::default());
         let update = |bytes: Option<&Vec<u8>>| {
             let old = match bytes.map(|bytes| serde_json::from_slice::<SettingsDocument>(bytes)) {
                 Some(Ok(old)) => old,

@@ -81,7 +81,8 @@ impl Status {
 }
 
 impl StoredSettings {
-    pub(crate) fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
+    /// The settings of a node that has read only its file.
+    pub fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
         let outgoing = |tls| Arc::new(ClientListener::new(tls, false, None).with_profile(Profile::Server));
         let file = Arc::new(config.clone());
         Self {

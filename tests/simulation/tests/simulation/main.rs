@@ -7,6 +7,7 @@ mod platform;
 mod regressions;
 mod seeds;
 mod sites;
+mod tasks;
 #[cfg(feature = "next-version")]
 mod upgrades;
 

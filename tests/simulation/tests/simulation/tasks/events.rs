@@ -1,0 +1,184 @@
+//! The event sender keeps the promises of docs/events.md and docs/journal.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat_n;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::storage::Batch;
+use muster_proto::domains::DomainState;
+use muster_proto::events::{EVENTS, queue};
+use muster_proto::options::Domain;
+use muster_simulation::{
+    Fault, FaultTargets, Rng, ScheduledFault, Script, play_script, play_with_tasks, skip_with_deadlines,
+};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::Runtime;
+use super::webhooks::Reaction::{Accepts, AcceptsAndHangs, Hangs, Refuses};
+use super::webhooks::{ANSWER_TIME, Webhooks};
+
+/// A journal that takes batches, and a webhook that takes single events.
+const KEYS: &str = "[archive]\ninbox = true
+    [[webhook]]\nname = 'vault'\nurl = 'https://vault'\nsecret_file = 'SECRET'\naddresses = ['*']
+    journal = true\nbatch_max = 3
+    [[webhook]]\nname = 'shop'\nurl = 'https://shop'\nsecret_file = 'SECRET'\naddresses = ['*']
+    events = ['message', 'message_sent', 'room_message']";
+const NAMES: [&str; 2] = ["vault", "shop"];
+
+/// Plays a history with unsteady webhooks. The invariants check the messages and the chains that the journal has accepted.
+fn play(seed: u64, script: Script) -> Webhooks {
+    let (webhooks, mut rng) = (Webhooks::default(), Rng::new(seed));
+    let reactions = [&[Accepts; 25][..], &[Refuses; 3], &[Hangs, AcceptsAndHangs]].concat();
+    for name in NAMES {
+        webhooks.plan(name, (0..200).map(|_| *rng.pick(&reactions)));
+    }
+    let script = Script { platform: true, tasks: Some(Runtime::new(KEYS, webhooks.clone())), ..script };
+    assert_eq!(play_script(seed, script, false).violations, [], "seed {seed}");
+    let [records, events] = NAMES.map(|name| webhooks.accepted(name));
+    let mut last = BTreeMap::new();
+    for record in &records {
+        let number = record["number"].as_u64().unwrap();
+        let before = last.insert(record["address"].to_string(), number).unwrap_or(0);
+        assert_eq!(number, before + 1, "seed {seed}: {record}");
+    }
+    assert!(!messages(&events).is_empty());
+    assert_eq!(messages(&events), messages(&records), "seed {seed}");
+    webhooks
+}
+
+/// The events of the clients' numbered messages, by address and in order.
+fn messages(events: &[Value]) -> BTreeMap<String, Vec<String>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for it in
+        events.iter().filter(|it| it["type"] != "error" && it["id"].is_string() && it["body"] == it["id"])
+    {
+        all.entry(it["address"].to_string()).or_default().push(format!("{} {}", it["event"], it["id"]));
+    }
+    all
+}
+
+#[test]
+fn each_event_arrives_in_order_under_random_faults() {
+    for seed in 0..4 {
+        play(seed, Script { paired: true, ..Script::default() });
+    }
+}
+
+#[test]
+fn each_event_arrives_in_order_when_the_store_or_all_nodes_fail() {
+    for (seed, fault) in (0..).zip([Fault::KillAll, Fault::StoreAway, Fault::DiskFull]) {
+        let act = ScheduledFault { at: Duration::from_secs(3), lasts: Duration::from_secs(6), fault };
+        play(seed, Script { nodes: Some(3), acts: Some(vec![act]), ..Script::default() });
+    }
+}
+
+#[test]
+fn a_cluster_without_faults_repeats_only_unconfirmed_events() {
+    let webhooks = play(0, Script { nodes: Some(3), acts: Some(vec![]), ..Script::default() });
+    for name in NAMES {
+        let (attempts, mut confirmed) = (webhooks.attempts(name), BTreeSet::new());
+        for attempt in &attempts {
+            let id = attempt.event["event_id"].to_string();
+            assert!(!confirmed.contains(&id), "{attempt:?}");
+            confirmed.extend((attempt.reaction == Accepts).then_some(id));
+        }
+        assert!(attempts.len() > confirmed.len());
+        assert_eq!(webhooks.accepted(name).len(), confirmed.len());
+    }
+}
+
+/// Adds events to the first queue of a receiver. Each has an address, a number and this body.
+async fn store(
+    scene: &FaultTargets,
+    name: &str,
+    events: impl IntoIterator<Item = (String, u64)>,
+    body: &str,
+) {
+    let write = |(address, id): (String, u64)| {
+        let (domain, at) = (address.split_once('@').unwrap().1, muster_actors::now().0 * 1_000 + id);
+        let json = json!({ "event_id": id, "body": body }).to_string();
+        EVENTS.set(queue(name, 0), &format!("{domain} {address} {at:016}"), &json.into())
+    };
+    scene.store.put(Batch::unfenced(events.into_iter().map(write).collect())).await;
+}
+
+/// Waits, and returns the numbers of all events that have arrived at a webhook.
+async fn arrived_after(seconds: u64, webhooks: &Webhooks, name: &str) -> Vec<u64> {
+    sleep(Duration::from_secs(seconds)).await;
+    webhooks.attempts(name).iter().map(|it| it.event["event_id"].as_u64().unwrap()).collect()
+}
+
+/// Sets the state of the domain `a.test`.
+fn set_state(scene: &FaultTargets, state: DomainState) {
+    let domain = Domain { name: "a.test".into(), state, ..Domain::default() };
+    scene.nodes.ask(0, |system| system.options().domains.apply([(domain.name.clone(), Some(domain))]));
+}
+
+#[test]
+fn a_journal_gets_large_records_of_a_suspended_domain_in_separate_requests() {
+    let webhooks = Webhooks::default();
+    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
+        set_state(&scene, DomainState::Suspended);
+        webhooks.plan("vault", [Refuses].into_iter());
+        store(&scene, "vault", [1, 2].map(|id| ("u@a.test".into(), id)), &"x".repeat(600_000)).await;
+        assert_eq!(arrived_after(3, &webhooks, "vault").await, [1, 1, 2]);
+        assert!(webhooks.attempts("vault").is_sorted_by(|one, next| one.at < next.at));
+    });
+}
+
+#[test]
+fn domains_take_turns_in_a_queue_and_a_suspended_one_waits() {
+    let webhooks = Webhooks::default();
+    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
+        let of = |domain: &str, id| (format!("u@{domain}"), id);
+        set_state(&scene, DomainState::Suspended);
+        webhooks.plan("shop", [Hangs].into_iter());
+        store(&scene, "shop", (0..102).map(|id| of("b.test", id)).chain([of("a.test", 200)]), "").await;
+        assert_eq!(arrived_after(1, &webhooks, "shop").await, [0]);
+        // An open request delays only its own address.
+        store(&scene, "shop", [of("c.test", 201)], "").await;
+        assert_eq!(arrived_after(1, &webhooks, "shop").await, [0, 201]);
+        assert_eq!(arrived_after(20, &webhooks, "shop").await[2..], Vec::from_iter(0..102));
+        set_state(&scene, DomainState::Active);
+        assert_eq!(arrived_after(1, &webhooks, "shop").await[104..], [200]);
+
+        // A node has 32 requests open, each for another address. The turn of a domain has 100 events.
+        webhooks.plan("shop", repeat_n(Hangs, 200));
+        let users = (300..500).map(|id| (format!("u{id}@b.test"), id));
+        store(&scene, "shop", users.chain([of("c.test", 202)]), "").await;
+        assert_eq!(arrived_after(1, &webhooks, "shop").await[105..].len(), 32);
+        assert_eq!(arrived_after(46, &webhooks, "shop").await[105 + 100], 202);
+    });
+}
+
+#[test]
+fn pauses_double_up_to_five_minutes_and_only_a_journal_keeps_an_event_after_a_day() {
+    /// The seconds from the end of one attempt to the next attempt.
+    const PAUSES: [u64; 10] = [1, 2, 4, 8, 16, 32, 64, 128, 256, 300];
+    /// A sender looks at its queue every 500 ms, and each read takes some milliseconds.
+    const DELAY_MAX: Duration = Duration::from_millis(550);
+    let runtime = Runtime::new(KEYS, Webhooks::default());
+    play_with_tasks(0, 1, Arc::<Runtime>::clone(&runtime), async move |scene, _| {
+        let webhooks = &runtime.webhooks;
+        for name in NAMES {
+            webhooks.plan(name, [Hangs].into_iter().chain(repeat_n(Refuses, PAUSES.len())));
+            store(&scene, name, [("u@a.test".into(), 1)], "").await;
+        }
+        // The day ends before the last refusal.
+        sleep(Duration::from_secs(600)).await;
+        skip_with_deadlines(Duration::from_secs(86_400));
+        sleep(Duration::from_secs(600)).await;
+        for name in NAMES {
+            for (two, pause) in webhooks.attempts(name).windows(2).zip(PAUSES) {
+                let answer = if two[0].reaction == Hangs { Duration::from_secs(15) } else { ANSWER_TIME };
+                let due = two[0].at + answer + Duration::from_secs(pause);
+                assert!((due..due + DELAY_MAX).contains(&two[1].at), "{pause} s: {two:?}");
+            }
+            assert!(scene.store.select(EVENTS.all(queue(name, 0))).await.is_empty());
+        }
+        assert_eq!(NAMES.map(|name| webhooks.attempts(name).len()), [12, 11]);
+        assert_eq!(NAMES.map(|name| webhooks.accepted(name).len()), [1, 0]);
+    });
+}

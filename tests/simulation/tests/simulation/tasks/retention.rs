@@ -1,0 +1,75 @@
+//! The daily pass removes exactly the expired entries of archives, also when its owner dies.
+
+use std::time::Duration;
+
+use muster_actors::storage::Batch;
+use muster_proto::accounts::stored::ACCOUNTS;
+use muster_proto::archive::{ARCHIVE, sweep};
+use muster_proto::store::{Key, Write};
+use muster_simulation::{FaultTargets, play_with_tasks, skip_with_deadlines};
+use tokio::time::{Instant, sleep};
+
+use super::{DOMAIN, Runtime, Webhooks};
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// The interval of the task, and a minute for the cluster's recovery and the pass.
+const PASS_TIME_MAX: Duration = Duration::from_secs(660);
+const ARCHIVES: usize = 8;
+
+fn archive(number: usize) -> Key {
+    ARCHIVE.key(format!("u{number}@{DOMAIN}"))
+}
+
+/// The entry that was this number of days and a half old at the start.
+fn entry(days: u64) -> Vec<u8> {
+    format!("<message xmlns='jabber:client' id='{days}'/>").into()
+}
+
+/// Stores five entries in each archive, and enough accounts for four pages.
+async fn fill(scene: &FaultTargets) {
+    let (now, day, mut writes) = (muster_actors::now().0 * 1_000, DAY.as_micros() as u64, vec![]);
+    for number in 0..ARCHIVES {
+        let append = |days| Write::Append(archive(number), now - days * day - day / 2, entry(days));
+        writes.extend((0..5).rev().map(append));
+        let names = (1..sweep::STEP / 2).map(|it| format!("u{number}x{it}")).chain([format!("u{number}")]);
+        writes.extend(names.map(|name| ACCOUNTS.set(DOMAIN, &format!("{name}@{DOMAIN}"), &())));
+    }
+    scene.store.put(Batch::unfenced(writes)).await;
+}
+
+/// Waits until an archive has at most this number of entries, which must be the youngest.
+async fn shrinks(scene: &FaultTargets, number: usize, kept: u64, since: Instant) {
+    while scene.store.log(archive(number)).await.len() as u64 > kept {
+        assert!(since.elapsed() < PASS_TIME_MAX, "u{number} has more than {kept} entries");
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(scene.store.log(archive(number)).await, Vec::from_iter((0..kept).rev().map(entry)));
+}
+
+#[test]
+fn each_day_removes_the_expired_entries_although_the_owner_dies_in_the_pass() {
+    for seed in 0..3 {
+        println!("seed {seed}");
+        let runtime = Runtime::new("[archive]\ndays_max = 3", Webhooks::default());
+        play_with_tasks(seed, 3, runtime, async |scene, mut rng| {
+            fill(&scene).await;
+            for kept in [3, 2] {
+                shrinks(&scene, 0, kept, Instant::now()).await;
+                assert!(
+                    scene.store.log(archive(ARCHIVES - 1)).await.len() as u64 > kept,
+                    "the pass has ended"
+                );
+                let owns = |place: &usize| scene.nodes.ask(*place, |it| it.owns_name(DOMAIN)) == Some(true);
+                scene.nodes.kill((0..scene.nodes.count()).find(owns).unwrap(), rng.one_in(2));
+                scene.play_random_faults(&mut rng).await;
+                let healed = Instant::now();
+                for number in (0..ARCHIVES).rev() {
+                    shrinks(&scene, number, kept, healed).await;
+                }
+                // The last page has further accounts.
+                sleep(Duration::from_secs(10)).await;
+                skip_with_deadlines(DAY);
+            }
+        });
+    }
+}
