@@ -6,6 +6,7 @@ use muster_simulation::sites::{self, Plan};
 use muster_simulation::{Defect, Fault, Invariant, Outcome, ScheduledFault, Script, aloud, play_script};
 
 use crate::number;
+use crate::tasks::play_with_webhooks;
 
 /// Plays the histories, and fails with the first violation of each.
 fn hold(seeds: std::ops::Range<u64>, play: impl Fn(u64, bool) -> Outcome) {
@@ -20,20 +21,20 @@ fn hold(seeds: std::ops::Range<u64>, play: impl Fn(u64, bool) -> Outcome) {
 
 fn script(fault: Fault) -> Script {
     let act = ScheduledFault { at: Duration::from_secs(3), lasts: Duration::from_secs(6), fault };
-    Script { nodes: Some(3), acts: Some(vec![act]), platform: true, ..Script::default() }
+    Script { nodes: Some(3), acts: Some(vec![act]), ..Script::default() }
 }
 
 #[test]
 fn invariants_hold_under_random_faults() {
     hold(0..4, |seed, loud| {
-        play_script(seed, Script { paired: seed % 4 == 3, platform: true, ..Script::default() }, loud)
+        play_with_webhooks(seed, Script { paired: seed % 2 == 1, ..Script::default() }, loud)
     });
 }
 
 #[test]
 fn invariants_hold_when_the_store_or_all_nodes_fail() {
     let faults = [Fault::KillAll, Fault::StoreAway, Fault::DiskFull, Fault::StoreCut(0)];
-    hold(0..4, |seed, loud| play_script(seed, script(faults[seed as usize % 4].clone()), loud));
+    hold(0..4, |seed, loud| play_with_webhooks(seed, script(faults[seed as usize % 4].clone()), loud));
 }
 
 /// One node is isolated, so lists wait for its rooms. Meanwhile another node drains.
@@ -50,7 +51,8 @@ fn invariants_hold_among_sites() {
 
 /// Only this invariant finds the defect, and each text is in one of its violations.
 fn is_found(defect: Defect, by: Invariant, texts: &[&str]) {
-    let found = play_script(0, Script { defect: Some(defect), ..script(Fault::Join) }, false).violations;
+    let found =
+        play_with_webhooks(0, Script { defect: Some(defect), ..script(Fault::Join) }, false).violations;
     assert!(found.iter().all(|(invariant, _)| *invariant == by), "{found:#?}");
     for text in texts {
         assert!(found.iter().any(|(_, what)| what.contains(text)), "{text} is not in {found:#?}");

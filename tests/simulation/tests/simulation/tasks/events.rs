@@ -10,7 +10,7 @@ use muster_proto::domains::DomainState;
 use muster_proto::events::{EVENTS, queue};
 use muster_proto::options::Domain;
 use muster_simulation::{
-    Fault, FaultTargets, Rng, ScheduledFault, Script, play_script, play_with_tasks, skip_with_deadlines,
+    FaultTargets, Outcome, Rng, Script, play_script, play_with_tasks, skip_with_deadlines,
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -27,15 +27,21 @@ const KEYS: &str = "[archive]\ninbox = true
     events = ['message', 'message_sent', 'room_message']";
 const NAMES: [&str; 2] = ["vault", "shop"];
 
-/// Plays a history with unsteady webhooks. The invariants check the messages and the chains that the journal has accepted.
-fn play(seed: u64, script: Script) -> Webhooks {
-    let (webhooks, mut rng) = (Webhooks::default(), Rng::new(seed));
+/// Plays a history of [`Script::platform`] with unsteady webhooks, and asserts that both get their events in order.
+///
+/// The invariants of the history check the messages and the chains that the journal has accepted.
+pub fn play_with_webhooks(seed: u64, script: Script, loud: bool) -> Outcome {
+    play(seed, script, loud, &Webhooks::default())
+}
+
+fn play(seed: u64, script: Script, loud: bool, webhooks: &Webhooks) -> Outcome {
+    let mut rng = Rng::new(seed);
     let reactions = [&[Accepts; 25][..], &[Refuses; 3], &[Hangs, AcceptsAndHangs]].concat();
     for name in NAMES {
         webhooks.plan(name, (0..200).map(|_| *rng.pick(&reactions)));
     }
     let script = Script { platform: true, tasks: Some(Runtime::new(KEYS, webhooks.clone())), ..script };
-    assert_eq!(play_script(seed, script, false).violations, [], "seed {seed}");
+    let outcome = play_script(seed, script, loud);
     let [records, events] = NAMES.map(|name| webhooks.accepted(name));
     let mut last = BTreeMap::new();
     for record in &records {
@@ -45,38 +51,26 @@ fn play(seed: u64, script: Script) -> Webhooks {
     }
     assert!(!messages(&events).is_empty());
     assert_eq!(messages(&events), messages(&records), "seed {seed}");
-    webhooks
+    outcome
 }
 
 /// The events of the clients' numbered messages, by address and in order.
 fn messages(events: &[Value]) -> BTreeMap<String, Vec<String>> {
+    let is_numbered = |it: &&Value| it["type"] != "error" && it["id"].is_string() && it["body"] == it["id"];
+    // Only a journal records a message to a room at its sender, too.
+    let is_for_both = |it: &&Value| it["event"] != "message_sent" || it["type"] != "groupchat";
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for it in
-        events.iter().filter(|it| it["type"] != "error" && it["id"].is_string() && it["body"] == it["id"])
-    {
+    for it in events.iter().filter(is_numbered).filter(is_for_both) {
         all.entry(it["address"].to_string()).or_default().push(format!("{} {}", it["event"], it["id"]));
     }
     all
 }
 
 #[test]
-fn each_event_arrives_in_order_under_random_faults() {
-    for seed in 0..4 {
-        play(seed, Script { paired: true, ..Script::default() });
-    }
-}
-
-#[test]
-fn each_event_arrives_in_order_when_the_store_or_all_nodes_fail() {
-    for (seed, fault) in (0..).zip([Fault::KillAll, Fault::StoreAway, Fault::DiskFull]) {
-        let act = ScheduledFault { at: Duration::from_secs(3), lasts: Duration::from_secs(6), fault };
-        play(seed, Script { nodes: Some(3), acts: Some(vec![act]), ..Script::default() });
-    }
-}
-
-#[test]
 fn a_cluster_without_faults_repeats_only_unconfirmed_events() {
-    let webhooks = play(0, Script { nodes: Some(3), acts: Some(vec![]), ..Script::default() });
+    let (script, webhooks) =
+        (Script { nodes: Some(3), acts: Some(vec![]), ..Script::default() }, Webhooks::default());
+    assert_eq!(play(0, script, false, &webhooks).violations, []);
     for name in NAMES {
         let (attempts, mut confirmed) = (webhooks.attempts(name), BTreeSet::new());
         for attempt in &attempts {

@@ -17,6 +17,7 @@ use muster_simulation::NodeTasks;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
+pub use events::play_with_webhooks;
 use webhooks::Webhooks;
 
 const DOMAIN: &str = "verona.lit";

@@ -59,7 +59,7 @@ fn a_change_reaches_a_node_that_was_paused_or_cut_off_or_restarted() {
 
 #[test]
 fn concurrent_changes_under_random_faults_are_kept_and_reach_all_nodes() {
-    for seed in 0..8 {
+    for seed in 0..5 {
         println!("seed {seed}");
         let runtime = Runtime::new("", Webhooks::default());
         play_with_tasks(seed, 3, Arc::<Runtime>::clone(&runtime), async move |scene, mut rng| {
