@@ -229,8 +229,8 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=400 $(TEST) $(OPTIMISED) --test seeds every_history
-	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test seeds every_history
+	FIRST=100 SEEDS=400 $(TEST) $(OPTIMISED) --test simulation every_history
+	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test simulation every_history
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
 # Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
@@ -270,7 +270,7 @@ test-browser: quick
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
-	  SITES=$(SITES) $(TEST) $(if $(SEED),$(PLAIN),$(OPTIMISED)) --test seeds every_history -- --nocapture
+	  SITES=$(SITES) $(TEST) $(if $(SEED),$(PLAIN),$(OPTIMISED)) --test simulation every_history -- --nocapture
 
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind

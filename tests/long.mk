@@ -7,7 +7,7 @@ next-version: needs web
 .PHONY: long-upgrades
 long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and play SEEDS=20 histories with two versions
 	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
-	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades
+	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades::
 	$(GOLDEN) >tests/upgrades.sha256
 
 .PHONY: long-package
@@ -166,7 +166,7 @@ long-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new col
 
 .PHONY: long-site-steps
 long-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
-	STEPS=all $(TEST) $(OPTIMISED) --test seeds -- sites::steps sites::moves
+	STEPS=all $(TEST) $(OPTIMISED) --test simulation -- sites::steps sites::moves
 
 .PHONY: long-image
 long-image: image ## Run the image read-only with podman, and chat through it
