@@ -198,7 +198,7 @@ test-programs: needs web
 
 .PHONY: next-version
 next-version: needs web
-	cargo build --workspace --locked $(NEXT_VERSION) --bin muster-next --test upgrades
+	cargo build --workspace --locked $(NEXT_VERSION) --bin muster-next --test simulation
 
 .PHONY: test-when-idle
 test-when-idle:
@@ -218,8 +218,8 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=400 $(TEST) $(OPTIMISED) --test seeds every_history
-	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test seeds every_history
+	FIRST=100 SEEDS=400 $(TEST) $(OPTIMISED) --test simulation every_history
+	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test simulation every_history
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
 # Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
@@ -243,7 +243,7 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 .PHONY: test-upgrades
 test-upgrades: $(if $(BUILT),,test-programs next-version)
 	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
-	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test upgrades
+	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades::
 
 .PHONY: test-clients
 test-clients: test-interop test-browser
@@ -265,7 +265,7 @@ test-browser: quick
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
-	  SITES=$(SITES) $(TEST) $(if $(SEED),$(PLAIN),$(OPTIMISED)) --test seeds every_history -- --nocapture
+	  SITES=$(SITES) $(TEST) $(if $(SEED),$(PLAIN),$(OPTIMISED)) --test simulation every_history -- --nocapture
 
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind

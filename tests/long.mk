@@ -161,7 +161,7 @@ long-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new col
 
 .PHONY: long-site-steps
 long-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
-	STEPS=all $(TEST) $(OPTIMISED) --test seeds -- sites::steps sites::moves
+	STEPS=all $(TEST) $(OPTIMISED) --test simulation -- sites::steps sites::moves
 
 .PHONY: long-image
 long-image: image ## Run the image read-only with podman, and chat through it

@@ -1,15 +1,13 @@
 //! Clusters with nodes of two versions. Each restarted node changes its version, so every history upgrades some nodes
 //! and downgrades others. Faults and invariants are the same as in all histories.
 
-#![cfg(feature = "next-version")]
-
 use std::time::Duration;
 
 use muster_simulation::{Fault, ScheduledFault, Script, play_script, sites};
 
 /// The number of random histories, from the variable `SEEDS`. The scripted tests play a fraction of it.
 fn seeds() -> u64 {
-    std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20)
+    crate::number("SEEDS").unwrap_or(20)
 }
 
 fn holds(seed: u64, script: Script) {

@@ -1,7 +1,5 @@
 //! Tests the simulation itself: it must find the faults of nodes that are broken on purpose.
 
-#![cfg(feature = "sabotage")]
-
 use std::time::Duration;
 
 use muster_actors::sabotage;
@@ -139,7 +137,7 @@ fn a_site_that_accepts_an_old_generation_is_found() {
 
 #[test]
 fn a_backlog_in_memory_is_found() {
-    sites::run_alone("a_backlog_in_memory_is_found", || {
+    sites::run_alone("broken::a_backlog_in_memory_is_found", || {
         sabotage::enable(sabotage::SITE_BACKLOG_IN_MEMORY);
         let growth = sites::memory_growth_during_a_cut();
         assert!(growth > 0.75, "{growth}");

@@ -1,4 +1,4 @@
-//! Scenes: fixed faults at fixed times, each with some seeds. Most of them are regressions that random histories have found.
+//! Fixed faults at fixed times, each with some seeds. Most of them are regressions that random histories have found.
 
 use std::time::Duration;
 

@@ -5,9 +5,7 @@ use std::time::Duration;
 use muster_simulation::sites::{self, Plan};
 use muster_simulation::{Defect, Fault, Invariant, Outcome, ScheduledFault, Script, aloud, play_script};
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
+use crate::number;
 
 /// Plays the histories, and fails with the first violation of each.
 fn hold(seeds: std::ops::Range<u64>, play: impl Fn(u64, bool) -> Outcome) {

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use muster_simulation::{Fault, ScheduledFault, Script, aloud, play_script};
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
+use crate::number;
 
 /// Plays the histories, and fails with the violations of all of them.
 fn hold(histories: impl Iterator<Item = (u64, Script)>) {

@@ -1,8 +1,6 @@
 //! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it, `SEEDS=n` sets their number,
 //! `FIRST=n` the first seed. `SITES=3` chooses the histories with sites.
 
-mod sites;
-
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,16 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use muster_simulation::{Invariant, Outcome, aloud};
 use parking_lot::Mutex;
 
+use crate::number;
+
 /// The default number of histories.
 const SEEDS: u64 = 2_000;
 /// The default number of histories with sites.
 const SEEDS_WITH_SITES: u64 = 100;
 /// The number of failed seeds whose histories are printed.
 const SHOWN_MAX: usize = 3;
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
 
 fn has_sites() -> bool {
     let sites = number("SITES").unwrap_or(1);

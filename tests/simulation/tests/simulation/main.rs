@@ -1,0 +1,16 @@
+//! The tests that play histories of whole clusters. They are one program, because each program takes long to link.
+
+#[cfg(feature = "sabotage")]
+mod broken;
+mod external;
+mod platform;
+mod regressions;
+mod seeds;
+mod sites;
+#[cfg(feature = "next-version")]
+mod upgrades;
+
+/// The number in this environment variable.
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
