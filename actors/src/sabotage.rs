@@ -9,6 +9,8 @@ pub const FENCE_OFF: &str = "fence-off";
 pub const TOKENS_STAY: &str = "tokens-stay";
 /// Repeated messages are handled again.
 pub const DEDUP_OFF: &str = "dedup-off";
+/// A new owner takes the copies on the nodes of its sockets for empty.
+pub const SOCKET_COPIES_EMPTY: &str = "socket-copies-empty";
 /// Every site grants every name, without its registrar.
 pub const SITE_GRANTS_TWICE: &str = "site-grants-twice";
 /// A move copies the data without waiting for the stanzas that other sites have sent before.

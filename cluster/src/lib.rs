@@ -18,6 +18,7 @@ mod lease;
 mod link;
 mod log_throttle;
 pub mod map;
+pub mod marks;
 mod membership;
 mod metrics;
 mod node_id;

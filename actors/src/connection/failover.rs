@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix::Context;
-use muster_cluster::Slot;
+use muster_cluster::{Slot, reached};
 
 use super::Socket;
 use super::registry::SocketRegistry;
@@ -45,6 +45,7 @@ impl Socket {
         let last = registry.last_failover(self.id.number);
         let is_running =
             last.lost.get(usize::from(slot)) == Some(&true) && !last.is_finished.load(Ordering::Acquire);
+        reached!("login-during-failover", if is_running);
         self.failovers = last.count(slot).wrapping_sub(is_running.into());
     }
 
@@ -53,6 +54,7 @@ impl Socket {
         let Some(slot) = self.slot() else { return };
         let count = SocketRegistry::of(&self.context).last_failover(self.id.number).count(slot);
         if std::mem::replace(&mut self.failovers, count) != count && self.sid.is_some() {
+            reached!("socket-closes-during-failover");
             self.count_death();
             self.resend_kept();
         }
@@ -63,6 +65,8 @@ impl Socket {
         let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
         if last.counts.is_empty() || self.slot().is_none_or(|slot| last.count(slot) == self.failovers) {
             send();
+        } else {
+            reached!("event-waits-for-failover");
         }
     }
 

@@ -5,7 +5,7 @@ mod unreadable;
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, reached, simulation};
 use muster_proto::machine::ToSocket;
 
 use crate::call::Call;
@@ -175,6 +175,7 @@ impl NodeContext {
         let Some((registry, (ref address, snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
         if self.handovers.has_left((registry.kind.role, slot), &(registry.kind.id, address.clone())) {
+            reached!("replica-arrives-after-entity-left");
             return;
         }
         registry.inherit(slot, address, snapshot);

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
+use muster_cluster::reached;
 use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
 use muster_proto::machine::{Input, SocketId, Step, ToSocket};
@@ -49,6 +50,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             // The machine requests a repetition. A report of this event would make the socket discard the missing ones.
             (_, Some(_)) if self.follows_gap(&input) => {
+                reached!("client-event-after-gap");
                 self.feed(input, DeliveryContext::default(), false, ctx)
             }
             (ClientInput::Event { sid, number, needs_dedup }, Some(origin)) => {
@@ -64,6 +66,7 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
             (ClientInput::Resumption, _) if !self.unacked.is_clear() => {
+                reached!("resumption-waits-for-inputs");
                 self.resuming.push((input, delivery));
                 self.await_all();
                 ctx.run_later(ACK_WAIT_MAX, |owner, ctx| {
@@ -84,6 +87,8 @@ impl<M: EntityKind> EntityActor<M> {
                 }) && !matches!((&self.state, &input), (State::Ready(it), Input::Stanza(stanza)) if it.is_new_attempt(stanza))
                 {
                     crate::metrics::muster_deliveries_duplicate_total().increment(1);
+                    reached!("account-drops-repeated-room-message", if M::IS_ACCOUNT && input::is_groupchat(&input));
+                    reached!("duplicate-before-replication", if self.replica.is_in_flight());
                     return self.confirm_duplicate(delivery, ctx);
                 }
                 self.feed(input, delivery, true, ctx);
@@ -172,6 +177,7 @@ impl<M: EntityKind> EntityActor<M> {
             });
         delivery.is_repeated = is_known;
         if is_known && let Some(newest) = self.journal.all_pending().next_back() {
+            reached!("repeated-client-event-waits-for-effects");
             let repeated = &mut self.repeated.get_or_insert_default().0;
             // Inputs are acknowledged in order, so the first one holds back the others.
             if repeated.back().is_none_or(|(last, _)| *last != (newest.number, sid)) {
@@ -219,6 +225,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Handles a repeated input. The original may not be safe yet, so the duplicate is confirmed when all current work is safe.
     fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        reached!("duplicate-waits-for-query", if self.open_requests > 0);
         self.flush_changes();
         match self.open_requests {
             0 => drop(self.step(ctx, delivery, |_, step| step.persist_then(vec![], |_, _| {}))),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
-use muster_cluster::{hash64, simulation};
+use muster_cluster::{hash64, reached, simulation};
 use muster_proto::accounts::references::is_local;
 use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::push::PushFailure;
@@ -154,6 +154,7 @@ impl<M: EntityKind> EntityActor<M> {
         let is_full = |effect: &_| matches!(effect, Effect::Socket(to, _) if self.context.is_full(to.node));
         let waits = self.context.is_fenced() || held.effects.iter().any(is_full);
         if waits {
+            reached!("effects-wait-for-lease-or-link");
             self.release_later(ctx);
         }
         !waits
@@ -377,6 +378,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.state = State::Ready(machine);
             self.refuse_poisonous_effects();
             self.replicate();
+            reached!("inputs-wait-for-pending-effects", if !self.journal.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
             self.replay_pending(ctx);
             if let Some(then) = recovered {
                 self.step(ctx, DeliveryContext::default(), |machine, step| then(machine, (), step));
@@ -406,6 +408,7 @@ impl<M: EntityKind> EntityActor<M> {
                     Item::LongFanout(..) => effect_delivery.completion.settle(),
                     Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
                     Item::Store(writes) => {
+                        reached!("new-owner-repeats-write");
                         self.replayed_writes += 1;
                         self.persist(writes, 0, effect_delivery.completion, AfterWrite::Takeover, ctx);
                     }

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
-use muster_cluster::{Lsn, hash64};
+use muster_cluster::{Lsn, hash64, reached};
 use muster_proto::machine::{ClusterTime, Effect, Env, Input, Out, Step};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
@@ -370,6 +370,7 @@ impl<M: EntityKind> EntityActor<M> {
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
         let delivered = self.delivered_before(&delivery);
+        reached!("input-skips-served-session", if !delivered.is_empty());
         let observation = self.observe(Some(&input));
         let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
             for done in done.into_iter().flatten() {
@@ -454,6 +455,7 @@ impl<M: EntityKind> EntityActor<M> {
             machine.publish(&self.context.sites);
         }
         self.set_timer(ctx);
+        reached!("handover-waits-for-request", if self.open_requests > 0 && self.leaving.as_ref().is_some_and(|it| it.1.elapsed() >= LEAVE_WAIT_MAX));
         if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {
             return;
         }
@@ -468,6 +470,7 @@ impl<M: EntityKind> EntityActor<M> {
                 if self.awaits_writes() || self.holds_local_input() {
                     self.release_later(ctx);
                 } else if self.held.is_empty() {
+                    reached!("entity-leaves-with-unsafe-work", if !is_safe);
                     self.leave(to, ctx);
                 }
             }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use actix::Context;
-use muster_cluster::Incarnation;
+use muster_cluster::{Incarnation, reached};
 use muster_proto::machine::{Effect, Out, SocketCopy, SocketId, Then, ToSocket, UnreplicatedOutput};
 use muster_proto::session::unreplicated::Client;
 
@@ -18,6 +18,7 @@ use crate::journal::CopyHolders;
 use crate::message::{NodeMessage, is_broadcast};
 use crate::metrics::count_dropped;
 use crate::replication::unsent::DEFERRED_BYTES_MAX;
+use crate::sabotage;
 
 /// After this time a new owner requests a missing copy again, unless its node has died.
 pub(super) const REQUEST_RETRY: Duration = Duration::from_millis(500);
@@ -181,12 +182,15 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn apply_copies(&mut self) -> Option<Then<M, ()>> {
         let (holders, context) = (self.journal.copies.take()?, &self.context);
         let copy_of = |socket: SocketId| match socket.node == context.membership.me() {
+            _ if sabotage::is_on(sabotage::SOCKET_COPIES_EMPTY) => Some(SocketCopy::default()),
             true => Some(context.sockets.seal_copy(socket, holders.owner)),
             false => self.received_copy(socket).cloned(),
         };
         let copies: Vec<_> = holders.clients.iter().map(|&(sid, socket)| (sid, copy_of(socket))).collect();
+        reached!("socket-copy-is-lost", if copies.iter().any(|(_, copy)| copy.is_none()));
         let time = context.store_outage.journal_time(context.now());
         for &(source, number) in copies.iter().flat_map(|(_, copy)| copy).flat_map(|copy| &copy.keys) {
+            reached!("socket-copy-has-keys");
             self.journal.record(IdempotencyKey { source, number }, time);
         }
         let State::Inherited(machine, _) = &mut self.state else { return None };

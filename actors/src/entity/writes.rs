@@ -9,6 +9,7 @@ use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
+use muster_cluster::reached;
 use muster_proto::machine::{Effect, OnPersisted, OnReply};
 use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
@@ -122,6 +123,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn journal_with_writes(&self) -> DeliveryJournal {
         let mut journal = self.journal.clone();
         if let Some(accepted) = &self.writes {
+            reached!("entity-leaves-with-unconfirmed-writes");
             let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
             journal.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Member, Slot, State, View, hash64};
+use muster_cluster::{Member, Slot, State, View, hash64, reached};
 use muster_proto::machine::{Input, LostAddresses};
 
 use crate::call::Call;
@@ -81,6 +81,7 @@ impl NodeContext {
         if slots.is_empty() {
             return None;
         }
+        reached!("owner-dies-before-repair");
         let mut survivors = vec![];
         for registry in self.kinds.iter() {
             registry.call_each(|address| {

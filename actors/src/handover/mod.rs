@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View};
+use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View, reached};
 use tokio::time::Instant;
 
 use crate::call::Call;
@@ -54,6 +54,7 @@ impl NodeContext {
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
         let before = std::iter::successors(new.view().before(), View::before);
         let missed: Vec<View> = before.take_while(is_missed).collect();
+        reached!("missed-view", if acted > 0 && !missed.is_empty());
         missed
             .into_iter()
             .rev()
@@ -128,6 +129,7 @@ impl NodeContext {
         let mut arriving = self.handovers.arriving.lock();
         for (slot_key, source) in &diff.arriving {
             if let Some(arrival) = arriving.get_mut(slot_key) {
+                reached!("slot-returns-before-arrival");
                 if arrival.arrive_again(*source, epoch) {
                     self.handovers.leaving.arrived(*slot_key, self.on_departure());
                 }
@@ -159,6 +161,7 @@ impl NodeContext {
             owner.filter(|owner| *owner != self.membership.me())
         };
         if self.handovers.leaving.redirect(dead, owner, self.on_departure()) {
+            reached!("new-owner-dies-during-handover");
             for registry in self.kinds.iter() {
                 registry.call_in_slots(|it| owner(&it).is_some(), |it, _| owner(&it).map(Call::Leave));
             }
@@ -209,7 +212,9 @@ impl NodeContext {
         let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.membership.is_dead(of);
         let promoted = self.promote(is_orphan);
         self.resume_pending(&promoted);
+        reached!("slots-moved-before-view-of-death", if self.handovers.early.lock().waiting.iter().any(|it| matches!(it.1, NodeMessage::SlotsMoved { .. })));
         self.discard_messages_of_dead_nodes(dead);
+        reached!("old-owner-dies-during-handover", if !orphans.is_empty());
         self.note_orphans(&orphans);
         self.expect_from_backups(&mut orphans);
         self.report_arrived_slots(orphans.iter().copied());
@@ -288,6 +293,7 @@ impl NodeContext {
                     .as_ref()
                     .is_some_and(|orphaned| orphaned.may_receive_more(self.lowest_applied_epoch()))
                 {
+                    reached!("slot-waits-for-repeated-messages");
                     arrival.is_complete = true;
                     return;
                 }
@@ -309,6 +315,7 @@ impl NodeContext {
     pub fn check_slot_timeouts(self: &Arc<Self>) {
         let late = self.handovers.late(Instant::now());
         if !late.is_empty() {
+            reached!("slot-times-out");
             tracing::error!(
                 slots = late.len(),
                 "another node did not hand over sessions and rooms in time; their clients must log in or join again"

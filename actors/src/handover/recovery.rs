@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
+use muster_cluster::{Role, reached};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -33,6 +33,7 @@ impl NodeContext {
         for slot_key in diff.taken.iter() {
             let holder = filling.remove(slot_key).filter(|(from, _)| diff.is_alive(*from));
             if let (Some((from, _)), false) = (holder, arriving.contains_key(slot_key)) {
+                reached!("new-backup-asks-former-backup");
                 arriving.insert(*slot_key, Arrival::new(SlotSource::replica_holder(from), epoch));
             }
         }
@@ -96,6 +97,7 @@ impl NodeContext {
             else {
                 return true;
             };
+            reached!("slot-is-expected-from-backup", if arrival.count() > 0);
             arrival.expect_from(then);
             false
         });

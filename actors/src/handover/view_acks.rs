@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Role, Slot, critical};
+use muster_cluster::{Role, Slot, critical, reached};
 use tokio::time::Instant;
 
 use crate::call::Call;
@@ -118,6 +118,7 @@ impl NodeContext {
             .leaving
             .add_entity((registry.kind.role, slot), &(registry.kind.id, address.clone()));
         if let Some(to) = to {
+            reached!("received-entity-moves-on");
             registry.call_if_running(slot, address, Call::Leave(to));
         }
     }
@@ -130,6 +131,7 @@ impl NodeContext {
         if leaving.is_empty() {
             return;
         }
+        reached!("slot-arrives-at-former-owner");
         leaving.iter().for_each(|(slot_key, to)| self.handovers.leaving.begin_or_extend(*slot_key, *to));
         self.tell_to_leave(&leaving);
         self.handovers.leaving.all_are_notified(leaving.into_keys(), |_| false, self.on_departure());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use muster_cluster::map::HashSet;
+use muster_cluster::reached;
 use muster_proto::machine::{Input, SocketId};
 use tokio::time::Instant;
 
@@ -163,6 +164,7 @@ impl Arrival {
         let Some(MessageSource { node, epoch, is_repeated, is_forwarded }) = source else {
             return &mut self.periods[last].waiting;
         };
+        reached!("forwarded-message-is-repeated", if is_repeated && is_forwarded);
         match (is_repeated, is_forwarded) {
             // The sender repeats this message. The original is older than all messages that the sender has sent here.
             (true, true) => return &mut self.earlier,
@@ -183,8 +185,10 @@ impl Arrival {
     /// Discards waiting messages of these nodes.
     pub(crate) fn discard_messages_from(&mut self, nodes: &HashSet<u64>) {
         let stays = self.periods.iter_mut().flat_map(|period| [&mut period.forwarded, &mut period.waiting]);
+        let is_discarded = |(by, _): &(Option<u64>, _)| by.is_some_and(|by| nodes.contains(&by));
         for queue in stays.chain([&mut self.earlier]) {
-            queue.retain(|(by, _)| !by.is_some_and(|by| nodes.contains(&by)));
+            reached!("parked-message-of-dead-node", if queue.iter().any(is_discarded));
+            queue.retain(|call| !is_discarded(call));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Role, Slot};
+use muster_cluster::{Role, Slot, reached};
 
 use crate::call::Call;
 use crate::context::NodeContext;
@@ -40,6 +40,7 @@ impl NodeContext {
             let orphans =
                 registry.replicas.take(|owner, slot| slots.contains(&slot) && self.membership.is_dead(owner));
             for (address, Replica { owner, lsn, snapshot, .. }) in orphans {
+                reached!("backup-sends-replica-to-new-owner");
                 let send =
                     |cluster| snapshot.machine.send_orphan(cluster, new_owner, &address, &snapshot.journal);
                 if !self.cluster().is_some_and(send) {

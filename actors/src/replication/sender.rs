@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{CommitIndex, Encoded, Lsn, Role, Slot};
+use muster_cluster::{CommitIndex, Encoded, Lsn, Role, Slot, reached};
 use muster_proto::stanza::Condition;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -366,6 +366,7 @@ impl<C: Serialize> ReplicaSender<C> {
         let (Some(encoding), Some(at)) = (encoding, self.holder) else { return };
         // Other nodes assume that everything of former epochs has arrived.
         if encoding.epoch != context.membership.epoch() {
+            reached!("view-changes-during-snapshot");
             let committed = self.log.committed();
             return match self.replica_holder(context, M::ROLE, slot) {
                 Some(backup) => self.send_snapshot(context, slot, backup, state, committed),
@@ -407,6 +408,7 @@ impl<C: Serialize> ReplicaSender<C> {
         address: &BareJid,
         committed: Lsn,
     ) {
+        reached!("backup-is-unreachable");
         self.drop_backup(context, committed);
         self.mark_missing::<M>(context, slot, address);
     }
@@ -465,6 +467,7 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.holder != Some(by) {
             return;
         }
+        reached!("backup-refuses-change");
         match why {
             // The snapshot that was sent since contains that change.
             ReplicaError::Changes if lsn <= self.snapshot_lsn && !self.is_complete => {}
@@ -501,6 +504,7 @@ impl<C: Serialize> ReplicaSender<C> {
         state: MachineRef<'_, M>,
     ) {
         if self.holder.is_some_and(|at| context.membership.is_dead(at)) {
+            reached!("backup-dies-during-handover");
             self.replace(context, slot, state);
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{RoutingTable, Slot, hash64};
+use muster_cluster::{RoutingTable, Slot, hash64, reached};
 use muster_proto::external::partition;
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
@@ -207,6 +207,7 @@ impl NodeContext {
                     .handovers
                     .destination((kind.role, slot.0))
                     .filter(|to| !self.membership.is_dead(*to));
+                reached!("message-follows-its-slot", if goes_to.is_some_and(|to| to != owner));
                 return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
             let checks = Some((&*self.options, &self.store_outage));
@@ -232,6 +233,7 @@ impl NodeContext {
         let (table, slot) = (self.membership.table(), Slot::of(address.as_str().as_bytes()));
         let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
         if let Some(other) = owner.filter(|owner| *owner != self.membership.me()) {
+            reached!("parked-message-moves-on");
             return self.call_remote(other, &table, kind, address, call);
         }
         match registry.call(slot.0, address, call, None, || self.membership.is_current_table(&table)) {

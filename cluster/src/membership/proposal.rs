@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{DesiredState, Effect, Membership, RETRY_AFTER};
 use crate::health::Advice;
-use crate::{Identity, Incarnation, Member, NodeId, State, View};
+use crate::{Identity, Incarnation, Member, NodeId, State, View, reached};
 
 /// After this time without an answer, the register counts as unreachable.
 const LATE_AFTER: Duration = Duration::from_secs(1);
@@ -111,6 +111,7 @@ impl Membership {
             (DesiredState::Up | DesiredState::Draining, State::Up | State::Draining)
                 if self.should_leave(mine.state, now) =>
             {
+                reached!("draining-node-resigns", if mine.state == State::Draining);
                 // The proposal is repeated until the view changes.
                 if self.resigned.is_none() {
                     tracing::warn!(
@@ -166,6 +167,7 @@ impl Membership {
             let reaches = theirs.register.unwrap_or(self.is_register_up);
             let (mine, its) =
                 ((missing, !self.is_register_up, &self.me.node), (theirs.missing, !reaches, &peer.node));
+            reached!("draining-node-stays-for-silent-peer", if leaves && theirs.missing == 0);
             // A peer that reports no missing link may be about to fail itself.
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)
         };

@@ -2,6 +2,7 @@
 //! service must return.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use muster_actors::KindSpec;
 use muster_actors::storage::{self, Batch};
-use muster_cluster::Limits;
+use muster_cluster::{Limits, marks};
 use muster_proto::BareJid;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::options::{Domain, Options};
@@ -62,6 +63,8 @@ pub struct Outcome {
     pub history: String,
     /// The hash of all events.
     pub sum: u64,
+    /// All marks of the server, each with the number of times that the history has reached it.
+    pub marks: BTreeMap<&'static str, u64>,
 }
 
 /// Parameters of a history that its seed does not determine.
@@ -83,6 +86,8 @@ pub struct Script {
     pub storage: storage::Config,
     /// The mean interval between the messages of a client, in milliseconds.
     pub pace: Option<u64>,
+    /// Each client ends its session after about a second, and starts a new one.
+    pub short_sessions: bool,
     /// The limits between nodes.
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
@@ -169,6 +174,7 @@ pub(crate) fn run<F: Future + 'static>(
         let mut rng = Rng::new(seed);
         let history = History::new(loud);
         log::begin();
+        marks::take_counts();
         environment::begin();
         note!(history, "seed {seed}");
         let network = Network::new(rng.fork());
@@ -315,7 +321,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     }
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
-        tokio::task::spawn_local(client.run());
+        tokio::task::spawn_local(client.with_short_sessions(script.short_sessions).run());
     };
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
     awake.iter().for_each(|role| begin(role, &mut rng));
@@ -428,5 +434,12 @@ pub(crate) fn verdict(
     let (violations, tolerated): (Vec<_>, Vec<_>) =
         oracle.faults().into_iter().partition(|(invariant, what)| demanded(*invariant, what));
     let tolerated = tolerated.into_iter().map(|(invariant, _)| invariant).collect();
-    Outcome { violations, tolerated, epoch, history: history.text(), sum: history.sum() }
+    Outcome {
+        violations,
+        tolerated,
+        epoch,
+        history: history.text(),
+        sum: history.sum(),
+        marks: marks::take_counts(),
+    }
 }

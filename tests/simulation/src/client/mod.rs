@@ -70,6 +70,8 @@ pub struct Client {
     said_last: bool,
     /// When the client leaves its node without a fault.
     roams: Option<Instant>,
+    /// Whether the client ends each session after about a second.
+    has_short_sessions: bool,
     /// Chooses the site for each connection.
     locate: Option<Box<dyn FnMut() -> FaultTargets>>,
     /// Composes the stanzas of the client, in place of its role.
@@ -91,6 +93,7 @@ impl Client {
             again: VecDeque::new(),
             said_last: false,
             roams: None,
+            has_short_sessions: false,
             locate: None,
             probe: None,
         }
@@ -99,6 +102,11 @@ impl Client {
     /// The client chooses a site with this function before each connection.
     pub fn among_sites(self, locate: impl FnMut() -> FaultTargets + 'static) -> Self {
         Self { locate: Some(Box::new(locate)), ..self }
+    }
+
+    /// With `true`, the client ends each session after about a second.
+    pub fn with_short_sessions(self, has_short_sessions: bool) -> Self {
+        Self { has_short_sessions, ..self }
     }
 
     /// The client sends the stanzas of this probe.
@@ -275,7 +283,10 @@ impl Client {
 
     async fn talk(&mut self, mut connection: Connection, node: HostId) -> DisconnectReason {
         self.oracle.connected(self.role.number, node);
-        self.roams = self.rng.one_in(3).then(|| Instant::now() + self.rng.millis(1_000, 12_000));
+        self.roams = match self.has_short_sessions {
+            true => Some(Instant::now() + self.rng.millis(500, 1_500)),
+            false => self.rng.one_in(3).then(|| Instant::now() + self.rng.millis(1_000, 12_000)),
+        };
         let mut speaks = Instant::now() + self.rng.millis(0, self.role.pace);
         let mut asks = Instant::now();
         let mut asked: Option<Instant> = None;
@@ -353,7 +364,7 @@ impl Client {
 
     /// Leaves its node without a fault, with or without its session.
     async fn leave(&mut self, connection: &mut Connection) -> DisconnectReason {
-        if !self.role.ends {
+        if !self.role.ends && !self.has_short_sessions {
             return DisconnectReason("goes elsewhere".into());
         }
         if let Err(lost) = connection.send("</stream:stream>").await {
