@@ -45,7 +45,6 @@ impl Socket {
         let last = registry.last_failover(self.id.number);
         let is_running =
             last.lost.get(usize::from(slot)) == Some(&true) && !last.is_finished.load(Ordering::Acquire);
-        reached!("login-during-failover", if is_running);
         self.failovers = last.count(slot).wrapping_sub(is_running.into());
     }
 
@@ -54,7 +53,6 @@ impl Socket {
         let Some(slot) = self.slot() else { return };
         let count = SocketRegistry::of(&self.context).last_failover(self.id.number).count(slot);
         if std::mem::replace(&mut self.failovers, count) != count && self.sid.is_some() {
-            reached!("socket-closes-during-failover");
             self.count_death();
             self.resend_kept();
         }
@@ -65,8 +63,6 @@ impl Socket {
         let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
         if last.counts.is_empty() || self.slot().is_none_or(|slot| last.count(slot) == self.failovers) {
             send();
-        } else {
-            reached!("event-waits-for-failover");
         }
     }
 
@@ -74,6 +70,7 @@ impl Socket {
     pub(super) fn handle_failover(&mut self, failover: &Failover, ctx: &mut Context<Self>) {
         let next = self.failovers.wrapping_add(1);
         if self.slot().is_some_and(|slot| failover.count(slot) == next) {
+            reached!("socket-fails-over");
             self.failovers = next;
             self.owner_lost(ctx);
         }

@@ -88,7 +88,7 @@ impl<M: EntityKind> EntityActor<M> {
                 {
                     crate::metrics::muster_deliveries_duplicate_total().increment(1);
                     reached!("account-drops-repeated-room-message", if M::IS_ACCOUNT && input::is_groupchat(&input));
-                    reached!("duplicate-before-replication", if self.replica.is_in_flight());
+                    reached!("duplicate-of-unsafe-input", if self.replica.is_in_flight() || self.writes.is_some());
                     return self.confirm_duplicate(delivery, ctx);
                 }
                 self.feed(input, delivery, true, ctx);

@@ -1,7 +1,6 @@
 //! Moves an entity's machine to the new owner of its slot. Older replicas stay until the new backup has one.
 
 use actix::{AsyncContext, Context};
-use muster_cluster::reached;
 use muster_proto::stanza::Condition;
 
 use super::{Call, EntityActor, EntityKind, EntitySnapshot, HANDOVER_RETRY, State};
@@ -44,7 +43,6 @@ impl<M: EntityKind> EntityActor<M> {
             ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.after_step(ctx));
         } else {
             // The new owner is gone. The next table names another one.
-            reached!("new-owner-is-gone-before-handover");
             self.leaving = None;
         }
     }

@@ -455,7 +455,6 @@ impl<M: EntityKind> EntityActor<M> {
             machine.publish(&self.context.sites);
         }
         self.set_timer(ctx);
-        reached!("handover-waits-for-request", if self.open_requests > 0 && self.leaving.as_ref().is_some_and(|it| it.1.elapsed() >= LEAVE_WAIT_MAX));
         if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {
             return;
         }

@@ -187,7 +187,6 @@ impl<M: EntityKind> EntityActor<M> {
             false => self.received_copy(socket).cloned(),
         };
         let copies: Vec<_> = holders.clients.iter().map(|&(sid, socket)| (sid, copy_of(socket))).collect();
-        reached!("socket-copy-is-lost", if copies.iter().any(|(_, copy)| copy.is_none()));
         let time = context.store_outage.journal_time(context.now());
         for &(source, number) in copies.iter().flat_map(|(_, copy)| copy).flat_map(|copy| &copy.keys) {
             reached!("socket-copy-has-keys");

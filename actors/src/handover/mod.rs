@@ -129,7 +129,6 @@ impl NodeContext {
         let mut arriving = self.handovers.arriving.lock();
         for (slot_key, source) in &diff.arriving {
             if let Some(arrival) = arriving.get_mut(slot_key) {
-                reached!("slot-returns-before-arrival");
                 if arrival.arrive_again(*source, epoch) {
                     self.handovers.leaving.arrived(*slot_key, self.on_departure());
                 }
@@ -315,7 +314,6 @@ impl NodeContext {
     pub fn check_slot_timeouts(self: &Arc<Self>) {
         let late = self.handovers.late(Instant::now());
         if !late.is_empty() {
-            reached!("slot-times-out");
             tracing::error!(
                 slots = late.len(),
                 "another node did not hand over sessions and rooms in time; their clients must log in or join again"

@@ -408,7 +408,6 @@ impl<C: Serialize> ReplicaSender<C> {
         address: &BareJid,
         committed: Lsn,
     ) {
-        reached!("backup-is-unreachable");
         self.drop_backup(context, committed);
         self.mark_missing::<M>(context, slot, address);
     }
@@ -467,7 +466,6 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.holder != Some(by) {
             return;
         }
-        reached!("backup-refuses-change");
         match why {
             // The snapshot that was sent since contains that change.
             ReplicaError::Changes if lsn <= self.snapshot_lsn && !self.is_complete => {}

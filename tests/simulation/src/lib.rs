@@ -20,6 +20,7 @@ mod parser;
 mod pipe;
 mod platform;
 mod probes;
+pub mod races;
 mod rng;
 mod runner;
 pub mod sites;

@@ -39,6 +39,7 @@ use crate::nodes::{self, NodeConfig, Nodes, SETTLE, SETTLE_LONG};
 use crate::note;
 use crate::oracle::{Oracle, Phase};
 use crate::platform::{self, Defect, Platform};
+use crate::races;
 use crate::rng::Rng;
 use crate::store::Store;
 
@@ -78,6 +79,8 @@ pub struct Script {
     pub acts: Option<Vec<ScheduledFault>>,
     /// Without given faults: one fault during a planned operation.
     pub paired: bool,
+    /// All invariants must hold, however many faults the script has.
+    pub is_strict: bool,
     /// The number of clients, all of which enter one room at once.
     pub crowd: Option<usize>,
     /// The delay of small messages between nodes until all faults are removed.
@@ -106,11 +109,14 @@ pub struct Script {
     pub more_kinds: Vec<KindSpec>,
 }
 
-/// Runs the history of a seed. One history in four has a fault during a planned operation. A verbose history is printed
-/// as it happens.
+/// Runs the history of a seed. One history in four has a fault during a planned operation, and one in six is one of the
+/// [`races`]. A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
+    if seed % 6 == 2 {
+        return play_script(seed, races::ALL[(seed / 6) as usize % races::ALL.len()](), loud);
+    }
     let probes = if seed % 5 == 1 { 4 } else { 0 };
     play_script(
         seed,
@@ -297,7 +303,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         false => fault::plan(nodes.count(), &mut rng),
     };
     let acts = script.acts.unwrap_or(drawn);
-    let borne = fault::are_borne(nodes.count(), &acts);
+    let borne = script.is_strict || fault::are_borne(nodes.count(), &acts);
     let single = borne && acts.len() < 2;
     note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
     for role in &mut roles {

@@ -36,6 +36,12 @@ fn a_message_that_is_handled_twice_is_found() {
 }
 
 #[test]
+fn a_new_owner_that_ignores_the_socket_copies_is_found() {
+    let by = [Invariant::Kept, Invariant::NotDoubled, Invariant::ExactCount, Invariant::SessionSurvives];
+    is_caught(sabotage::SOCKET_COPIES_EMPTY, &by, 3_000, &Fault::Kill(2, false));
+}
+
+#[test]
 fn a_stanza_that_a_connection_gets_twice_is_found() {
     sabotage::enable(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {

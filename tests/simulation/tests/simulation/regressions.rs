@@ -1,9 +1,17 @@
 //! Fixed faults at fixed times, each with some seeds. Most of them are regressions that random histories have found.
+//!
+//! A seed repeats a history only until the server changes. So a test of a rare case names a mark, and searches seeds that reach it.
 
 use std::time::Duration;
 
 use muster_cluster::{Fitness, Limits};
-use muster_simulation::{Fault, ScheduledFault, Script, play_script};
+use muster_simulation::races::{self, crowded, script};
+use muster_simulation::{Fault, Outcome, ScheduledFault, Script, play_script};
+
+/// The number of histories that must reach the mark of a test. A defect does not show in each of them.
+const REACHING_HISTORIES: usize = 4;
+/// The number of seeds that a test tries for them.
+const SEEDS_MAX: u64 = 40;
 
 fn scene(nodes: usize, at: u64, lasts: u64, fault: Fault) {
     scenes(nodes, &[(at, lasts, fault)]);
@@ -21,17 +29,20 @@ fn scenes_of(seeds: impl IntoIterator<Item = u64>, nodes: usize, faults: &[(u64,
 
 /// Runs one history without violations. Returns the epoch of the last view.
 fn play(seed: u64, nodes: usize, faults: &[(u64, u64, Fault)]) -> u64 {
-    let millis = Duration::from_millis;
-    let act = |(at, lasts, fault): &(u64, u64, Fault)| ScheduledFault {
-        at: millis(*at),
-        lasts: millis(*lasts),
-        fault: fault.clone(),
-    };
-    let acts = faults.iter().map(act).collect();
-    let outcome =
-        play_script(seed, Script { nodes: Some(nodes), acts: Some(acts), ..Script::default() }, false);
+    hold(seed, script(nodes, faults)).epoch
+}
+
+fn hold(seed: u64, script: Script) -> Outcome {
+    let outcome = play_script(seed, script, false);
     assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
-    outcome.epoch
+    outcome
+}
+
+/// Plays the script with one seed after the other, until enough histories have reached the mark. None may have a violation.
+fn reach(mark: &str, script: &Script) {
+    let reaching = (0..SEEDS_MAX).filter(|seed| hold(*seed, script.clone()).marks[mark] > 0);
+    let count = reaching.take(REACHING_HISTORIES).count();
+    assert_eq!(count, REACHING_HISTORIES, "too few of {SEEDS_MAX} histories reach {mark}");
 }
 
 /// An orderly stop loses nothing.
@@ -71,9 +82,7 @@ fn a_client_that_stays_connected_gets_nothing_twice() {
         ];
         let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(6));
         let acts = Some(vec![ScheduledFault { at, lasts, fault: faults[seed / 3].clone() }]);
-        let outcome =
-            play_script(seed as u64, Script { nodes: Some(3), acts, probes: 8, ..Script::default() }, false);
-        assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+        hold(seed as u64, Script { nodes: Some(3), acts, probes: 8, ..Script::default() });
     }
 }
 
@@ -130,15 +139,15 @@ fn a_handover_does_not_wait_for_a_dead_backup() {
 /// owner. The receivers then took these for duplicates.
 #[test]
 fn a_new_owner_first_repeats_unconfirmed_effects() {
-    scenes_of(511..512, 2, &[(3_219, 3_290, Fault::Kill(0, true))]);
+    let script = crowded(2, 6, 100, &[(1_000, 3_000, Fault::Kill(0, true))]);
+    reach("inputs-wait-for-pending-effects", &Script { slow: Duration::from_millis(30), ..script });
 }
 
 /// A slot can be reassigned before its handover is complete, also back to a former owner. Calls that wait there are
 /// forwarded first.
 #[test]
 fn messages_stay_in_order_while_a_slot_moves_repeatedly() {
-    let faults = [(1_875, 6_385, Fault::CutOff(1, false)), (2_526, 4_552, Fault::Roll)];
-    scenes_of([6, 27, 37, 199, 206, 266, 274], 3, &faults);
+    reach("parked-message-moves-on", &races::slot_moves_twice());
 }
 
 /// The old owner of a slot has died during its handover, and its backup takes over.
@@ -151,34 +160,26 @@ fn a_promoted_backup_keeps_the_order_of_messages() {
 /// node dies. New owners, connections of other nodes and clients repeat all messages in order.
 #[test]
 fn messages_of_a_dead_node_to_two_owners_are_repeated_in_order() {
-    scenes_of([754], 5, &[(2_936, 5_006, Fault::Join), (1_647, 4_041, Fault::CutLink(2, 1))]);
-    scenes_of([1_819], 5, &[(3_620, 7_355, Fault::Drain(3)), (4_368, 5_023, Fault::CutOneWay(4, 0))]);
-    scenes_of([3_829], 4, &[(2_802, 6_756, Fault::Roll), (4_271, 6_647, Fault::CutLink(0, 3))]);
+    reach("parked-message-of-dead-node", &races::sender_dies());
 }
 
 /// A node that stops has messages for a node that it does not reach, and other nodes wait for these messages.
 #[test]
 fn an_orderly_stop_ends_without_a_link() {
-    scenes_of([2_935], 3, &[(4_239, 7_468, Fault::Roll), (3_314, 5_208, Fault::CutLink(0, 1))]);
-    scenes_of([735], 3, &[(4_242, 5_692, Fault::Drain(0)), (2_638, 7_730, Fault::CutOneWay(2, 0))]);
+    reach("draining-node-resigns", &races::drain_without_link());
 }
 
 /// Regression: a node restored a room from the newest replica and handed it over. Then an older replica arrived from a
 /// node that had been isolated.
 #[test]
 fn an_old_replica_does_not_replace_a_newer_state() {
-    let (cut, killed) = (Fault::CutOff(1, false), Fault::Kill(2, false));
-    let slow = Fault::Slow(2, 0, Duration::from_millis(216));
-    let faults =
-        [(3_679, 2_110, Fault::Drain(1)), (2_865, 6_652, cut), (4_567, 3_404, killed), (4_475, 1_879, slow)];
-    scenes_of([31_402], 3, &faults);
+    reach("replica-arrives-after-entity-left", &races::late_replica());
 }
 
 /// Otherwise two replicas would be lost at the same time.
 #[test]
 fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
-    scenes_of([1_648], 4, &[(2_934, 2_685, Fault::Drain(1)), (2_935, 7_687, Fault::Pause(3))]);
-    scenes_of([2_388], 5, &[(2_285, 5_214, Fault::Roll), (2_260, 6_505, Fault::CutOff(3, true))]);
+    reach("draining-node-stays-for-silent-peer", &races::drain_beside_paused_node());
 }
 
 /// Regression: a replica was on its way to a backup when the slot got another one. The former backup was never told to
@@ -191,8 +192,7 @@ fn two_nodes_can_stop_at_the_same_time() {
     for seed in 0..24 {
         let acts = Some(vec![drain(1_000, 0), drain(1_040, 1)]);
         let script = Script { nodes: Some(5), acts, slow: millis(150), ..Script::default() };
-        let outcome = play_script(seed, script, false);
-        assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+        hold(seed, script);
     }
 }
 
@@ -208,47 +208,48 @@ fn a_node_that_rejoins_has_no_old_deliveries() {
 /// last messages of the dead node for handled.
 #[test]
 fn a_handover_brings_the_view_that_caused_it() {
-    scenes_of([183, 193], 3, &[(3_360, 3_737, Fault::Roll), (4_035, 3_145, Fault::CutOneWay(2, 1))]);
+    reach("slots-moved-before-view-of-death", &races::new_owner_learns_of_death_late());
 }
 
 /// Regression: a repeated message was confirmed at once because it was known, while the first copy was not replicated
 /// yet. Then that copy was lost.
 #[test]
 fn a_repeated_message_is_confirmed_after_the_first_copy_is_safe() {
-    let faults = [(3_360, 3_737, Fault::Roll), (4_035, 3_145, Fault::CutOneWay(2, 1))];
-    scenes_of([78, 159, 300, 312, 329], 3, &faults);
+    let faults = [
+        (1_000, 3_000, Fault::StoreCut(0)),
+        (1_500, 4_000, Fault::Kill(2, false)),
+        (3_000, 2_500, Fault::KillAll),
+    ];
+    reach("duplicate-of-unsafe-input", &Script { is_strict: false, ..crowded(3, 6, 300, &faults) });
 }
 
 /// Regression: the old owner told its backup to delete the replica of a room. The room was stuck at an interrupted
 /// link, and the old owner was removed from the cluster.
 #[test]
 fn a_room_survives_the_death_of_its_old_owner_during_a_handover() {
-    scenes_of([748], 3, &[(3_000, 5_485, Fault::Drain(0)), (4_599, 6_943, Fault::CutLink(1, 0))]);
+    reach("backup-sends-replica-to-new-owner", &races::old_owner_dies());
 }
 
 /// A sender sent one message through a former owner and a later one directly to the next owner, which died. Both
 /// messages are repeated on different ways.
 #[test]
 fn forwarded_messages_are_repeated_before_later_ones() {
-    scenes_of([841], 3, &[(3_000, 1_314, Fault::Roll), (5_682, 4_703, Fault::CutOneWay(1, 0))]);
+    reach("forwarded-message-is-repeated", &races::new_owner_dies());
 }
 
 /// Regression: two views followed each other, and messages that the first owner forwarded overtook the handover of the
 /// slot.
 #[test]
 fn forwarded_messages_follow_the_way_of_their_slot() {
-    scenes_of([3_394], 3, &[(3_000, 1_522, Fault::Roll), (2_482, 6_540, Fault::CutOff(2, false))]);
+    reach("message-follows-its-slot", &races::late_messages_to_first_owner());
 }
 
 /// Regression: a room's messages to a client that had left were refused, and the refusal was stuck at an interrupted
 /// link. When the owner of the account died, they were repeated to the next session with the same address.
 #[test]
 fn messages_for_an_ended_session_do_not_reach_the_next_one() {
-    scenes_of(
-        [172, 849, 919, 925, 1_683],
-        4,
-        &[(3_876, 6_201, Fault::Drain(0)), (6_257, 3_196, Fault::CutOneWay(2, 0))],
-    );
+    let script = crowded(3, 10, 100, &[(500, 5_000, Fault::CutOneWay(2, 0))]);
+    reach("account-drops-repeated-room-message", &Script { short_sessions: true, ..script });
 }
 
 /// The presence that the room sends exceeds several times what can wait for one node, and links are slow.
@@ -263,8 +264,7 @@ fn many_clients_can_enter_a_room_at_once() {
             limits: Limits { outbox_bytes_max: 256 << 10, ..Limits::default() },
             ..Script::default()
         };
-        let outcome = play_script(seed, script, false);
-        assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+        let outcome = hold(seed, script);
         assert!(outcome.tolerated.is_empty(), "{}\n{:?}", outcome.history, outcome.tolerated);
     }
 }
@@ -304,8 +304,7 @@ fn owners_do_not_depend_on_nodes_without_slots() {
         let acts =
             wires.map(|fault| ScheduledFault { at: millis(1_000), lasts: millis(4_000), fault }).collect();
         let script = Script { nodes: Some(5), edges: 3, acts: Some(acts), ..Script::default() };
-        let outcome = play_script(seed, script, false);
-        assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+        hold(seed, script);
     }
 }
 
@@ -322,8 +321,7 @@ fn clients_of_a_node_without_slots_survive_the_death_of_an_owner() {
                 fault: fault.clone(),
             };
             let script = Script { nodes: Some(5), edges: 2, acts: Some(vec![act]), ..Script::default() };
-            let outcome = play_script(seed, script, false);
-            assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+            hold(seed, script);
         }
     }
 }
@@ -335,8 +333,7 @@ fn outage(seed: u64, minutes: u64, fault: &Fault, second: Option<Fault>) {
         second.map(|fault| ScheduledFault { at: at + lasts / 2, lasts: Duration::from_secs(5), fault });
     let acts = Some([ScheduledFault { at, lasts, fault: fault.clone() }].into_iter().chain(second).collect());
     let pace = Some(400 * minutes.min(10));
-    let outcome = play_script(seed, Script { nodes: Some(3), acts, pace, ..Script::default() }, false);
-    assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+    hold(seed, Script { nodes: Some(3), acts, pace, ..Script::default() });
 }
 
 #[test]

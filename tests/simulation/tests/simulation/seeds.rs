@@ -14,6 +14,8 @@ use crate::number;
 const SEEDS: u64 = 2_000;
 /// The default number of histories with sites.
 const SEEDS_WITH_SITES: u64 = 100;
+/// So many histories without sites must together reach every mark.
+const SEEDS_FOR_ALL_MARKS: u64 = 500;
 /// The number of failed seeds whose histories are printed.
 const SHOWN_MAX: usize = 3;
 
@@ -30,13 +32,22 @@ fn play(seed: u64, loud: bool) -> Outcome {
 /// A failed history: the seed, the violation, and the events.
 type Failure = (u64, String, String);
 
-fn attempt(seed: u64, tolerated: &Mutex<BTreeMap<Invariant, u64>>) -> Option<Failure> {
+/// The sums of all histories.
+#[derive(Default)]
+struct Totals {
+    tolerated: BTreeMap<Invariant, u64>,
+    /// The number of histories that have reached each mark.
+    marks: BTreeMap<&'static str, u64>,
+}
+
+fn attempt(seed: u64, totals: &Mutex<Totals>) -> Option<Failure> {
     let outcome = match catch_unwind(AssertUnwindSafe(|| play(seed, false))) {
         Ok(outcome) => outcome,
         Err(_) => return Some((seed, "it panics".into(), String::new())),
     };
-    let mut counts = tolerated.lock();
-    outcome.tolerated.iter().for_each(|invariant| *counts.entry(*invariant).or_default() += 1);
+    let mut totals = totals.lock();
+    outcome.tolerated.iter().for_each(|invariant| *totals.tolerated.entry(*invariant).or_default() += 1);
+    outcome.marks.iter().for_each(|(mark, count)| *totals.marks.entry(mark).or_default() += count.min(&1));
     let (invariant, what) = outcome.violations.first()?;
     Some((seed, format!("{invariant:?}: {what}"), outcome.history))
 }
@@ -52,7 +63,7 @@ fn every_history_keeps_the_promise() {
     let default = if has_sites() { SEEDS_WITH_SITES } else { SEEDS };
     let (first, count) = (number("FIRST").unwrap_or(0), number("SEEDS").unwrap_or(default));
     let next = AtomicU64::new(first);
-    let (failures, tolerated) = (Mutex::new(vec![]), Mutex::default());
+    let (failures, totals) = (Mutex::new(vec![]), Mutex::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -62,7 +73,7 @@ fn every_history_keeps_the_promise() {
                     if seed >= first + count {
                         return;
                     }
-                    let failed = attempt(seed, &tolerated);
+                    let failed = attempt(seed, &totals);
                     if let Some((seed, why, _)) = &failed {
                         println!("seed {seed}: {why}");
                     }
@@ -79,9 +90,15 @@ fn every_history_keeps_the_promise() {
     for (seed, why, history) in failures.iter().take(SHOWN_MAX) {
         println!("\nseed {seed}: {why}\n{history}");
     }
-    println!("not demanded, and seen: {:?}", tolerated.into_inner());
+    let Totals { tolerated, marks } = totals.into_inner();
+    println!("not demanded, and seen: {tolerated:?}\nhistories for each mark: {marks:#?}");
     let list: Vec<String> = failures.iter().map(|(seed, why, _)| format!("seed {seed}: {why}")).collect();
     assert!(list.is_empty(), "{} of {count} histories:\n{}", list.len(), list.join("\n"));
+    if count >= SEEDS_FOR_ALL_MARKS && !has_sites() {
+        let missing = Vec::from_iter(marks.keys().filter(|mark| marks[*mark] == 0));
+        assert!(!marks.is_empty(), "this build has no marks");
+        assert!(missing.is_empty(), "no history reaches {missing:?}: add a script to races.rs");
+    }
 }
 
 #[test]
