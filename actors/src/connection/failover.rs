@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix::Context;
-use muster_cluster::Slot;
+use muster_cluster::{Slot, reached};
 
 use super::Socket;
 use super::registry::SocketRegistry;
@@ -70,6 +70,7 @@ impl Socket {
     pub(super) fn handle_failover(&mut self, failover: &Failover, ctx: &mut Context<Self>) {
         let next = self.failovers.wrapping_add(1);
         if self.slot().is_some_and(|slot| failover.count(slot) == next) {
+            reached!("socket-fails-over");
             self.failovers = next;
             self.owner_lost(ctx);
         }

@@ -2,6 +2,7 @@
 //! service must return.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use muster_actors::KindSpec;
 use muster_actors::storage::{self, Batch};
-use muster_cluster::Limits;
+use muster_cluster::{Limits, marks};
 use muster_proto::BareJid;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::options::{Domain, Options};
@@ -38,6 +39,7 @@ use crate::nodes::{self, NodeConfig, Nodes, SETTLE, SETTLE_LONG};
 use crate::note;
 use crate::oracle::{Oracle, Phase};
 use crate::platform::{self, Defect, Platform};
+use crate::races;
 use crate::rng::Rng;
 use crate::store::Store;
 use crate::tasks::NodeTasks;
@@ -63,6 +65,8 @@ pub struct Outcome {
     pub history: String,
     /// The hash of all events.
     pub sum: u64,
+    /// All marks of the server, each with the number of times that the history has reached it.
+    pub marks: BTreeMap<&'static str, u64>,
 }
 
 /// Parameters of a history that its seed does not determine.
@@ -76,6 +80,8 @@ pub struct Script {
     pub acts: Option<Vec<ScheduledFault>>,
     /// Without given faults: one fault during a planned operation.
     pub paired: bool,
+    /// All invariants must hold, however many faults the script has.
+    pub is_strict: bool,
     /// The number of clients, all of which enter one room at once.
     pub crowd: Option<usize>,
     /// The delay of small messages between nodes until all faults are removed.
@@ -84,6 +90,8 @@ pub struct Script {
     pub storage: storage::Config,
     /// The mean interval between the messages of a client, in milliseconds.
     pub pace: Option<u64>,
+    /// Each client ends its session after about a second, and starts a new one.
+    pub short_sessions: bool,
     /// The limits between nodes.
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
@@ -104,11 +112,14 @@ pub struct Script {
     pub tasks: Option<Arc<dyn NodeTasks>>,
 }
 
-/// Runs the history of a seed. One history in four has a fault during a planned operation. A verbose history is printed
-/// as it happens.
+/// Runs the history of a seed. One history in four has a fault during a planned operation, and one in six is one of the
+/// [`races`]. A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
+    if seed % 6 == 2 {
+        return play_script(seed, races::ALL[(seed / 6) as usize % races::ALL.len()](), loud);
+    }
     let probes = if seed % 5 == 1 { 4 } else { 0 };
     play_script(
         seed,
@@ -173,6 +184,7 @@ pub(crate) fn run<F: Future + 'static>(
         let mut rng = Rng::new(seed);
         let history = History::new(loud);
         log::begin();
+        marks::take_counts();
         environment::begin();
         note!(history, "seed {seed}");
         let network = Network::new(rng.fork());
@@ -295,7 +307,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         false => fault::plan(nodes.count(), &mut rng),
     };
     let acts = script.acts.unwrap_or(drawn);
-    let borne = fault::are_borne(nodes.count(), &acts);
+    let borne = script.is_strict || fault::are_borne(nodes.count(), &acts);
     let single = borne && acts.len() < 2;
     note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
     for role in &mut roles {
@@ -320,7 +332,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     }
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
-        tokio::task::spawn_local(client.run());
+        tokio::task::spawn_local(client.with_short_sessions(script.short_sessions).run());
     };
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
     awake.iter().for_each(|role| begin(role, &mut rng));
@@ -433,5 +445,12 @@ pub(crate) fn verdict(
     let (violations, tolerated): (Vec<_>, Vec<_>) =
         oracle.faults().into_iter().partition(|(invariant, what)| demanded(*invariant, what));
     let tolerated = tolerated.into_iter().map(|(invariant, _)| invariant).collect();
-    Outcome { violations, tolerated, epoch, history: history.text(), sum: history.sum() }
+    Outcome {
+        violations,
+        tolerated,
+        epoch,
+        history: history.text(),
+        sum: history.sum(),
+        marks: marks::take_counts(),
+    }
 }
