@@ -64,6 +64,10 @@ long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 	$(call need,command -v python3,python3)
 	for nodes in 1 3; do tests/system/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
 
+.PHONY: long-real-scenes
+long-real-scenes: needs web ## Play all scenes on real nodes: one node, a cluster and two sites
+	$(TEST) $(OPTIMISED) --test scenes -- --ignored
+
 .PHONY: long-crowds
 long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains
 	OCCUPANTS=$(OCCUPANTS) CONNECTIONS=$(or $(CONNECTIONS),200000) $(TEST) $(OPTIMISED) --lib -- conversations::crowds --include-ignored --nocapture --test-threads 1

@@ -1,4 +1,4 @@
-//! Every scene, in one binary: the stages with nodes are built once and shared.
+//! Every scene, in one binary: the stages with real nodes are built once and shared.
 
 #![allow(clippy::unwrap_used, reason = "a scene that goes otherwise has failed")]
 

@@ -1,12 +1,16 @@
 //! Removals, moves and backups treat each table of the program as its declaration says.
 
+use std::time::Duration;
+
+use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
-use muster_kit::poll_until;
-use muster_proto::session::sleeping::UNINDEXED;
+use muster_proto::accounts::Operation;
+use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::store::catalogue::{self, Moved, RecordOwner, Removal, Shape, Table};
 use muster_proto::store::{Page, collection, table};
-use muster_tests::stage::Nodes;
-use serde_json::{Value, json};
+use muster_proto::{BareJid, ns};
+use muster_simulation::sites::MANTUA;
+use muster_tests::stage::SimulatedNodes;
 
 const JULIET: &str = "juliet@capulet.lit";
 const HALL: &str = "hall@conference.capulet.lit";
@@ -45,9 +49,7 @@ impl Sample {
             }
             _ => None,
         };
-        // A node empties `UNINDEXED` some seconds after its start, which can be during the test.
-        let is_stable = |table: &&Table| !OF_MOVES.contains(&table.name) && table.name != UNINDEXED.name;
-        catalogue::all().filter(is_stable).filter_map(sample).collect()
+        catalogue::all().filter(|table| !OF_MOVES.contains(&table.name)).filter_map(sample).collect()
     }
 
     /// Stores the sample. It repeats an existing value, so the owner can still load its tables.
@@ -80,52 +82,66 @@ impl Sample {
     }
 }
 
-fn fill(nodes: &Nodes, samples: &[Sample]) {
-    nodes.with_store(async |store| {
-        for sample in samples {
-            sample.write(&*store).await;
+async fn fill(store: &dyn Storage, samples: &[Sample]) {
+    for sample in samples {
+        sample.write(store).await;
+    }
+}
+
+/// Whether the sample of a table must exist. `None` permits both.
+type Expected = fn(&Table) -> Option<bool>;
+
+/// The tables whose samples are not as expected.
+async fn differing(store: &dyn Storage, samples: &[Sample], expected: Expected) -> Vec<&'static str> {
+    let mut tables = vec![];
+    for sample in samples {
+        if expected(sample.table) == Some(!sample.exists(store).await) {
+            tables.push(sample.table.name);
         }
-    });
+    }
+    tables
 }
 
-/// Waits until each sample exists or not, as `expected` says for its table. `None` permits both.
-fn expect(what: &str, nodes: &Nodes, samples: &[Sample], expected: impl Fn(&Table) -> Option<bool>) {
-    let differing = || {
-        nodes.with_store(async |store| {
-            let mut tables = vec![];
-            for sample in samples {
-                if expected(sample.table) == Some(!sample.exists(&*store).await) {
-                    tables.push(sample.table.name);
-                }
-            }
-            tables
-        })
+/// Sends a request to the room in the name of the server, as the HTTP API does.
+async fn ask_room(system: &System, payload: &str) {
+    let request = Stanza::iq(IqType::Set, "", Some(&payload.parse().unwrap()));
+    let answer = system.request(request.with_to(BareJid::new(HALL).unwrap())).await.unwrap();
+    assert_eq!(answer.kind, Kind::Iq(IqType::Result), "{answer:?}");
+}
+
+fn move_and_remove(
+    address: &'static str,
+    kind: RecordOwner,
+    remove: impl AsyncFnOnce(System) + Send + 'static,
+) {
+    /// Each node converts the tables of an old backup once, five seconds after its start.
+    const START_TIME: Duration = Duration::from_secs(6);
+    /// The time in which a node erases tables in the background.
+    const ERASURE_TIME: Duration = Duration::from_secs(2);
+    let samples = move || Sample::of_address(address, kind);
+    let fill = async move |system: System| fill(&*system.storage(), &samples()).await;
+    let expect = |what: &str, nodes: &SimulatedNodes, expected: Expected| {
+        nodes.pass(ERASURE_TIME);
+        let tables =
+            nodes.on_node(0, async move |system| differing(&*system.storage(), &samples(), expected).await);
+        assert!(tables.is_empty(), "{what}: {tables:?}");
     };
-    poll_until(what, differing, Vec::is_empty);
-}
+    let [verona, mantua] = SimulatedNodes::sites(address, [1, 1]);
+    verona.pass(START_TIME);
+    verona.create_account(JULIET);
+    let create = format!("<room xmlns='{}' name='' owner='{JULIET}'/>", ns::INSPECTION);
+    verona.on_node(0, async move |system| ask_room(&system, &create).await);
+    verona.on_node(0, fill);
 
-fn call(nodes: &Nodes, method: &str, path: &str, body: &Value) {
-    let (status, answer) = nodes.api(method, path, body);
-    assert!(status < 300, "{method} {path}: {status} {answer}");
-}
+    verona.world.run(async move |world| world.move_address(address, MANTUA).await).unwrap();
+    expect("the new home has the moved tables", &mantua, |table| Some(table.moved != Moved::No));
+    expect("the old home has the other tables", &verona, |table| {
+        Some(matches!(table.moved, Moved::No | Moved::Copied))
+    });
 
-fn move_and_remove(address: &'static str, kind: RecordOwner, path: &str) {
-    let sites = Nodes::sites(&[1, 1], "");
-    let (verona, mantua) = (sites.site(0), sites.site(1));
-    verona.account(JULIET);
-    call(verona, "POST", "rooms", &json!({ "jid": HALL, "owner": JULIET }));
-    let samples = Sample::of_address(address, kind);
-    fill(verona, &samples);
-
-    verona.begin_move(address, "mantua");
-    mantua.wait_for_home(address, "mantua");
-    expect("the new home has the moved tables", mantua, &samples, |table| Some(table.moved != Moved::No));
-    let stays = |table: &Table| Some(matches!(table.moved, Moved::No | Moved::Copied));
-    expect("the old home has the other tables", verona, &samples, stays);
-
-    fill(mantua, &samples);
-    call(mantua, "DELETE", &format!("{path}/{address}"), &Value::Null);
-    expect("the removal erases the tables", mantua, &samples, |table| match table.removal {
+    mantua.on_node(0, fill);
+    mantua.on_node(0, remove);
+    expect("the removal erases the tables", &mantua, |table| match table.removal {
         Removal::Keep => (table.name == KEPT.name).then_some(true),
         Removal::Erase | Removal::Retire => Some(false),
     });
@@ -133,32 +149,16 @@ fn move_and_remove(address: &'static str, kind: RecordOwner, path: &str) {
 
 #[test]
 fn the_tables_of_an_account_are_moved_and_erased_as_declared() {
-    move_and_remove(JULIET, RecordOwner::Account, "accounts");
+    move_and_remove(JULIET, RecordOwner::Account, async |system| {
+        Operation::Remove.run(&system.accounts(), &BareJid::new(JULIET).unwrap()).await.unwrap();
+    });
 }
 
 #[test]
 fn the_tables_of_a_room_are_moved_and_erased_as_declared() {
-    move_and_remove(HALL, RecordOwner::Room, "rooms");
-}
-
-#[test]
-fn the_removal_of_a_domain_erases_its_tables() {
-    let nodes = Nodes::start(1, "");
-    call(&nodes, "POST", "domains", &json!({ "name": "padua.example" }));
-    let tables = catalogue::all().filter(|table| table.owner == RecordOwner::Domain);
-    let sample = |table| Sample { table, owner: "padua.example", field: "nobody@padua.example" };
-    let samples: Vec<_> = tables.map(sample).collect();
-    fill(&nodes, &samples);
-    call(&nodes, "DELETE", "domains/padua.example?confirm=padua.example", &Value::Null);
-    expect("the removal erases the tables", &nodes, &samples, |_| Some(false));
-}
-
-#[test]
-fn a_backup_restores_the_declared_tables() {
-    let nodes = Nodes::prepare(1, "");
-    let samples = Vec::from_iter(catalogue::all().map(|table| Sample { table, owner: JULIET, field: HALL }));
-    fill(&nodes, &samples);
-    expect("the tables are restored", &nodes.restored_copy(), &samples, |table| Some(table.backup));
+    move_and_remove(HALL, RecordOwner::Room, async |system| {
+        ask_room(&system, &format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER)).await;
+    });
 }
 
 #[test]
@@ -168,5 +168,46 @@ fn the_back_ends_name_only_declared_tables() {
     }
     for table in catalogue::all().filter(|table| table.shape != Shape::Map) {
         assert!(table.flags.iter().all(|flag| *flag == catalogue::Flag::WithArchives), "{}", table.name);
+    }
+}
+
+/// Only the program removes domains and makes backups.
+#[cfg(feature = "real-nodes")]
+mod real {
+    use muster_kit::poll_until;
+    use muster_tests::stage::Nodes;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn expect(what: &str, nodes: &Nodes, samples: &[Sample], expected: Expected) {
+        let tables = || nodes.with_store(async |store| differing(&*store, samples, expected).await);
+        poll_until(what, tables, Vec::is_empty);
+    }
+
+    fn call(nodes: &Nodes, method: &str, path: &str, body: &Value) {
+        let (status, answer) = nodes.api(method, path, body);
+        assert!(status < 300, "{method} {path}: {status} {answer}");
+    }
+
+    #[test]
+    fn the_removal_of_a_domain_erases_its_tables() {
+        let nodes = Nodes::start(1, "");
+        call(&nodes, "POST", "domains", &json!({ "name": "padua.example" }));
+        let tables = catalogue::all().filter(|table| table.owner == RecordOwner::Domain);
+        let sample = |table| Sample { table, owner: "padua.example", field: "nobody@padua.example" };
+        let samples: Vec<_> = tables.map(sample).collect();
+        nodes.with_store(async |store| fill(&*store, &samples).await);
+        call(&nodes, "DELETE", "domains/padua.example?confirm=padua.example", &Value::Null);
+        expect("the removal erases the tables", &nodes, &samples, |_| Some(false));
+    }
+
+    #[test]
+    fn a_backup_restores_the_declared_tables() {
+        let nodes = Nodes::prepare(1, "");
+        let samples =
+            Vec::from_iter(catalogue::all().map(|table| Sample { table, owner: JULIET, field: HALL }));
+        nodes.with_store(async |store| fill(&*store, &samples).await);
+        expect("the tables are restored", &nodes.restored_copy(), &samples, |table| Some(table.backup));
     }
 }

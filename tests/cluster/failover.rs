@@ -1,20 +1,16 @@
 //! A node is killed. The others detect this and take over, and clients on other nodes notice nothing.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use muster_tests::setup::{configure, enter_room, gather, listen_for};
-use muster_tests::stage::Nodes;
+use muster_tests::stage::SimulatedNodes;
 use muster_tests::{Player, Stage};
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const GUESTS: usize = 12;
 const ROOMS: usize = 4;
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 
 /// Users on the nodes 0 and 1. Node 2 owns some of their accounts.
 struct FailoverFixture {
-    nodes: Arc<Nodes>,
+    nodes: SimulatedNodes,
     stage: Stage,
     people: Vec<Player>,
     accounts: Vec<String>,
@@ -55,7 +51,7 @@ fn the_others_take_over_and_who_is_connected_elsewhere_notices_nothing() {
     fixture.stage.scene("The node comes again");
     fixture.nodes.run(2);
     fixture.nodes.wait_for(3);
-    let mut late = Stage::resume(&fixture.stage, &fixture.nodes, vec![2]);
+    let mut late = fixture.nodes.stage([2]);
     let guest = late.enter("latecomer@verona.lit/feast");
     guest.says(&format!(
         "<message to='{}' type='chat' id='late'><body>Late</body></message>",
@@ -66,12 +62,12 @@ fn the_others_take_over_and_who_is_connected_elsewhere_notices_nothing() {
 
 impl FailoverFixture {
     fn begins() -> Self {
-        let nodes = Arc::new(Nodes::start(3, ""));
-        let mut stage = Stage::at(&nodes, vec![0, 1]);
+        let nodes = SimulatedNodes::start(module_path!(), 3);
+        let mut stage = nodes.stage([0, 1]);
         let people: Vec<Player> =
             (0..GUESTS).map(|number| stage.enter(&format!("guest{number}@verona.lit/feast"))).collect();
         let accounts: Vec<String> = people.iter().map(Player::account).collect();
-        let is_orphan = |account: &String| nodes.owner_of(&stage.real(account)) == "node-2";
+        let is_orphan = |account: &String| nodes.owner_of(account) == 2;
         let orphans: Vec<bool> = accounts.iter().map(is_orphan).collect();
         assert!(orphans.contains(&true) && orphans.contains(&false), "{orphans:?}");
         Self { nodes, stage, people, accounts, orphans }
@@ -90,10 +86,7 @@ impl FailoverFixture {
             gather(&room, &[(&stay[0], "Host")]);
             configure(&stay[0], &room, &[("persistentroom", "1")]);
         }
-        let room = (0..)
-            .map(|number| format!("feast{number}@conference.verona.lit"))
-            .find(|room| self.nodes.owner_of(&self.stage.real(room)) == "node-2")
-            .unwrap();
+        let room = self.nodes.address_at(2, "feast", "conference.verona.lit");
         gather(&room, &[(&stay[0], "Host"), (&stay[1], "Guest")]);
         stay.iter().for_each(Player::forgets);
         room
@@ -143,10 +136,12 @@ impl FailoverFixture {
 
     fn loses_a_node(&self) {
         self.stage.scene("A node is killed");
-        self.nodes.take(2).kill();
-        self.nodes.wait_until(PATIENCE, "the others notice", |statuses| {
-            statuses.iter().all(|status| Nodes::count(status, "up") == 2 && Nodes::count(status, "down") == 1)
-        });
+        self.nodes.kill(2);
+        self.nodes.wait_for(2);
+        for number in [0, 1] {
+            let status = self.nodes.on_node(number, async |system| serde_json::json!(system.status()));
+            assert_eq!(status["nodes"][2]["member"]["state"], "down", "{status}");
+        }
     }
 
     /// Checks all sessions, including those that the dead node owned. Each client receives its own message, and nothing

@@ -1,23 +1,19 @@
 //! Shared groups continue after the death of the node that owns some of their members.
 
-use std::sync::Arc;
-
-use muster_tests::Stage;
 use muster_tests::setup::{ask_for_roster, listen_for};
-use muster_tests::stage::Nodes;
+use muster_tests::stage::SimulatedNodes;
 
 #[test]
 fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_pushed() {
-    let nodes = Arc::new(Nodes::start(3, ""));
-    let mut stage = Stage::at(&nodes, vec![0, 1]);
-    let mut names = (0..).map(|number| format!("guest{number}@capulet.lit"));
-    let name = names.find(|name| nodes.owner_of(&stage.real(name)) == "node-2").unwrap();
+    let nodes = SimulatedNodes::start(module_path!(), 3);
+    let mut stage = nodes.stage([0, 1]);
+    let name = nodes.address_at(2, "guest", "capulet.lit");
     let players = [stage.enter("juliet@capulet.lit/balcony"), stage.enter(&format!("{name}/feast"))];
     players.iter().for_each(ask_for_roster);
     stage.group(&["juliet@capulet.lit", &name], &[]);
     players.iter().for_each(|player| drop(listen_for(player, |heard| heard.name() == "presence")));
 
-    nodes.take(2).kill();
+    nodes.kill(2);
     nodes.wait_for(2);
     stage.group(&["juliet@capulet.lit"], &[]);
     // The two come in any order. Without stream management, the new owner can also repeat the last answer of the dead one.

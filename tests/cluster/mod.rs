@@ -1,19 +1,29 @@
 //! Effects on users when nodes join, leave and die. Each scene here has nodes of its own.
+//!
+//! The nodes are real only where a scene needs their HTTP API, files or sockets.
 
 mod catalogue;
+#[cfg(feature = "real-nodes")]
 mod conversations;
 mod failover;
+#[cfg(feature = "real-nodes")]
 mod files;
 mod groups;
 mod joining;
 mod leaving;
 mod lists;
+#[cfg(feature = "real-nodes")]
 mod one_file;
 mod push;
+#[cfg(feature = "real-nodes")]
 mod site_administration;
+#[cfg(feature = "real-nodes")]
 mod site_membership;
+#[cfg(feature = "real-nodes")]
 mod site_moves;
+#[cfg(feature = "real-nodes")]
 mod slow_reader;
+#[cfg(feature = "real-nodes")]
 mod submissions;
 
 use muster_tests::setup::gather;

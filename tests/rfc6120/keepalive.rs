@@ -1,15 +1,12 @@
 //! The server pings silent clients, and disconnects those that do not answer (RFC 6120 §4.6).
 
-use std::sync::Arc;
-
-use muster::Command;
-use muster_tests::Stage;
-use muster_tests::stage::{Nodes, PASSWORD};
+use muster_tests::stage::{PASSWORD, SimulatedNodes};
 
 #[test]
 fn who_is_silent_is_asked_and_who_does_not_answer_is_given_up() {
-    let nodes = Arc::new(Nodes::start(1, "[limits]\nidle_seconds_max = 1\n"));
-    let mut stage = Stage::on(&nodes);
+    let nodes =
+        SimulatedNodes::start_with(module_path!(), 1, |_, options| options.limits.idle_seconds_max = 1);
+    let mut stage = nodes.stage([0]);
     let juliet = stage.enter("juliet@verona.lit/balcony");
 
     stage.scene("She says that she is there, each time she is asked");
@@ -28,23 +25,15 @@ fn who_is_silent_is_asked_and_who_does_not_answer_is_given_up() {
 fn who_waits_for_a_server_that_is_behind_is_not_given_up() {
     /// More than may be on its way to a session.
     const WORDS: usize = 200;
-    let nodes = Arc::new(Nodes::prepare(3, "[limits]\nidle_seconds_max = 3\nlogin_seconds_max = 4\n"));
-    for number in 0..3 {
-        let mut config = nodes.config(number);
-        // The other limits must pass first, also on a busy machine.
-        config.cluster.fenced_seconds_max = 12;
-        nodes.run_with(number, config);
-    }
-    nodes.wait_for(3);
-    let mut stage = Stage::at(&nodes, vec![0]);
+    let nodes = SimulatedNodes::start_with(module_path!(), 3, |_, options| {
+        (options.limits.idle_seconds_max, options.limits.login_seconds_max) = (1, 2);
+    });
+    let mut stage = nodes.stage([0]);
     let juliet = stage.enter("juliet@verona.lit/balcony");
     stage.account("romeo@montague.lit");
 
     stage.scene("Most of the cluster is gone, so that nothing is handled, and then nothing read");
-    // If one ended after the other, the first could be removed, and this node would keep its majority.
-    let others = [1, 2].map(|number| nodes.take(number));
-    others.iter().for_each(|node| node.send(Command::Kill));
-    drop(others);
+    [1, 2].into_iter().for_each(|number| nodes.kill(number));
     for number in 0..WORDS {
         let me = juliet.account();
         juliet

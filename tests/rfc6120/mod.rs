@@ -6,5 +6,6 @@ mod keepalive;
 mod sasl;
 mod stanzas;
 mod streams;
+#[cfg(feature = "real-nodes")]
 mod tls;
 mod xml;

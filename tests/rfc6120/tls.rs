@@ -42,7 +42,7 @@ fn mechanisms(features: &Element) -> Vec<String> {
 }
 
 fn logs_in(door: ListenerKind, mechanism: &str, binding: Option<&str>, outcome: &Outcome) {
-    let mut stage = Stage::node();
+    let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
     let (mut client, features) = comes_in(&stage, door, None);
     assert!(mechanisms(&features).iter().any(|name| name == mechanism), "{features:?}");
@@ -74,7 +74,7 @@ fn a_log_in_is_bound_to_the_channel() {
 
 #[test]
 fn a_log_in_bound_to_another_channel_fails() {
-    let mut stage = Stage::node();
+    let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
     let (mut client, _) = comes_in(&stage, ListenerKind::Direct, None);
     let (other, _) = comes_in(&stage, ListenerKind::Direct, None);
@@ -96,7 +96,7 @@ fn a_client_that_was_lied_to_about_bindings_is_not_let_in() {
 
 #[test]
 fn bindings_are_announced() {
-    let stage = Stage::node();
+    let stage = Stage::on(&Nodes::one());
     let (_, features) = comes_in(&stage, ListenerKind::StartTls, None);
     let bindings = features.get_child("sasl-channel-binding", "urn:xmpp:sasl-cb:0").expect("XEP-0440");
     let types: Vec<_> = bindings.children().filter_map(|child| child.attr("type")).collect();
@@ -105,7 +105,7 @@ fn bindings_are_announced() {
 
 #[test]
 fn direct_tls_speaks_xmpp_by_name() {
-    let stage = Stage::node();
+    let stage = Stage::on(&Nodes::one());
     let (client, features) = comes_in(&stage, ListenerKind::Direct, None);
     assert_eq!(client.tls().and_then(|tls| tls.selected_alpn_protocol()), Some(&b"xmpp-client"[..]));
     assert!(!mechanisms(&features).contains(&"EXTERNAL".to_owned()));
@@ -113,7 +113,7 @@ fn direct_tls_speaks_xmpp_by_name() {
 
 #[test]
 fn a_certificate_logs_its_owner_in() {
-    let mut stage = Stage::node();
+    let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
     let certificate = Nodes::one().authority().sign_client(&stage.real("romeo@montague.lit"));
     let (mut client, features) = comes_in(&stage, ListenerKind::StartTls, Some(&certificate));
@@ -126,7 +126,7 @@ fn a_certificate_logs_its_owner_in() {
 
 #[test]
 fn before_tls_nobody_logs_in() {
-    let mut stage = Stage::node();
+    let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
     let mut client = knocks(&stage, ListenerKind::StartTls);
     client.open("montague.lit");
@@ -140,7 +140,7 @@ fn before_tls_nobody_logs_in() {
 
 #[test]
 fn what_was_slipped_in_before_tls_is_not_heard() {
-    let stage = Stage::node();
+    let stage = Stage::on(&Nodes::one());
     let mut client = knocks(&stage, ListenerKind::StartTls);
     client.open("montague.lit");
     client.say(&format!("<starttls xmlns='{TLS}'/><auth xmlns='{SASL}' mechanism='PLAIN'>AHIAcA==</auth>"));
@@ -153,7 +153,7 @@ fn what_was_slipped_in_before_tls_is_not_heard() {
 
 #[test]
 fn who_speaks_no_tls_at_its_door_is_sent_away() {
-    let stage = Stage::node();
+    let stage = Stage::on(&Nodes::one());
     let mut client = knocks(&stage, ListenerKind::Direct);
     client.say("<stream:stream to='montague.lit' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>");
     assert!(client.closes(PATIENCE));

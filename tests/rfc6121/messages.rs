@@ -3,6 +3,8 @@
 use muster_tests::on_every_stage;
 
 on_every_stage! {
+    always on real nodes:
+
     fn a_message_to_a_full_jid_reaches_that_client_alone(stage: &mut Stage) {
         let romeo = stage.enter("romeo@montague.lit/orchard");
         let juliet = stage.enter("juliet@capulet.lit/balcony");
@@ -16,7 +18,9 @@ on_every_stage! {
         phone.hears_nothing_more();
         romeo.hears_nothing_more();
     }
+}
 
+on_every_stage! {
     fn a_message_to_a_client_of_negative_priority_reaches_it_by_its_full_jid(stage: &mut Stage) {
         let romeo = stage.enter("romeo@montague.lit/orchard");
         let juliet = stage.enter("juliet@capulet.lit/balcony");

@@ -135,7 +135,10 @@ impl Player {
     /// Every player sends this one a fence: an answer to no request, which takes the same way as earlier stanzas (RFC
     /// 6120 §10.1). Stanzas through a room or for an account take another way; see [`Player::hears_nothing_more_in`]
     /// and [`Player::reaches`].
+    ///
+    /// In the simulation, time passes first. So the check also sees a stanza that takes another way.
     pub fn hears_nothing_more(&self) {
+        self.0.play.backend().wait_until_quiet();
         self.settles();
         self.assert_nothing_arrived();
     }
@@ -143,6 +146,7 @@ impl Player {
     /// Asserts that the player's account has sent it nothing else so far. Other players send no fences, so this also
     /// works if the account blocks them.
     pub fn hears_nothing_so_far(&self) {
+        self.0.play.backend().wait_until_quiet();
         self.reaches(&self.account());
         self.assert_nothing_arrived();
     }

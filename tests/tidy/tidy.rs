@@ -212,7 +212,15 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
     (
         "tests",
-        &["muster", "muster-actors", "muster-sites", "muster-kit", "muster-features", "muster-proto"],
+        &[
+            "muster",
+            "muster-actors",
+            "muster-sites",
+            "muster-kit",
+            "muster-features",
+            "muster-proto",
+            "muster-simulation",
+        ],
         &[],
     ),
     (

@@ -88,6 +88,7 @@ on_every_stage! {
         romeo.reaches(hall);
         juliet.reaches(hall);
         juliet.hears_nothing_so_far();
+        romeo.hears_nothing_so_far();
     }
 
     fn a_block_ends_directed_presence_and_removes_a_waiting_request(stage: &mut Stage) {

@@ -29,10 +29,11 @@ fn resume(player: &Player, id: &str, h: u32, answer: &str) {
     player.asks(&format!("<resume xmlns='urn:xmpp:sm:3' previd='{id}' h='{h}'/>"), answer);
 }
 
-/// Hears that `h` stanzas are acknowledged. While the store is slow, the server first acknowledges fewer.
-fn hears_ack(player: &Player, h: u32) {
+/// Hears that `h` stanzas are acknowledged. A real node first acknowledges fewer if its store is slow.
+fn hears_ack(stage: &Stage, player: &Player, h: u32) {
     let next = || player.hears("<a xmlns='urn:xmpp:sm:3' h='{any}'/>").attr("h")?.parse::<u32>().ok();
-    assert_eq!(std::iter::from_fn(next).find(|heard| *heard >= h), Some(h));
+    let is_early = |heard: &u32| stage.has_real_time() && *heard < h;
+    assert_eq!(std::iter::from_fn(next).find(|heard| !is_early(heard)), Some(h));
 }
 
 fn resumed(id: &str, h: u32) -> String {
@@ -40,6 +41,8 @@ fn resumed(id: &str, h: u32) -> String {
 }
 
 on_every_stage! {
+    always on real nodes:
+
     fn what_came_meanwhile_is_heard_once_and_in_order(stage: &mut Stage) {
         let romeo = stage.enter("romeo@montague.lit/orchard");
         let juliet = stage.enter("juliet@capulet.lit/balcony");
@@ -48,7 +51,7 @@ on_every_stage! {
 
         stage.scene("Both speak; she hears one more than she acknowledges");
         juliet.says("<message to='{romeo}' type='chat'><body>Ay me!</body></message><r xmlns='urn:xmpp:sm:3'/>");
-        hears_ack(&juliet, 1);
+        hears_ack(stage, &juliet, 1);
         romeo.hears("<message from='{juliet}' type='chat'><body>Ay me!</body></message>");
         for number in 1..=2 {
             romeo.says(&format!("<message to='{address}' type='chat'><body>{number}</body></message>"));
@@ -75,19 +78,27 @@ on_every_stage! {
         romeo.says(&format!("<message to='{address}' type='chat'><body>6</body></message>"));
         again.hears(&format!("<message from='{{romeo}}' to='{address}' type='chat'><body>6</body></message>"));
         again.says("<message to='{romeo}' type='chat'><body>I hear thee</body></message><r xmlns='urn:xmpp:sm:3'/>");
-        hears_ack(&again, 2);
+        hears_ack(stage, &again, 2);
         romeo.hears(&format!("<message from='{address}' type='chat'><body>I hear thee</body></message>"));
     }
+}
 
+on_every_stage! {
     fn a_stanza_over_the_limit_is_refused_and_counted(stage: &mut Stage) {
         let juliet = stage.enter("juliet@capulet.lit/balcony");
         let id = enable(&juliet);
         let address = juliet.jid().expect("she is bound").to_string();
         let body = "a".repeat(300 << 10);
-        juliet.says(&format!("<message to='romeo@montague.lit' type='chat' id='m1'><body>{body}</body></message>"));
-        juliet.hears("<message from='romeo@montague.lit' type='error' id='m1'>{error modify policy-violation}</message>");
-        juliet.says("<r xmlns='urn:xmpp:sm:3'/>");
-        hears_ack(&juliet, 1);
+        let message = format!("<message to='romeo@montague.lit' type='chat' id='m1'><body>{body}</body></message>");
+        let error = "<message from='romeo@montague.lit' type='error' id='m1'>{error modify policy-violation}</message>";
+        if stage.has_real_time() {
+            juliet.asks(&message, error);
+            juliet.says("<r xmlns='urn:xmpp:sm:3'/>");
+            hears_ack(stage, &juliet, 1);
+        } else {
+            juliet.says(&format!("{message}<r xmlns='urn:xmpp:sm:3'/>"));
+            juliet.hears_all(&[error, "<a xmlns='urn:xmpp:sm:3' h='1'/>"]);
+        }
         juliet.vanishes();
         let again = come_back(stage, "juliet", "capulet.lit");
         resume(&again, &id, 1, &resumed(&id, 1));
@@ -164,7 +175,7 @@ on_every_stage! {
             ));
         }
         for number in 1..=40 {
-            hears_ack(&juliet, number);
+            hears_ack(stage, &juliet, number);
         }
         juliet.says("<a xmlns='urn:xmpp:sm:3' h='0'/>");
         juliet.leaves();

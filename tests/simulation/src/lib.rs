@@ -2,6 +2,7 @@
 //! seed determines everything, so the same seed gives the same history to the millisecond.
 
 mod archives;
+mod blocking;
 mod client;
 mod commits;
 #[cfg(test)]
@@ -25,6 +26,7 @@ mod runner;
 pub mod sites;
 mod store;
 
+pub use blocking::BlockingWorld;
 pub use fault::{Fault, FaultTargets, ScheduledFault};
 pub use invariant::{FaultTolerance, Invariant};
 pub use log::aloud;

@@ -5,41 +5,19 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
-use muster_kit::client::mask::DOMAINS;
-use muster_kit::client::{Pipe, Received};
+use muster_kit::client::{LocalpartSuffix, Pipe, Received};
 use muster_proto::BareJid;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{self, Env, SessionRequest, ToSocket};
-use muster_proto::options::{Domain, Inviters, Limits, Options};
-use muster_proto::registries::Registries;
+use muster_proto::sasl::tokens;
 use muster_proto::sasl::tokens::TOKENS;
-use muster_proto::sasl::{Credentials, tokens};
 use muster_proto::stanza::Condition;
 use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, WriteOutcome};
 use muster_proto::testing::{self, World};
 
-use super::{PASSWORD, StageBackend};
-
-/// The domains of every stage. Only the last permits anonymous logins and registration.
-pub fn options() -> Options {
-    let domain = |name: &&str| Domain {
-        name: (*name).to_owned(),
-        conference: format!("conference.{name}"),
-        pubsub: format!("pubsub.{name}"),
-        admins: vec![BareJid::new(&format!("admin@{name}")).expect("a literal")],
-        anonymous: *name == "verona.lit",
-        registration: *name == "verona.lit",
-        invitations: Inviters::Admins,
-        ..Domain::default()
-    };
-    Options {
-        registries: Registries::new(DOMAINS.iter().map(domain).collect()),
-        limits: Limits::default(),
-        ..Options::default()
-    }
-}
+use super::{PASSWORD, StageBackend, credentials, options_with_admins};
 
 /// The back end in memory.
 #[derive(Clone)]
@@ -63,7 +41,10 @@ struct Connection {
 impl Default for MemoryBackend {
     fn default() -> Self {
         let machines = Machines {
-            world: World::with_features(options(), muster_features::all()),
+            world: World::with_features(
+                options_with_admins(vec![LocalpartSuffix::default()]),
+                muster_features::all(),
+            ),
             features: Features::new(muster_features::all()),
             lines: vec![],
         };
@@ -72,8 +53,8 @@ impl Default for MemoryBackend {
 }
 
 impl StageBackend for MemoryBackend {
-    fn name(&self) -> &'static str {
-        "memory"
+    fn name(&self) -> String {
+        "memory".into()
     }
 
     fn account(&mut self, jid: &str) {
@@ -308,6 +289,5 @@ impl Machines {
 }
 
 fn put_account(world: &mut World, jid: &str, password: &str) {
-    let credentials = Credentials::derive(password, [7; 32], 1).expect("a simple password");
-    world.store.persist(&[CREDENTIALS.put(jid, &credentials)]);
+    world.store.persist(&[CREDENTIALS.put(jid, &credentials(password))]);
 }

@@ -1,37 +1,75 @@
 //! Stages: the same scene with machines in memory, with one node, with a cluster, and with sites.
 
+#[cfg(feature = "real-nodes")]
 pub mod certificates;
 mod homes;
 mod memory;
+#[cfg(feature = "real-nodes")]
 pub mod nodes;
+mod simulated;
+#[cfg(feature = "real-nodes")]
 pub mod sites;
+#[cfg(feature = "real-nodes")]
 mod store;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
+use muster_actors::System;
+use muster_kit::client::mask::DOMAINS;
 use muster_kit::client::{Client, LocalpartSuffix, Pipe};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::groups::{self, Group, GroupId, Member};
+use muster_proto::options::{Domain, Inviters, Options};
+use muster_proto::registries::Registries;
+use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteId;
 use muster_proto::{BareJid, Jid};
+use muster_sites::HasSite;
 
 use crate::pattern;
 use crate::player::Player;
 use crate::transcript::Transcript;
 
-pub use memory::options;
-pub use nodes::{ListenerKind, Nodes, NodesBackend};
+#[cfg(feature = "real-nodes")]
+pub use nodes::{ListenerKind, Nodes};
+pub use simulated::SimulatedNodes;
+#[cfg(feature = "real-nodes")]
 pub use store::block_on;
 
 /// The password of every account of a stage.
 pub const PASSWORD: &str = "wherefore art thou";
 
+/// The options of the stages without a configuration file. Only the last domain permits anonymous logins and registration.
+///
+/// The account `admin` of each domain is its administrator, with each of these suffixes.
+fn options_with_admins(suffixes: Vec<LocalpartSuffix>) -> Options {
+    let domain = |name: &&str| {
+        let admin = |suffix: &LocalpartSuffix| BareJid::new(&suffix.hide(&format!("admin@{name}")));
+        Domain {
+            name: (*name).to_owned(),
+            conference: format!("conference.{name}"),
+            pubsub: format!("pubsub.{name}"),
+            admins: suffixes.iter().flat_map(admin).collect(),
+            anonymous: *name == "verona.lit",
+            registration: *name == "verona.lit",
+            password_chars_min: 8,
+            invitations: Inviters::Admins,
+            ..Domain::default()
+        }
+    };
+    Options { registries: Registries::new(DOMAINS.iter().map(domain).collect()), ..Options::default() }
+}
+
+/// Credentials that take no time to check.
+fn credentials(password: &str) -> Credentials {
+    Credentials::derive(password, [7; 32], 1).expect("a simple password")
+}
+
 /// The server behind a stage.
 pub trait StageBackend {
     /// How failures call it.
-    fn name(&self) -> &'static str;
+    fn name(&self) -> String;
 
     /// Makes an account, if there is none.
     fn account(&mut self, jid: &str);
@@ -41,9 +79,18 @@ pub trait StageBackend {
 
     /// Stores a shared group.
     fn group(&mut self, group: &SharedGroup);
+
+    /// Lets simulated time pass until all stanzas in transit have arrived.
+    fn wait_until_quiet(&mut self) {}
+
+    /// Whether the server's timers depend on the speed of the machine.
+    fn has_real_time(&self) -> bool {
+        false
+    }
 }
 
 /// A shared group with its members.
+#[derive(Clone)]
 pub struct SharedGroup(GroupId, Group, Vec<Member>);
 
 impl SharedGroup {
@@ -51,17 +98,25 @@ impl SharedGroup {
         groups::put(host, &self.0, &self.1).await.expect("the scene's group is valid");
         groups::set_members(host, &self.0, &self.2).await.expect("the store takes the members");
     }
+
+    /// Only the primary site changes groups. Another site copies them.
+    async fn apply(&self, system: &System) {
+        match system.options().sites.table().is_some_and(|table| table.me != SiteId::PRIMARY) {
+            true => assert!(system.site().copy.copy_shared().await, "the other site has the group"),
+            false => self.store(&system.accounts()).await,
+        }
+    }
 }
 
 /// Where a scene is played.
 pub struct Stage {
-    backend: Box<dyn StageBackend>,
     mask: LocalpartSuffix,
     play: Rc<SceneState>,
 }
 
 /// State that the players of a scene share.
 pub(crate) struct SceneState {
+    backend: RefCell<Box<dyn StageBackend>>,
     script: RefCell<Transcript>,
     cast: RefCell<Vec<Player>>,
     number: Cell<u64>,
@@ -70,45 +125,19 @@ pub(crate) struct SceneState {
 impl Stage {
     /// A stage in a house. Scenes that share a house wear different masks.
     pub fn new(backend: Box<dyn StageBackend>, mask: LocalpartSuffix) -> Self {
-        let play = SceneState { script: RefCell::default(), cast: RefCell::default(), number: Cell::new(0) };
-        Self { backend, mask, play: Rc::new(play) }
+        let (backend, number) = (RefCell::new(backend), Cell::new(0));
+        let play = SceneState { backend, script: RefCell::default(), cast: RefCell::default(), number };
+        Self { mask, play: Rc::new(play) }
     }
 
-    /// Machines in memory, with streams before them, all in one thread.
+    /// Machines in memory, with streams before them, all in one thread. Only this stage compares the replicas after each step.
     pub fn memory() -> Self {
         Self::new(Box::new(memory::MemoryBackend::default()), LocalpartSuffix::default())
     }
 
-    /// A node that other scenes use, too.
-    pub fn node() -> Self {
-        Self::on(&Nodes::one())
-    }
-
-    /// Three nodes, each player on the next of them, which other scenes use too.
-    pub fn cluster() -> Self {
-        Self::on(&Nodes::three())
-    }
-
-    /// Two sites that other scenes use, too. Consecutive accounts have different homes, and each player connects at home.
-    pub fn sites() -> Self {
-        let number = next_scene();
-        Self::new(Box::new(homes::SitesBackend::new(number)), LocalpartSuffix::of(number))
-    }
-
-    /// A scene on these nodes.
-    pub fn on(nodes: &Arc<Nodes>) -> Self {
-        Self::at(nodes, (0..nodes.most()).collect())
-    }
-
-    /// A scene on these nodes, whose players connect only to some of them.
-    pub fn at(nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
-        let number = next_scene();
-        Self::new(Box::new(NodesBackend::new(nodes.clone(), doors, number)), LocalpartSuffix::of(number))
-    }
-
-    /// The same scene from other nodes: its accounts are those of the earlier stage.
-    pub fn resume(earlier: &Stage, nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
-        Self::new(Box::new(NodesBackend::new(nodes.clone(), doors, 0)), earlier.mask.clone())
+    /// Whether the server's timers depend on the speed of the machine.
+    pub fn has_real_time(&self) -> bool {
+        self.play.backend().has_real_time()
     }
 
     /// Says what comes next: the title of a failure.
@@ -118,7 +147,7 @@ impl Stage {
 
     /// Makes an account.
     pub fn account(&mut self, jid: &str) {
-        self.backend.account(&self.mask.hide(jid));
+        self.play.backend().account(&self.mask.hide(jid));
     }
 
     /// Gives the scene's shared group `House` of `capulet.lit` these members and rooms.
@@ -127,7 +156,7 @@ impl Stage {
         let id = GroupId::new("capulet.lit", self.real("house@capulet.lit"));
         let group = Group { rooms: rooms.iter().map(real).collect(), ..Group::named("House") };
         let group = SharedGroup(id, group, members.iter().map(real).map(Member::from).collect());
-        self.backend.group(&group);
+        self.play.backend().group(&group);
     }
 
     /// An address as the server knows it.
@@ -169,7 +198,7 @@ impl Stage {
 
     /// A connection on which nothing was said yet.
     pub fn visit(&mut self) -> Player {
-        let client = Client::new(self.backend.dial(), self.mask.clone());
+        let client = Client::new(self.play.backend().dial(), self.mask.clone());
         let mut cast = self.play.cast.borrow_mut();
         let player = Player::new(self.play.clone(), format!("visitor {}", cast.len() + 1), client);
         cast.push(player.clone());
@@ -185,12 +214,6 @@ impl Stage {
     }
 }
 
-/// The number of a new scene on shared nodes.
-fn next_scene() -> usize {
-    static SCENES: AtomicUsize = AtomicUsize::new(0);
-    SCENES.fetch_add(1, Ordering::Relaxed)
-}
-
 impl Drop for Stage {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -198,7 +221,7 @@ impl Drop for Stage {
             let title = script.title().unwrap_or("the scene");
             eprintln!(
                 "\nOn the stage \"{}\", in \"{title}\", it went otherwise:\n{}",
-                self.backend.name(),
+                self.play.backend().name(),
                 script.text()
             );
         }
@@ -208,6 +231,10 @@ impl Drop for Stage {
 }
 
 impl SceneState {
+    pub(crate) fn backend(&self) -> RefMut<'_, Box<dyn StageBackend>> {
+        self.backend.borrow_mut()
+    }
+
     pub(crate) fn script(&self) -> RefMut<'_, Transcript> {
         self.script.borrow_mut()
     }
@@ -237,10 +264,13 @@ impl SceneState {
     }
 }
 
-/// Makes each scene four tests: in memory, on one node, on a cluster of three with each player on the next node, and on sites.
+/// Makes each scene four tests: in memory, and in the simulation on one node, on a cluster of three, and on sites.
+///
+/// The feature `real-nodes` adds three long tests on real nodes. After `always on real nodes:` they are ordinary tests.
 #[macro_export]
 macro_rules! on_every_stage {
-    ($($(#[$meta:meta])* fn $name:ident($stage:ident: &mut Stage) $scene:block)*) => {
+    (always on real nodes: $($scenes:tt)*) => { $crate::on_every_stage!(@long false $($scenes)*); };
+    (@long $is_long:tt $($(#[$meta:meta])* fn $name:ident($stage:ident: &mut Stage) $scene:block)*) => {
         $($(#[$meta])* mod $name {
             #[allow(unused_imports)]
             use super::*;
@@ -252,20 +282,17 @@ macro_rules! on_every_stage {
                 $crate::Stage::memory().play(scene);
             }
 
-            #[test]
-            fn node() {
-                $crate::Stage::node().play(scene);
-            }
-
-            #[test]
-            fn cluster() {
-                $crate::Stage::cluster().play(scene);
-            }
-
-            #[test]
-            fn sites() {
-                $crate::Stage::sites().play(scene);
-            }
+            $crate::on_every_stage!(@tests false node cluster sites);
+            #[cfg(feature = "real-nodes")]
+            $crate::on_every_stage!(@tests $is_long real_node real_cluster real_sites);
         })*
     };
+    (@tests $is_long:tt $($constructor:ident)*) => {
+        $(#[test]
+        #[cfg_attr($is_long, ignore = "make test-long T=real-scenes")]
+        fn $constructor() {
+            $crate::Stage::$constructor(module_path!()).play(scene);
+        })*
+    };
+    ($($scenes:tt)*) => { $crate::on_every_stage!(@long true $($scenes)*); };
 }

@@ -1,4 +1,4 @@
-//! The stages with nodes: one, or a cluster of three over one SQLite file, in this process, on loopback ports of its own.
+//! The stages with real nodes: one, or a cluster of three over one SQLite file, in this process, on loopback ports of its own.
 //!
 //! Scenes share them: they are started when the first scene needs them and end with the process.
 
@@ -17,7 +17,9 @@ use muster_kit::client::{LocalpartSuffix, Pipe};
 use parking_lot::Mutex;
 
 use super::certificates::Authority;
-use super::{PASSWORD, StageBackend};
+use super::homes::{NODES, SitesBackend};
+use super::sites::SiteNodes;
+use super::{PASSWORD, Stage, StageBackend, block_on};
 
 /// How long nodes may take to find each other.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -63,12 +65,6 @@ impl Nodes {
         ONE.get_or_init(|| Arc::new(Self::start(1, ""))).clone()
     }
 
-    /// The three nodes that scenes share.
-    pub fn three() -> Arc<Self> {
-        static THREE: OnceLock<Arc<Nodes>> = OnceLock::new();
-        THREE.get_or_init(|| Arc::new(Self::start(3, ""))).clone()
-    }
-
     /// Starts so many nodes with these further settings, and waits until all of them see all.
     ///
     /// # Panics
@@ -86,7 +82,9 @@ impl Nodes {
         sweep();
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = std::env::temp_dir().join(format!("{FOLDER}{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&folder).expect("a folder for the nodes");
+        // An earlier process with the same id may have left its databases.
+        drop(std::fs::remove_dir_all(&folder));
+        std::fs::create_dir(&folder).expect("a new folder for the nodes");
         let gossip = (0..most).map(|_| muster_kit::free_address()).collect();
         let authority = Authority::new();
         authority.write(&folder, most);
@@ -107,15 +105,8 @@ impl Nodes {
     /// # Panics
     /// It does not start.
     pub fn run(&self, number: usize) {
-        self.run_with(number, self.config(number));
-    }
-
-    /// As [`Self::run`], with a changed [`Self::config`].
-    ///
-    /// # Panics
-    /// It does not start.
-    pub fn run_with(&self, number: usize, config: Config) {
-        let running = Node::start(config).unwrap_or_else(|error| panic!("node {number}: {error}"));
+        let running =
+            Node::start(self.config(number)).unwrap_or_else(|error| panic!("node {number}: {error}"));
         self.nodes.lock()[number] = Some(running);
     }
 
@@ -142,20 +133,8 @@ impl Nodes {
         }
     }
 
-    /// Whether all nodes that run agree that so many are up, and no slot is on its way.
-    pub fn are_settled(&self, up: usize) -> bool {
-        let statuses = self.statuses();
-        let is_settled = |status: &serde_json::Value| {
-            status["epoch"] == statuses[0]["epoch"]
-                && Self::count(status, "up") == up
-                && status["slots_arriving"] == 0
-                && status["slots_leaving"] == 0
-        };
-        statuses.iter().all(is_settled)
-    }
-
     /// How many nodes are in this state, as one of them sees it.
-    pub fn count(status: &serde_json::Value, state: &str) -> usize {
+    fn count(status: &serde_json::Value, state: &str) -> usize {
         let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
         // The node's own table decides which slots a member owns.
         let acts = |node: &&serde_json::Value| state != "up" || node["sessions_owned"].as_u64() > Some(0);
@@ -166,7 +145,7 @@ impl Nodes {
     ///
     /// # Panics
     /// It is not in time.
-    pub fn wait_until(&self, most: Duration, what: &str, is_so: impl Fn(&[serde_json::Value]) -> bool) {
+    fn wait_until(&self, most: Duration, what: &str, is_so: impl Fn(&[serde_json::Value]) -> bool) {
         let deadline = Instant::now() + most;
         loop {
             let statuses: Vec<_> = self.statuses();
@@ -179,7 +158,7 @@ impl Nodes {
     }
 
     /// The status of the cluster from each running node; null while a node starts.
-    pub fn statuses(&self) -> Vec<serde_json::Value> {
+    fn statuses(&self) -> Vec<serde_json::Value> {
         let nodes = self.nodes.lock();
         let status = |node: &Running| match node.system() {
             Some(system) => serde_json::to_value(system.status()).expect("a status is JSON"),
@@ -362,23 +341,68 @@ fn sweep() {
     }
 }
 
+impl Stage {
+    /// A real node that other scenes use, too.
+    pub fn real_node(_scene: &str) -> Self {
+        Self::on(&Nodes::one())
+    }
+
+    /// As [`Stage::cluster`], with real nodes that other scenes use, too.
+    pub fn real_cluster(_scene: &str) -> Self {
+        static THREE: OnceLock<Arc<Nodes>> = OnceLock::new();
+        Self::on(THREE.get_or_init(|| Arc::new(Nodes::start(3, ""))))
+    }
+
+    /// As [`Stage::sites`], with real nodes that other scenes use, too.
+    pub fn real_sites(scene: &str) -> Self {
+        static SITES: OnceLock<SiteNodes> = OnceLock::new();
+        let (sites, number) = (SITES.get_or_init(|| Nodes::sites(&NODES, "")), next_scene());
+        let backends = [0, 1].map(|site| backend(sites.site(site), (0..NODES[site]).collect(), number));
+        Self::new(Box::new(SitesBackend::new(scene, backends)), LocalpartSuffix::of(number))
+    }
+
+    /// A scene on these nodes.
+    pub fn on(nodes: &Arc<Nodes>) -> Self {
+        Self::at(nodes, (0..nodes.most()).collect())
+    }
+
+    /// A scene on these nodes, whose players connect only to some of them.
+    pub fn at(nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
+        let number = next_scene();
+        Self::new(backend(nodes, doors, number), LocalpartSuffix::of(number))
+    }
+
+    /// The same scene from other nodes: its accounts are those of the earlier stage.
+    pub fn resume(earlier: &Stage, nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
+        Self::new(backend(nodes, doors, 0), earlier.mask.clone())
+    }
+}
+
+/// The number of a new scene on shared nodes.
+fn next_scene() -> usize {
+    static SCENES: AtomicUsize = AtomicUsize::new(0);
+    SCENES.fetch_add(1, Ordering::Relaxed)
+}
+
 /// Nodes as the back end of one scene.
-pub struct NodesBackend {
+struct NodesBackend {
     nodes: Arc<Nodes>,
     doors: Vec<usize>,
     next: usize,
 }
 
-impl NodesBackend {
-    /// The house of a scene. Players go to these nodes in turn, beginning with the one at this place.
-    pub fn new(nodes: Arc<Nodes>, doors: Vec<usize>, first: usize) -> Self {
-        Self { nodes, doors, next: first }
-    }
+/// Players connect to these nodes in turn, beginning with the one at this place.
+fn backend(nodes: &Arc<Nodes>, doors: Vec<usize>, first: usize) -> Box<dyn StageBackend> {
+    Box::new(NodesBackend { nodes: nodes.clone(), doors, next: first })
 }
 
 impl StageBackend for NodesBackend {
-    fn name(&self) -> &'static str {
-        if self.nodes.gossip.len() == 1 { "node" } else { "cluster" }
+    fn name(&self) -> String {
+        format!("real nodes {:?}", self.doors)
+    }
+
+    fn has_real_time(&self) -> bool {
+        true
     }
 
     fn account(&mut self, jid: &str) {
@@ -387,8 +411,7 @@ impl StageBackend for NodesBackend {
 
     fn group(&mut self, group: &super::SharedGroup) {
         let system = self.nodes.nodes.lock().iter().flatten().find_map(Running::system);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(group.store(&system.expect("a node runs").accounts()));
+        block_on(group.apply(&system.expect("a node runs")));
     }
 
     fn dial(&mut self) -> Box<dyn Pipe> {

@@ -6,6 +6,8 @@ use muster_tests::setup::{enter_room, gather};
 use super::HALL;
 
 on_every_stage! {
+    always on real nodes:
+
     fn everybody_hears_it_in_the_same_order(stage: &mut Stage) {
         let juliet = stage.enter("juliet@capulet.lit/balcony");
         let romeo = stage.enter("romeo@montague.lit/orchard");
@@ -34,7 +36,9 @@ on_every_stage! {
         }
         nurse.hears_nothing_more_in(HALL);
     }
+}
 
+on_every_stage! {
     fn what_is_inside_and_the_id_stay(stage: &mut Stage) {
         let juliet = stage.enter("juliet@capulet.lit/balcony");
         let romeo = stage.enter("romeo@montague.lit/orchard");

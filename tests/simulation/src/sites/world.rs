@@ -40,6 +40,8 @@ pub struct Layout {
     pub delay: Duration,
     /// The error of the wall clocks of each site.
     pub clocks_ahead: [Duration; 3],
+    /// The options of all nodes.
+    pub options: fn() -> Options,
     /// Changes the options of the nodes of a site.
     pub configure: fn(SiteId, &mut Options),
     /// Changes the table of sites before a site stores it. `None`: the cluster is no site.
@@ -57,6 +59,7 @@ impl Default for Layout {
             nodes: [3, 2, 1],
             delay: Duration::from_millis(40),
             clocks_ahead: [Duration::ZERO; 3],
+            options: runner::options,
             configure: |_, _| {},
             table: Some,
             two_versions: false,
@@ -121,7 +124,7 @@ impl World {
     }
 
     fn new_cluster(&self, site: SiteId) -> FaultTargets {
-        let (count, mut options) = (self.layout.nodes[usize::from(site.0)], runner::options());
+        let (count, mut options) = (self.layout.nodes[usize::from(site.0)], (self.layout.options)());
         options.sasl_iterations = 1;
         (self.layout.configure)(site, &mut options);
         let config = NodeConfig {
