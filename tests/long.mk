@@ -66,7 +66,7 @@ long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 
 .PHONY: long-real-scenes
 long-real-scenes: needs web ## Play all scenes on real nodes: one node, a cluster and two sites
-	$(TEST) $(OPTIMISED) --test scenes -- --ignored
+	$(TEST) $(OPTIMISED) --test scenes -- --include-ignored ::real_
 
 .PHONY: long-crowds
 long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains

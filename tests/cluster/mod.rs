@@ -1,6 +1,6 @@
 //! Effects on users when nodes join, leave and die. Each scene here has nodes of its own.
 //!
-//! The nodes are real only where a scene needs their HTTP API, files or sockets.
+//! The nodes are real only where a scene needs their HTTP API, store, files or sockets.
 
 mod catalogue;
 #[cfg(feature = "real-nodes")]
@@ -11,6 +11,7 @@ mod files;
 mod groups;
 mod joining;
 mod leaving;
+#[cfg(feature = "real-nodes")]
 mod lists;
 #[cfg(feature = "real-nodes")]
 mod one_file;
