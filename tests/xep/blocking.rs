@@ -45,11 +45,15 @@ on_every_stage! {
         juliet.hears_nothing_so_far();
 
         stage.scene("Her own message is refused with the reason");
-        juliet.asks(
-            "<message to='romeo@montague.lit' id='m' type='chat'><body>Romeo?</body></message>",
-            "<message from='romeo@montague.lit' id='m' type='error'><error type='cancel' _='{any}'>\
-             <not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/><blocked xmlns='urn:xmpp:blocking:errors'/>{any}</error>{any}</message>",
-        );
+        for to in ["romeo@montague.lit", "romeo@montague.lit/orchard"] {
+            juliet.asks(
+                &format!("<message to='{to}' id='m' type='chat'><body>Romeo?</body></message>"),
+                &format!(
+                    "<message from='{to}' id='m' type='error'><error type='cancel' _='{{any}}'>\
+                     <not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/><blocked xmlns='urn:xmpp:blocking:errors'/>{{any}}</error>{{any}}</message>"
+                ),
+            );
+        }
 
         stage.scene("She unblocks him. Nothing from the meantime arrives");
         juliet.asks(&request("unblock", &["romeo@montague.lit"]), DONE);

@@ -266,7 +266,7 @@ impl SceneState {
 
 /// Makes each scene four tests: in memory, and in the simulation on one node, on a cluster of three, and on sites.
 ///
-/// The feature `real-nodes` adds three long tests on real nodes. After `always on real nodes:` they are ordinary tests.
+/// The feature `real-nodes` adds three long tests on real nodes. After `always on real nodes:`, only the test on sites is long.
 #[macro_export]
 macro_rules! on_every_stage {
     (always on real nodes: $($scenes:tt)*) => { $crate::on_every_stage!(@long false $($scenes)*); };
@@ -284,7 +284,9 @@ macro_rules! on_every_stage {
 
             $crate::on_every_stage!(@tests false node cluster sites);
             #[cfg(feature = "real-nodes")]
-            $crate::on_every_stage!(@tests $is_long real_node real_cluster real_sites);
+            $crate::on_every_stage!(@tests $is_long real_node real_cluster);
+            #[cfg(feature = "real-nodes")]
+            $crate::on_every_stage!(@tests true real_sites);
         })*
     };
     (@tests $is_long:tt $($constructor:ident)*) => {

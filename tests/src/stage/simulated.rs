@@ -20,6 +20,8 @@ use super::{PASSWORD, SharedGroup, Stage, StageBackend, credentials, options_wit
 const SUFFIXES: usize = 16;
 /// The time in which a stanza that must not arrive would arrive. It is longer than the server's wait for an acknowledgement.
 const QUIET_TIME: Duration = Duration::from_millis(300);
+/// Sites repeat all presence after their start, in up to three steps of one second.
+const SITE_REPAIR_TIME: Duration = Duration::from_secs(4);
 
 /// The nodes of one simulated cluster or site. A handle.
 #[derive(Clone)]
@@ -47,8 +49,10 @@ impl SimulatedNodes {
     pub fn sites(scene: &str, counts: [usize; 2]) -> [Self; 2] {
         let layout = Layout { nodes: [counts[0], counts[1], 0], ..layout(scene) };
         let (seed, world) = (layout.seed, BlockingWorld::start(layout));
-        [(VERONA, counts[0]), (MANTUA, counts[1])]
-            .map(|(site, count)| Self { world: world.clone(), seed, site }.prepared(count))
+        let sites = [(VERONA, counts[0]), (MANTUA, counts[1])]
+            .map(|(site, count)| Self { world: world.clone(), seed, site }.prepared(count));
+        sites[0].pass(SITE_REPAIR_TIME);
+        sites
     }
 
     fn prepared(self, count: usize) -> Self {
