@@ -37,7 +37,7 @@ BUILD   := cargo build --workspace --locked --test tidy
 TEST    := cargo test --workspace --locked
 # The development builds: for `make up`, for tests, and for tests of upgrades. They share all dependencies.
 PLAIN        := --no-default-features
-OPTIMISED    := --config .cargo/optimised.toml --features muster/sabotage,muster-simulation/sabotage
+OPTIMISED    := --config .cargo/optimised.toml --features muster/sabotage,muster-simulation/sabotage,muster-tests/real-nodes
 NEXT_VERSION := $(PLAIN) --config .cargo/next-version.toml --features muster/next-version,muster-simulation/next-version
 SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
 # Installs the Debian packages $(2) if the command $(1) fails, and disables their services $(3).
@@ -224,12 +224,12 @@ test-units: needs web needs-ldap needs-redis needs-postgres
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 	$(call need,command -v curl && command -v jq && command -v openssl,curl jq openssl)
-	SEEDS=100 $(TEST) $(OPTIMISED) --test '*' --no-fail-fast
+	SEEDS=100 $(TEST) $(OPTIMISED) --test '*' --no-fail-fast -- --skip seeds::every_history
 	tests/system/certificates.py $(QUICK) first
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=400 $(TEST) $(OPTIMISED) --test simulation every_history
+	SEEDS=500 $(TEST) $(OPTIMISED) --test simulation every_history
 	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test simulation every_history
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
@@ -275,7 +275,7 @@ simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind
 	FUZZ_SECONDS=$(or $(SECONDS),60) $(TEST) $(OPTIMISED) --test scenes fuzz
-	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked --no-default-features $(addprefix -p muster-,cluster storage actors sites ldap) -p muster --lib fuzz
+	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked --no-default-features $(addprefix -p muster-,dependencies cluster storage actors sites ldap config runtime admin http routes cli) --lib fuzz
 
 # libFuzzer needs only this instrumentation, which stable Rust has. With --target, build scripts do not get the flags.
 SANCOV := -Cpasses=sancov-module $(addprefix -Cllvm-args=-sanitizer-coverage-,level=3 inline-8bit-counters pc-table trace-compares)
@@ -300,7 +300,7 @@ check-format: needs
 
 .PHONY: check
 check: check-format check-upgrades web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
-	$(CLIPPY) cargo check --workspace --all-targets --locked
+	$(CLIPPY) cargo check --workspace --all-targets --features muster-tests/real-nodes --locked
 	$(TEST) $(PLAIN) -q --test tidy
 	$(CLIPPY) RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --examples --no-deps --document-private-items --locked
 	$(if $(STRICT),$(MAKE) --no-print-directory audit)

@@ -282,6 +282,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
             "muster-kit",
             "muster-features",
             "muster-proto",
+            "muster-simulation",
         ],
         &[],
     ),

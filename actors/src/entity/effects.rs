@@ -378,7 +378,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.state = State::Ready(machine);
             self.refuse_poisonous_effects();
             self.replicate();
-            reached!("inputs-wait-for-pending-effects", if !self.journal.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
+            reached!("inputs-wait-for-pending-effects", if !self.tracker.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
             self.replay_pending(ctx);
             if let Some(then) = recovered {
                 self.step(ctx, DeliveryContext::default(), |machine, step| then(machine, (), step));

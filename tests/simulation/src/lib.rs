@@ -2,6 +2,7 @@
 //! seed determines everything, so the same seed gives the same history to the millisecond.
 
 mod archives;
+mod blocking;
 mod client;
 mod commits;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub mod sites;
 mod store;
 mod tasks;
 
+pub use blocking::BlockingWorld;
 pub use environment::skip_with_deadlines;
 pub use fault::{Fault, FaultTargets, ScheduledFault};
 pub use invariant::{FaultTolerance, Invariant};
