@@ -128,6 +128,10 @@ long-software: $(if $(MUSTER),,quick) $(if $(PROGRAMS),,long-odd-stanzas) ## Scr
 	npm --prefix $(TARGET)/software install --loglevel=error --no-audit --no-fund --ignore-scripts stanza@12.22.1 strophe.js@5.0.0 @xmldom/xmldom@0.9.12
 	python3 -B tests/interop/software.py $(or $(MUSTER),$(QUICK)) $(TARGET)/software $(PROGRAMS)
 
+.PHONY: long-suites
+long-suites: $(if $(MUSTER),,quick) ## The integration tests of slixmpp and Smack, compared with their committed results; SUITES= REFRESH=1
+	REFRESH=$(REFRESH) tests/interop/suites $(or $(MUSTER),$(QUICK)) $(SUITES)
+
 .PHONY: long-gajim
 long-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed
 	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)

@@ -28,7 +28,6 @@ function enter(name, resource, port) {
 }
 
 const saying = (body) => (stanza) => stanza.is("message") && stanza.getChildText("body") === body;
-const bounded = setTimeout(() => { console.error("nothing came in time"); process.exit(1); }, 60_000);
 
 const romeo = enter("romeo", "js", ports[0]);
 const juliet = enter("juliet", "js", ports[1]);
@@ -59,4 +58,3 @@ await juliet.send(xml("message", { type: "groupchat", to: room }, xml("body", {}
 await Promise.all(heard);
 console.log("a room, across nodes");
 await Promise.all([romeo.stop(), juliet.stop()]);
-clearTimeout(bounded);

@@ -18,6 +18,7 @@ import aiohttp
 from slixmpp.xmlstream.handler import Callback
 from slixmpp.xmlstream.matcher import MatchXPath
 
+from kit import until_async
 from slix import WAIT, Client
 
 DOCS = Path(__file__).parent / "../../docs/compliance.md"
@@ -181,11 +182,7 @@ async def web(stage):
 @requirement("IM", "Core", "Core features", "RFC 6121")
 async def messaging(stage):
     stage.romeo.send_presence_subscription(stage.juliet.boundjid.bare)
-    for _ in range(100):
-        if stage.romeo.client_roster[stage.juliet.boundjid.bare]["subscription"] == "both":
-            break
-        await asyncio.sleep(0.1)
-    assert stage.romeo.client_roster[stage.juliet.boundjid.bare]["subscription"] == "both"
+    await until_async(lambda: stage.romeo.client_roster[stage.juliet.boundjid.bare]["subscription"] == "both")
     stage.romeo.send_message(stage.juliet.boundjid.bare, "But soft!", mtype="chat")
     await stage.juliet.hears("But soft!")
 
@@ -257,6 +254,9 @@ async def advanced_rooms(stage):
     await stage.romeo.publish("urn:xmpp:bookmarks:1", room, "<conference xmlns='urn:xmpp:bookmarks:1' name='Hall'/>")
     old = await stage.phone.ask("get", None, "<query xmlns='jabber:iq:private'><storage xmlns='storage:bookmarks'/></query>")
     assert room in ET.tostring(old, "unicode"), "the old kind of bookmark has the room"
+    # Later suites use the same account.
+    retract = f"<retract node='urn:xmpp:bookmarks:1'><item id='{room}'/></retract>"
+    await stage.romeo.ask("set", None, f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{retract}</pubsub>")
     assert (await stage.romeo.ask("get", f"{room}/Romeo", "<ping xmlns='urn:xmpp:ping'/>")).get("type") == "result"
 
 
@@ -369,4 +369,4 @@ async def main(folder, port):
 
 
 if __name__ == "__main__":
-    sys.exit(asyncio.run(asyncio.wait_for(main(Path(sys.argv[1]), int(sys.argv[2])), 180)))
+    sys.exit(asyncio.run(main(Path(sys.argv[1]), int(sys.argv[2]))))

@@ -138,4 +138,4 @@ def check(person, notes):
 
 if __name__ == "__main__":
     program, directory, port, DOMAIN, secret, *IS_PARTITIONED = sys.argv[1:]
-    asyncio.run(asyncio.wait_for(scene(program, Path(directory), int(port), secret), 150))
+    asyncio.run(scene(program, Path(directory), int(port), secret))

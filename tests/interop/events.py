@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 from xml.etree import ElementTree
 
+from kit import until_async
 from slix import WAIT, Client
 
 PICTURE = hashlib.sha512(b"But soft").digest() * 1_000
@@ -95,14 +96,11 @@ async def scene(folder):
     romeo, phone, juliet = clients
     # They subscribe to each other without asking (slixmpp accepts by itself).
     romeo.send_presence_subscription(juliet.boundjid.bare)
-    for _ in range(100):
-        if romeo.client_roster[juliet.boundjid.bare]["subscription"] == "both":
-            break
-        await asyncio.sleep(0.1)
+    await until_async(lambda: romeo.client_roster[juliet.boundjid.bare]["subscription"] == "both")
     await avatar(romeo, juliet)
     await bookmarks(romeo, phone)
     await service(romeo, juliet)
     await asyncio.gather(*(client.disconnect() for client in clients))
 
 
-asyncio.run(asyncio.wait_for(scene(Path(sys.argv[1])), 120))
+asyncio.run(scene(Path(sys.argv[1])))

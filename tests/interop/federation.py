@@ -204,11 +204,10 @@ async def scene(ours, our_ports, theirs, their_ports):
         await vanish(romeo, Person(theirs, "nurse", their_ports[-1], "ghost"))
         print("an occupant whose server bounces messages is removed", flush=True)
     for one, other in both:
-        one.del_roster_item(other.bare)
-    await asyncio.sleep(0.2)
+        await one.del_roster_item(other.bare)
     await asyncio.gather(romeo.disconnect(), juliet.disconnect())
 
 
 if __name__ == "__main__":
     sides = [(Path(folder), [int(port) for port in ports.split(",")]) for folder, ports in zip(sys.argv[1::2], sys.argv[2::2])]
-    asyncio.run(asyncio.wait_for(scene(*sides[0], *sides[1]), 60))
+    asyncio.run(scene(*sides[0], *sides[1]))

@@ -74,4 +74,4 @@ async def scene(ours, port, theirs, their_port, ports):
 if __name__ == "__main__":
     folder, port, peer, peer_port, ports = sys.argv[1:]
     hostile = [int(port) for port in ports.split(",")]
-    asyncio.run(asyncio.wait_for(scene(Path(folder), int(port), Path(peer), int(peer_port), hostile), 90))
+    asyncio.run(scene(Path(folder), int(port), Path(peer), int(peer_port), hostile))

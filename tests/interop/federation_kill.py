@@ -77,4 +77,4 @@ async def scene(ours, port, theirs, their_port, owner, keeps):
 
 if __name__ == "__main__":
     folder, port, peer, peer_port, pid, *keeps = sys.argv[1:]
-    asyncio.run(asyncio.wait_for(scene(Path(folder), int(port), Path(peer), int(peer_port), int(pid), bool(keeps)), 100))
+    asyncio.run(scene(Path(folder), int(port), Path(peer), int(peer_port), int(pid), bool(keeps)))

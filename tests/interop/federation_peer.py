@@ -170,13 +170,7 @@ async def endless(port, files, to):
 
 
 async def flood(port, files, victim):
-    # The connections of the previous attack can still count for the limits.
-    link = None
-    async with asyncio.timeout(60):
-        while not link:
-            await asyncio.sleep(0.2)
-            with contextlib.suppress(ConnectionError, AssertionError):
-                link = await Link.prove(port, files, victim.boundjid.domain)
+    link = await Link.prove(port, files, victim.boundjid.domain)
     reading = asyncio.create_task(link.is_ended())
     with contextlib.suppress(ConnectionError):
         for _ in range(FLOOD // 100):
@@ -192,6 +186,7 @@ async def crowd(port, files, to):
     idle = [link for link in await asyncio.gather(*idle, return_exceptions=True) if isinstance(link, tuple)]
     proved = await asyncio.gather(*(Link.prove(port, files, to) for _ in range(50)), return_exceptions=True)
     accepted = sum(isinstance(link, Link) for link in proved)
+    print("ACCEPTED", accepted)
     assert accepted <= 32, f"{accepted} connections of one domain"
     for writer in [writer for _, writer in idle] + [link.writer for link in proved if isinstance(link, Link)]:
         writer.transport.abort()
@@ -240,8 +235,9 @@ async def scene(folder, port, server_port, own_port):
     for what, act in {
         "forged senders and keys": forgeries(server_port, files, victim),
         "endless elements": endless(server_port, files, to),
-        f"{CONNECTIONS} connections": crowd(server_port, files, to),
         f"{FLOOD} messages": flood(server_port, files, victim),
+        # Its connections count for the limits until the node notices their end. So no later attack opens one.
+        f"{CONNECTIONS} connections": crowd(server_port, files, to),
         "a server that does not read": unread(victim),
     }.items():
         await act
@@ -260,4 +256,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "talk":
         asyncio.run(talk(Path(sys.argv[2]), int(sys.argv[3])))
     else:
-        asyncio.run(asyncio.wait_for(scene(Path(sys.argv[1]), *map(int, sys.argv[2:])), 200))
+        asyncio.run(scene(Path(sys.argv[1]), *map(int, sys.argv[2:])))

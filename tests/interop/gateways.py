@@ -108,4 +108,4 @@ async def channel(cluster, base, irc, chosen):
 
 if __name__ == "__main__":
     folder, port, server = sys.argv[1:]
-    asyncio.run(asyncio.wait_for(scene(Path(folder), int(port), server), 90))
+    asyncio.run(scene(Path(folder), int(port), server))

@@ -115,4 +115,4 @@ async def scene(muster, ports):
 
 if __name__ == "__main__":
     folder = Path(sys.argv[2])
-    asyncio.run(asyncio.wait_for(scene(sys.argv[1], [int(port) for port in sys.argv[3].split(",")]), 120))
+    asyncio.run(scene(sys.argv[1], [int(port) for port in sys.argv[3].split(",")]))

@@ -50,4 +50,4 @@ async def scene(folder, ports):
 
 
 if __name__ == "__main__":
-    asyncio.run(asyncio.wait_for(scene(Path(sys.argv[1]), [int(port) for port in sys.argv[2].split(",")]), 120))
+    asyncio.run(scene(Path(sys.argv[1]), [int(port) for port in sys.argv[2].split(",")]))

@@ -11,6 +11,7 @@ from xml.etree import ElementTree
 
 import slixmpp
 from components import owner_of
+from kit import until_async
 from programs import restart, runs
 from slix import WAIT, Client
 
@@ -27,10 +28,19 @@ class Bridge(slixmpp.ComponentXMPP):
         self.register_plugin("xep_0356")
         matcher = slixmpp.xmlstream.matcher.MatchXPath(f"{{{self.default_ns}}}iq/{{{DELEGATION}}}delegation")
         self.register_handler(slixmpp.xmlstream.handler.Callback("delegated", matcher, self.delegated))
+        # Whether this component has answered a ping since the last request. The answer confirms that request.
+        self.has_confirmed = False
+        matcher = slixmpp.xmlstream.matcher.MatchXPath(f"{{{self.default_ns}}}iq/{{urn:xmpp:ping}}ping")
+        self.register_handler(slixmpp.xmlstream.handler.Callback("ping", matcher, self.confirm))
+
+    def confirm(self, ping):
+        ping.reply().send()
+        self.has_confirmed = True
 
     def delegated(self, iq):
         inner = iq.xml.find(f".//{{{FORWARD}}}forwarded/*")
         self.asked.put_nowait(inner.get("from"))
+        self.has_confirmed = False
         if not self.answers:
             return
         answer = ElementTree.Element("{jabber:client}iq", {"type": "result", "id": inner.get("id"), "to": inner.get("from"), "from": inner.get("to")})
@@ -85,8 +95,9 @@ async def scene(muster, folder, base):
         bridge.asked.get_nowait()
     asked = asyncio.ensure_future(weather(romeo))
     await asyncio.wait_for(bridge.asked.get(), WAIT)
-    # The component has confirmed by now that it has read the request.
-    await asyncio.sleep(0.5)
+    await until_async(lambda: bridge.has_confirmed)
+    # The node has read the confirmation when it answers a later request.
+    await bridge.plugin["xep_0356"].get_roster(romeo.boundjid.bare)
     bridge.abort()
     try:
         await asked
@@ -98,4 +109,4 @@ async def scene(muster, folder, base):
 
 if __name__ == "__main__":
     program, directory, port = sys.argv[1:]
-    asyncio.run(asyncio.wait_for(scene(program, Path(directory), int(port)), 100))
+    asyncio.run(scene(program, Path(directory), int(port)))

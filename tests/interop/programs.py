@@ -158,4 +158,4 @@ async def scene(muster, folder, base, hook_port, redis_port):
 
 if __name__ == "__main__":
     muster, folder, port, hook, redis = sys.argv[1:]
-    asyncio.run(asyncio.wait_for(scene(muster, Path(folder), int(port), int(hook), int(redis)), 150))
+    asyncio.run(scene(muster, Path(folder), int(port), int(hook), int(redis)))

@@ -8,8 +8,10 @@ import sys
 from pathlib import Path
 
 import slixmpp
+from kit import HANG_SECONDS, until_async
 
-WAIT = 15
+# This time without the expected answer counts as a hang.
+WAIT = HANG_SECONDS
 
 
 class Client(slixmpp.ClientXMPP):
@@ -61,11 +63,7 @@ async def scene(folder):
 
     # They subscribe to each other without asking (slixmpp accepts by itself).
     romeo.send_presence_subscription(juliet_jid)
-    for _ in range(100):
-        if romeo.client_roster[juliet_jid]["subscription"] == "both":
-            break
-        await asyncio.sleep(0.1)
-    assert romeo.client_roster[juliet_jid]["subscription"] == "both", romeo.client_roster[juliet_jid]
+    await until_async(lambda: romeo.client_roster[juliet_jid]["subscription"] == "both")
     print("subscribed, both ways")
 
     room = "verona@conference." + romeo.boundjid.domain
@@ -81,4 +79,4 @@ async def scene(folder):
 
 
 if __name__ == "__main__":
-    asyncio.run(asyncio.wait_for(scene(Path(sys.argv[1])), 120))
+    asyncio.run(scene(Path(sys.argv[1])))

@@ -12,7 +12,6 @@ const accounts = Object.fromEntries(
   readFileSync(`${dir}/accounts`, "utf8").split("\n").filter(Boolean).map((line) => line.split(/\s+/)),
 );
 const account = (name) => Object.keys(accounts).find((jid) => jid.startsWith(`${name}@`));
-const bounded = setTimeout(() => { console.error("nothing came in time"); process.exit(1); }, 60_000);
 
 function enter(name, port) {
   const [username, domain] = account(name).split("@");
@@ -57,4 +56,3 @@ if (juliet.jid.toString() !== full) throw new Error("another session");
 console.log(`@xmpp/client resumed at another node after kill -9 of its own; ${MESSAGES} messages came once, in order`);
 over = true;
 await Promise.all([romeo.stop(), juliet.stop()]);
-clearTimeout(bounded);

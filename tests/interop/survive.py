@@ -50,4 +50,4 @@ async def scene(folder, ports):
 
 if __name__ == "__main__":
     node_ports = [int(port) for port in sys.argv[2].split(",")]
-    asyncio.run(asyncio.wait_for(scene(Path(sys.argv[1]), node_ports), 90))
+    asyncio.run(scene(Path(sys.argv[1]), node_ports))

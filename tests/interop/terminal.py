@@ -15,9 +15,7 @@ import tempfile
 import termios
 from pathlib import Path
 
-from slix import Client
-
-WAIT = 30
+from slix import WAIT, Client
 
 
 class Profanity:
@@ -114,4 +112,4 @@ async def scene(folder, ports):
 
 
 if __name__ == "__main__":
-    asyncio.run(asyncio.wait_for(scene(Path(sys.argv[1]), [int(port) for port in sys.argv[2].split(",")]), 180))
+    asyncio.run(scene(Path(sys.argv[1]), [int(port) for port in sys.argv[2].split(",")]))

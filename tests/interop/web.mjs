@@ -34,7 +34,6 @@ const accounts = Object.fromEntries(
   readFileSync(`${dir}/accounts`, "utf8").split("\n").filter(Boolean).map((line) => line.split(/\s+/)),
 );
 const account = (name) => Object.keys(accounts).find((jid) => jid.startsWith(`${name}@`));
-const bounded = setTimeout(() => { console.error("nothing came in time"); process.exit(1); }, 60_000);
 
 const [username, domain] = account("romeo").split("@");
 const romeo = client({
@@ -66,5 +65,4 @@ for (const [how, address] of [["WebSocket", `ws://localhost:${ports[1]}/xmpp-web
   juliet.disconnect();
 }
 await romeo.stop();
-clearTimeout(bounded);
 process.exit(0);
