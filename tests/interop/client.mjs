@@ -58,3 +58,5 @@ await juliet.send(xml("message", { type: "groupchat", to: room }, xml("body", {}
 await Promise.all(heard);
 console.log("a room, across nodes");
 await Promise.all([romeo.stop(), juliet.stop()]);
+// A timer of the library can still run.
+process.exit(0);

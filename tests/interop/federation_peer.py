@@ -166,6 +166,8 @@ async def endless(port, files, to):
             for _ in range(1000):
                 link.write("x" * 65536)
                 await link.writer.drain()
+                # Without a turn of the loop, the writer does not notice the end of the connection.
+                await asyncio.sleep(0)
         link.writer.transport.abort()
 
 
@@ -186,7 +188,6 @@ async def crowd(port, files, to):
     idle = [link for link in await asyncio.gather(*idle, return_exceptions=True) if isinstance(link, tuple)]
     proved = await asyncio.gather(*(Link.prove(port, files, to) for _ in range(50)), return_exceptions=True)
     accepted = sum(isinstance(link, Link) for link in proved)
-    print("ACCEPTED", accepted)
     assert accepted <= 32, f"{accepted} connections of one domain"
     for writer in [writer for _, writer in idle] + [link.writer for link in proved if isinstance(link, Link)]:
         writer.transport.abort()

@@ -13,17 +13,14 @@ from xml.etree import ElementTree as ET
 
 import aiohttp
 
+from kit import until_async
 from slix import WAIT, Client
 
 COMMANDS = "http://jabber.org/protocol/commands"
 
 
 async def befriended(client, contact):
-    for _ in range(100):
-        if client.client_roster[contact]["subscription"] == "both":
-            return
-        await asyncio.sleep(0.1)
-    raise AssertionError(f"{client.boundjid} and {contact}: {client.client_roster[contact]}")
+    await until_async(lambda: client.client_roster[contact]["subscription"] == "both")
 
 
 async def invite(client):

@@ -56,3 +56,5 @@ if (juliet.jid.toString() !== full) throw new Error("another session");
 console.log(`@xmpp/client resumed at another node after kill -9 of its own; ${MESSAGES} messages came once, in order`);
 over = true;
 await Promise.all([romeo.stop(), juliet.stop()]);
+// A timer of the library can still run.
+process.exit(0);

@@ -25,9 +25,9 @@ async fn a_node_that_dies_is_noticed_and_exactly_its_slots_go_to_their_backups()
     assert!(a.cluster.send(b.cluster.incarnation(), 1).is_err());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn the_survivor_of_two_nodes_serves_alone() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, b] = stage.form(["a", "b"]).await;
     a.cluster.stop();
     b.sees("a", State::Down).await;
@@ -77,9 +77,9 @@ async fn a_link_that_breaks_loses_nothing_and_doubles_nothing() {
     assert_eq!(a.cluster.table().member(b.cluster.me()).unwrap().state, State::Up);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn a_lane_that_hangs_is_made_anew_and_parts_nobody() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a] = stage.form(["a"]).await;
     let (b, proxy) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -95,9 +95,9 @@ async fn a_lane_that_hangs_is_made_anew_and_parts_nobody() {
     assert!(a.cluster.holds_lease() && b.cluster.holds_lease());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_incarnation() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, b] = stage.form(["a", "b"]).await;
     let (z, proxy) = stage.behind_a_wire("z").await;
     a.sees("z", State::Up).await;
@@ -106,12 +106,10 @@ async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_inca
     proxy.block(true);
     let mut liveness = z.cluster.liveness();
     timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Evicted)).await.expect("ousted").unwrap();
-    assert!(!z.cluster.holds_lease());
+    assert!(!z.cluster.holds_lease() && a.cluster.holds_lease() && b.cluster.holds_lease());
     a.sees("z", State::Down).await;
     b.sees("z", State::Down).await;
-    a.holds_its_lease().await;
-    b.holds_its_lease().await;
-    assert!(!z.cluster.is_ready());
+    assert!(a.cluster.is_ready() && !z.cluster.is_ready());
     proxy.block(false);
     let next: Incarnation = z.cluster.rejoin().await.unwrap();
     assert!(a.cluster.table().member_of(next).is_none_or(|m| m.state != State::Down));
@@ -121,9 +119,9 @@ async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_inca
     assert_eq!(z.inbox.of(1).await, [3]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn while_the_store_is_away_the_view_is_frozen_and_messages_go_on() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, b] = stage.form(["a", "b"]).await;
     stage.register.set_unavailable(true);
     let epoch = a.cluster.table().epoch();
@@ -137,9 +135,9 @@ async fn while_the_store_is_away_the_view_is_frozen_and_messages_go_on() {
     c.join().await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn a_store_that_rolled_back_is_given_the_highest_view_again() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, _b] = stage.form(["a", "b"]).await;
     stage.register.roll_back(0, None);
     let restored = async {

@@ -1,4 +1,4 @@
-//! Clusters of integers in one process, over loopback. Every wait is for an event, and bounded.
+//! Clusters of integers in one process, over loopback or a simulated network. Every wait is for an event, and bounded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +11,10 @@ use muster_cluster::{
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::authority::Authority;
+use crate::network::SimulatedNetwork;
 use crate::proxy::Proxy;
 
 /// The longest that anything may take.
@@ -77,6 +78,15 @@ pub(crate) struct Fixture {
     /// How many milliseconds the register takes to replace a view.
     pub(crate) latency_ms: Arc<AtomicU64>,
     seeds: Mutex<Vec<String>>,
+    simulated: Option<Arc<SimulatedNetwork>>,
+}
+
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        if self.simulated.is_some() {
+            muster_cluster::simulation::enter(None);
+        }
+    }
 }
 
 impl Fixture {
@@ -86,7 +96,16 @@ impl Fixture {
             register: Arc::default(),
             latency_ms: Arc::default(),
             seeds: Mutex::default(),
+            simulated: None,
         }
+    }
+
+    /// Pauses the clock, and gives all nodes a simulated network. The test needs a runtime of the flavor `local`.
+    pub(crate) fn simulated() -> Fixture {
+        tokio::time::pause();
+        let mut fixture = Fixture::new();
+        fixture.simulated = Some(SimulatedNetwork::enter());
+        fixture
     }
 
     pub(crate) fn config(&self, name: &str) -> Config {
@@ -114,21 +133,38 @@ impl Fixture {
     }
 
     pub(crate) async fn start_with(&self, config: Config) -> Node {
+        self.start_behind(config, Proxy::default()).await
+    }
+
+    /// The proxy applies only to a simulated network.
+    async fn start_behind(&self, config: Config, proxy: Proxy) -> Node {
         let inbox = Arc::<TestInbox>::default();
         let register =
             Arc::new(RemoteRegister { register: self.register.clone(), latency_ms: self.latency_ms.clone() });
-        // With eight threads, the writer of a lane is a task of its own.
-        let cluster =
-            Cluster::start(config, register, inbox.clone(), vec![Handle::current(); 8]).await.unwrap();
+        let cluster = match &self.simulated {
+            Some(network) => {
+                let host = network.add(config.node.clone(), proxy);
+                Cluster::simulate(config, register, inbox.clone(), host)
+            }
+            // With eight threads, the writer of a lane is a task of its own.
+            None => Cluster::start(config, register, inbox.clone(), vec![Handle::current(); 8]).await,
+        };
+        let cluster = cluster.unwrap();
         self.add_seed(cluster.addresses());
         Node { cluster, inbox }
     }
 
-    /// Starts a node to which others link through a wire that can be cut, and waits until it is up.
-    pub(crate) async fn behind_a_wire(&self, name: &str) -> (Node, Proxy) {
+    /// Starts a node to which others link through a wire that can be cut.
+    pub(crate) async fn start_behind_a_wire(&self, name: &str) -> (Node, Proxy) {
         let mut config = self.config(name);
-        let proxy = Proxy::before(&mut config).await;
-        let node = self.start_with(config).await;
+        let proxy =
+            if self.simulated.is_some() { Proxy::default() } else { Proxy::before(&mut config).await };
+        (self.start_behind(config, proxy.clone()).await, proxy)
+    }
+
+    /// The same, and waits until the node is up.
+    pub(crate) async fn behind_a_wire(&self, name: &str) -> (Node, Proxy) {
+        let (node, proxy) = self.start_behind_a_wire(name).await;
         node.join().await;
         (node, proxy)
     }
@@ -151,6 +187,11 @@ impl Fixture {
 }
 
 impl Node {
+    /// Whether the node holds its lease and is ready. Only a simulated test can assert this for a node with peers.
+    pub(crate) fn serves(&self) -> bool {
+        self.cluster.holds_lease() && self.cluster.is_ready()
+    }
+
     pub(crate) async fn join(&self) {
         timeout(PATIENCE, self.cluster.join()).await.expect("up in time").unwrap();
     }
@@ -179,5 +220,16 @@ impl Node {
             }
         };
         timeout(PATIENCE, patient).await.expect("room in time");
+    }
+}
+
+/// Asserts that these simulated nodes serve without a pause for this time.
+pub(crate) async fn serve_for(nodes: &[Node], time: Duration) {
+    let start = Instant::now();
+    while start.elapsed() < time {
+        for node in nodes {
+            assert!(node.serves(), "{} after {:?}", node.cluster.me(), start.elapsed());
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,12 +1,14 @@
 //! Processes that do not belong to the cluster are refused, without other effects.
 
+use std::time::Duration;
+
 use muster_cluster::{Cluster, NodeId, Secret, StartError, State, View};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use crate::authority::Authority;
-use crate::fixture::{Fixture, PATIENCE};
+use crate::fixture::{Fixture, PATIENCE, serve_for};
 
 #[tokio::test]
 async fn random_bytes_on_the_link_listener_are_refused_and_others_notice_nothing() {
@@ -40,7 +42,7 @@ async fn random_datagrams_are_dropped_and_gossip_goes_on() {
     let heard = async {
         while !a.cluster.status().members.iter().any(|m| m.gossip.as_ref().is_some_and(|g| g.load.rooms == 5))
         {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     timeout(PATIENCE, heard).await.unwrap();
@@ -53,11 +55,25 @@ async fn a_node_of_another_authority_never_gets_up() {
     let mut config = stage.config("c");
     config.network.as_mut().unwrap().tls = Authority::new().issue("c");
     let c = stage.start_with(config).await;
-    assert!(timeout(std::time::Duration::from_secs(1), c.cluster.join()).await.is_err());
-    a.holds_its_lease().await;
-    b.holds_its_lease().await;
+    assert!(timeout(Duration::from_secs(1), c.cluster.join()).await.is_err());
     a.send(&b, 1).await;
     assert_eq!(b.inbox.of(1).await, [1]);
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_node_without_links_never_gets_up_and_costs_no_lease() {
+    let stage = Fixture::simulated();
+    let members = stage.form(["a", "b"]).await;
+    for member in &members {
+        member.holds_its_lease().await;
+    }
+    // Both others dial c.
+    let (c, wire) = stage.start_behind_a_wire("c").await;
+    wire.block(true);
+    tokio::select! {
+        _ = c.cluster.join() => panic!("the node is up without links"),
+        () = serve_for(&members, Duration::from_secs(20)) => {}
+    }
 }
 
 #[tokio::test]

@@ -53,9 +53,9 @@ async fn messages_arrive_once_and_in_order_from_many_senders() {
     assert!(matches!(a.cluster.send(me, 1), Err(SendError::Unreachable(1))));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn a_draining_node_owns_nothing_and_then_leaves_in_order() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, b] = stage.form(["a", "b"]).await;
     b.cluster.drain().await.unwrap();
     a.sees("b", State::Draining).await;
@@ -84,9 +84,9 @@ async fn a_cluster_that_was_stopped_in_order_starts_again_node_by_node() {
     assert_eq!(again.cluster.table().member(a.cluster.me()).unwrap().state, State::Down);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn most_nodes_may_leave_at_once_and_the_others_go_on() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, b, rest @ ..] = stage.form(["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"]).await;
     // One departure after the other takes longer than a single node waits for agreement.
     stage.latency_ms.store(800, Ordering::Relaxed);
@@ -103,8 +103,7 @@ async fn most_nodes_may_leave_at_once_and_the_others_go_on() {
     }
     a.send(&b, 1).await;
     assert_eq!(b.inbox.of(1).await, [1]);
-    a.holds_its_lease().await;
-    b.holds_its_lease().await;
+    assert!(a.serves() && b.serves());
 }
 
 #[tokio::test]

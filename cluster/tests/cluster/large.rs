@@ -5,13 +5,14 @@ use std::time::Duration;
 use muster_cluster::State;
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{Fixture, Node, PATIENCE};
+use crate::fixture::{Fixture, Node, PATIENCE, serve_for};
+use crate::proxy::LATENCY;
 
 const NODES: usize = 18;
 /// Longer than a lease lasts that is not renewed.
 const WHILE: Duration = Duration::from_secs(3);
-/// Less than the time for which an answer may be held.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
+/// The time on the network, without the time for which an answer is held.
+const ROUND_TRIP_MAX: Duration = LATENCY.saturating_mul(4);
 
 impl Node {
     /// The round trips to all peers, or nothing if one is not known yet.
@@ -22,9 +23,9 @@ impl Node {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn many_keep_their_leases_and_know_their_round_trips_and_put_down_who_dies() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let mut nodes = Vec::new();
     for number in 0..NODES {
         nodes.push(stage.start(&format!("n{number}")).await);
@@ -39,17 +40,28 @@ async fn many_keep_their_leases_and_know_their_round_trips_and_put_down_who_dies
         .await;
         node.holds_its_lease().await;
     }
-    sleep(WHILE).await;
-    for node in &nodes {
-        node.holds_its_lease().await;
-    }
-    let told = async {
-        while !nodes[0].round_trips().is_some_and(|all| all.iter().all(|rtt| *rtt < ROUND_TRIP_MAX)) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, told).await.expect("round trips without the time for which answers are held");
+    serve_for(&nodes, WHILE).await;
+    let round_trips = nodes[0].round_trips().unwrap();
+    assert!(round_trips.iter().all(|rtt| *rtt <= ROUND_TRIP_MAX), "{round_trips:?}");
 
+    let dead = nodes.pop().unwrap();
+    dead.cluster.stop();
+    for node in &nodes {
+        node.sees(dead.cluster.me().as_str(), State::Down).await;
+        assert!(node.serves());
+    }
+}
+
+#[tokio::test]
+async fn gossip_reaches_all_of_many_nodes() {
+    let (stage, mut nodes) = (Fixture::new(), Vec::new());
+    // Gossip counts all members of the view. These do not ask for slots, so the test needs no lease.
+    for number in 0..NODES {
+        nodes.push(stage.start(&format!("n{number}")).await);
+        for node in &nodes {
+            node.sees(&format!("n{number}"), State::Joining).await;
+        }
+    }
     nodes[0].cluster.report_load(muster_cluster::Load { rooms: 5, ..Default::default() });
     let knows = |node: &Node| {
         let mut reports = node.cluster.status().members.into_iter().filter_map(|seen| seen.gossip);
@@ -61,11 +73,4 @@ async fn many_keep_their_leases_and_know_their_round_trips_and_put_down_who_dies
         }
     };
     timeout(PATIENCE, spread).await.expect("gossip reaches all nodes although it skips exchanges");
-
-    let dead = nodes.pop().unwrap();
-    dead.cluster.stop();
-    for node in &nodes {
-        node.sees(dead.cluster.me().as_str(), State::Down).await;
-        node.holds_its_lease().await;
-    }
 }

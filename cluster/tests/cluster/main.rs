@@ -1,4 +1,6 @@
-//! Tests of clusters that exchange integers over loopback, with real sockets, certificates and gossip, and a register in memory.
+//! Tests of clusters that exchange integers, with a register in memory.
+//!
+//! Tests of sockets, certificates and gossip use loopback. Tests of leases and failures use a simulated network and a paused clock.
 
 // clippy.toml allows it in unit tests; these are all tests.
 #![allow(clippy::unwrap_used)]
@@ -11,6 +13,7 @@ mod foreign_nodes;
 mod formation;
 mod identity;
 mod large;
+mod network;
 mod panics;
 mod partitions;
 mod proxy;

@@ -24,7 +24,7 @@ impl Node {
 
     pub(crate) async fn holds_its_lease(&self) {
         let held = async {
-            while !(self.cluster.holds_lease() && self.cluster.is_ready()) {
+            while !self.serves() {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
         };
@@ -41,9 +41,9 @@ impl Node {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a] = stage.form(["a"]).await;
     let (b, wire) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -69,9 +69,9 @@ async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
     assert_eq!(b.inbox.of(1).await, [1]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn two_that_lose_each_other_and_the_store_wait_and_go_on_when_they_have_each_other_again() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a] = stage.form(["a"]).await;
     let (b, wire) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -87,9 +87,9 @@ async fn two_that_lose_each_other_and_the_store_wait_and_go_on_when_they_have_ea
     assert_eq!([&a, &b].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn a_node_that_hears_and_is_not_heard_is_put_down_and_comes_back() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a, b] = stage.form(["a", "b"]).await;
     let (z, wire) = stage.behind_a_wire("z").await;
     a.sees("z", State::Up).await;
@@ -97,17 +97,16 @@ async fn a_node_that_hears_and_is_not_heard_is_put_down_and_comes_back() {
     wire.lose(false, true);
     z.is_ousted().await;
     a.sees("z", State::Down).await;
-    a.holds_its_lease().await;
-    b.holds_its_lease().await;
+    assert!(a.serves() && b.serves());
     wire.lose(false, false);
     z.comes_back().await;
     a.sees("z", State::Up).await;
     assert_eq!([&a, &b].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local")]
 async fn a_lost_link_removes_one_node_once_until_the_link_is_restored() {
-    let stage = Fixture::new();
+    let stage = Fixture::simulated();
     let [a] = stage.form(["a"]).await;
     let (b, wire) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -123,8 +122,7 @@ async fn a_lost_link_removes_one_node_once_until_the_link_is_restored() {
     b.cluster.rejoin().await.unwrap();
     a.sees("b", State::Joining).await;
     assert_eq!([&a, &c].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
-    a.holds_its_lease().await;
-    c.holds_its_lease().await;
+    assert!(a.serves() && c.serves());
     wire.lose(false, false);
     b.join().await;
     a.sees("b", State::Up).await;

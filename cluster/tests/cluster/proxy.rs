@@ -1,15 +1,18 @@
 //! A proxy in front of a node's link address. A test can cut it.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use muster_cluster::Config;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
+
+/// The time that bytes take in one direction.
+pub(crate) const LATENCY: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 struct Switch {
@@ -18,12 +21,14 @@ struct Switch {
     deaf: AtomicBool,
     /// Bytes of the accepting side are lost.
     mute: AtomicBool,
+    accepted: AtomicUsize,
     /// Connections that stand, by number, and the one on which everything is lost.
     standing: Mutex<BTreeSet<usize>>,
     hung: Mutex<Option<usize>>,
     cut: Notify,
 }
 
+#[derive(Clone, Default)]
 pub(crate) struct Proxy {
     switch: Arc<Switch>,
 }
@@ -36,9 +41,38 @@ impl Proxy {
         let back = muster_kit::free_address();
         network.link.bind = back;
         network.link.advertise = Some(front.local_addr().unwrap());
-        let switch = Arc::<Switch>::default();
-        tokio::spawn(serve(front, back, switch.clone()));
-        Proxy { switch }
+        let proxy = Proxy::default();
+        let serving = proxy.clone();
+        tokio::spawn(async move {
+            while let Ok((near, _)) = front.accept().await {
+                serving.relay(near, async move { TcpStream::connect(back).await.ok() });
+            }
+        });
+        proxy
+    }
+
+    /// Passes the bytes between an accepted connection and the one that `connect` opens.
+    pub(crate) fn relay<S>(&self, near: S, connect: impl Future<Output = Option<S>> + Send + 'static)
+    where
+        S: AsyncRead + AsyncWrite + Send + 'static,
+    {
+        let (switch, number) = (self.switch.clone(), self.switch.accepted.fetch_add(1, Ordering::Relaxed));
+        tokio::spawn(async move {
+            if switch.blocked.load(Ordering::Relaxed) {
+                return switch.cut.notified().await;
+            }
+            let Some(far) = connect.await else { return };
+            let ((near_in, near_out), (far_in, far_out)) = (tokio::io::split(near), tokio::io::split(far));
+            let is_lost =
+                |lost: &AtomicBool| lost.load(Ordering::Relaxed) || *switch.hung.lock() == Some(number);
+            switch.standing.lock().insert(number);
+            tokio::select! {
+                () = pass(near_in, far_out, || is_lost(&switch.deaf)) => {}
+                () = pass(far_in, near_out, || is_lost(&switch.mute)) => {}
+                () = switch.cut.notified() => {}
+            }
+            switch.standing.lock().remove(&number);
+        });
     }
 
     /// Breaks all connections; new ones are possible.
@@ -64,32 +98,10 @@ impl Proxy {
     }
 }
 
-async fn serve(front: TcpListener, back: SocketAddr, switch: Arc<Switch>) {
-    for number in 0.. {
-        let Ok((near, _)) = front.accept().await else { return };
-        let switch = switch.clone();
-        tokio::spawn(async move {
-            if switch.blocked.load(Ordering::Relaxed) {
-                return switch.cut.notified().await;
-            }
-            let Ok(far) = TcpStream::connect(back).await else { return };
-            let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-            let is_lost =
-                |lost: &AtomicBool| lost.load(Ordering::Relaxed) || *switch.hung.lock() == Some(number);
-            switch.standing.lock().insert(number);
-            tokio::select! {
-                () = pass(near_in, far_out, || is_lost(&switch.deaf)) => {}
-                () = pass(far_in, near_out, || is_lost(&switch.mute)) => {}
-                () = switch.cut.notified() => {}
-            }
-            switch.standing.lock().remove(&number);
-        });
-    }
-}
-
 async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, is_lost: impl Fn() -> bool) {
     let mut bytes = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut bytes).await {
+        tokio::time::sleep(LATENCY).await;
         if !is_lost() && to.write_all(&bytes[..count]).await.is_err() {
             return;
         }

@@ -31,13 +31,13 @@ pub(super) async fn play(store: &StoreUnderTest) {
         assert_eq!(register.load().await, Ok(Some(vec![winners[0].0 as u8])));
     }
 
-    let (one, other, time) = (7, u64::MAX, Duration::from_secs(10));
+    let (one, other, time) = (7, u64::MAX, Duration::from_secs(600));
     assert_eq!(register.claim(one, 11, time).await, Ok(false), "that view is not the registered one");
     assert_eq!(register.claim(one, 12, time).await, Ok(true));
     assert_eq!(register.claim(other, 12, time).await, Ok(false), "it is taken");
     let short = Duration::from_millis(10);
     assert_eq!(register.claim(one, 12, short).await, Ok(true), "its holder may say for how long");
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + muster_kit::WAIT_TIME_MAX;
     while register.claim(other, 12, time).await != Ok(true) {
         assert!(Instant::now() < deadline, "time takes it from its holder");
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -21,7 +21,7 @@ const FORGET_MARKS: &str = "DELETE FROM marks WHERE at < now() - interval '1 hou
 pub(super) async fn repeat(server: Arc<Server>) {
     loop {
         time::sleep(INTERVAL).await;
-        if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server)).await
+        if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server, partitions::DROP_LIMITS)).await
             && !crate::has_outage()
         {
             tracing::info!(error = errors::text(&error), "the maintenance of PostgreSQL is postponed");
@@ -30,9 +30,9 @@ pub(super) async fn repeat(server: Arc<Server>) {
 }
 
 /// Deletes old batch ids, creates the next partition, and drops empty ones.
-pub(super) async fn run(server: &Server) -> Result<(), Error> {
+pub(super) async fn run(server: &Server, drop_limits: &str) -> Result<(), Error> {
     let session = PostgresSession::new(server.connect().await?).await?;
     session.client.batch_execute(FORGET_MARKS).await?;
     partitions::create_ahead(&session).await?;
-    partitions::drop_empty(&session).await
+    partitions::drop_empty(&session, drop_limits).await
 }

@@ -67,11 +67,14 @@ pub(super) async fn create_ahead(session: &PostgresSession) -> Result<(), Error>
     create(session, &[now, now + DAYS_AHEAD * DAY]).await
 }
 
-/// Drops the empty partitions of past years. This locks the archives for a moment, so it gives up soon.
+/// Statements that make a drop give up soon.
+pub(super) const DROP_LIMITS: &str = "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500;";
+
+/// Drops the empty partitions of past years. This locks the archives for a moment, so `limits` should be [`DROP_LIMITS`].
 ///
 /// # Errors
 /// Also if a long transaction, such as a backup, uses the archives.
-pub(super) async fn drop_empty(session: &PostgresSession) -> Result<(), Error> {
+pub(super) async fn drop_empty(session: &PostgresSession, limits: &str) -> Result<(), Error> {
     let past = format!(
         "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+$'
         AND relname < to_char(now() - interval '2 days', {NAME})"
@@ -82,7 +85,7 @@ pub(super) async fn drop_empty(session: &PostgresSession) -> Result<(), Error> {
         if run(&session.client, &is_empty, &[]).await?[0].get(0) {
             // The lock does not cover the shards of Citus. The constraint locks them, and fails if one has a row.
             let text = format!(
-                "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500; LOCK TABLE ONLY archives, {name};
+                "{limits} LOCK TABLE ONLY archives, {name};
                 DO $$ BEGIN IF ({is_empty}) THEN
                     ALTER TABLE {name} ADD CONSTRAINT is_empty CHECK (false); DROP TABLE {name};
                 END IF; END $$"

@@ -32,7 +32,7 @@ fn archives(count: usize) -> Vec<Key> {
 fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
     let server = start_server();
     contract::run(async {
-        let store = open(&Config { connections: 1, timeout_ms: 60_000, ..config(&server) }).await;
+        let store = open(&Config { connections: 1, ..config(&server) }).await;
         store.write(put("first@x", "1")).await.unwrap();
         let client = connect(&server).await;
         let prepare = "SET pg_stat_statements.track = none; CREATE EXTENSION pg_stat_statements;
@@ -76,7 +76,7 @@ fn message(archive: &Key) -> Batch {
 fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
     let server = start_server();
     contract::run(async {
-        let backend = open(&Config { timeout_ms: 60_000, ..config(&server) }).await;
+        let backend = open(&config(&server)).await;
         let store =
             Arc::new(RetryingStorage::without_thread(backend.clone(), 1 << 20, Duration::from_secs(60)));
         let (client, keys) = (connect(&server).await, archives(40));
@@ -107,7 +107,7 @@ fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
 fn each_batch_of_a_group_has_its_own_outcome() {
     let server = start_server();
     contract::run(async {
-        let store = open(&Config { connections: 1, timeout_ms: 60_000, ..config(&server) }).await;
+        let store = open(&Config { connections: 1, ..config(&server) }).await;
         let (client, keys) = (connect(&server).await, archives(15));
         let write = |key: &Key, number, epoch, id| {
             let batch = Batch::fenced(slots::slot(key), epoch, vec![Write::Append(key.clone(), id, vec![])]);
@@ -143,7 +143,7 @@ fn each_batch_of_a_group_has_its_own_outcome() {
 fn a_write_that_waits_behind_a_newer_owner_is_stale() {
     let server = start_server();
     contract::run(async {
-        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let config = config(&server);
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
         let fenced =
             |epoch, value| Batch::fenced(slots::slot(&document("a@x")), epoch, put("a@x", value).writes);
@@ -164,7 +164,7 @@ fn a_write_that_waits_behind_a_newer_owner_is_stale() {
 fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
     let server = start_server();
     contract::run(async {
-        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let config = config(&server);
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
         let slot = slots::slot(&document("a@x"));
         old.write(Batch::fenced(slot, 1, put("a@x", "first").writes)).await.unwrap();
@@ -182,7 +182,7 @@ fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
 fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() {
     let server = start_server();
     contract::run(async {
-        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let config = config(&server);
         let (stores, client) = ([open(&config).await, open(&config).await], connect(&server).await);
         // The first execution leaves 1, and a second one would leave 2.
         let swap = |expected, value| Write::swap(document("a@x"), expected, vec![value]);
@@ -205,7 +205,7 @@ fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() 
 fn a_first_message_is_found_although_another_writer_numbers_its_archive() {
     let server = start_server();
     contract::run(async {
-        let store = StoreUnderTest(open(&Config { timeout_ms: 60_000, ..config(&server) }).await);
+        let store = StoreUnderTest(open(&config(&server)).await);
         let client = connect(&server).await;
         for (owner, end) in [("a@x", "COMMIT"), ("b@x", "ROLLBACK")] {
             let key = Key::new(collection::ARCHIVE, owner);
@@ -225,7 +225,7 @@ fn a_first_message_is_found_although_another_writer_numbers_its_archive() {
 fn a_removal_of_an_archive_waits_for_a_message_and_leaves_no_row() {
     let server = start_server();
     contract::run(async {
-        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let config = config(&server);
         let (writer, remover, client) = (open(&config).await, open(&config).await, connect(&server).await);
         let key = Key::new(collection::ARCHIVE, "a@x");
         let append = |id| Write::Append(key.clone(), id, vec![]);
@@ -257,7 +257,7 @@ fn a_write_fails_if_its_commit_fails() {
 fn nodes_that_write_the_same_records_in_opposite_orders_do_not_deadlock() {
     let server = start_server();
     contract::run(async {
-        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let config = config(&server);
         let write = async |node: usize| {
             let store = open(&config).await;
             for round in 0..30 {

@@ -54,7 +54,7 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
                 tokio::spawn(pool(client, servers));
             }
         });
-        let pooled = Config { url, timeout_ms: 60_000, recent_writes_seconds_max: 600, ..config(&primary) };
+        let pooled = Config { url, recent_writes_seconds_max: 600, ..config(&primary) };
         let keeping = StoreUnderTest(crate::open(&pooled).await.unwrap());
         let forgetting = crate::open(&Config { recent_writes_bytes_max: 0, ..pooled }).await.unwrap();
         // The first slot of a batch selects its connection, so all connections write to the log.

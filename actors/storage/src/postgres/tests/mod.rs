@@ -25,8 +25,15 @@ fn start_server() -> Postgres {
     server
 }
 
+/// The timeout only detects a hang.
 fn config(server: &Postgres) -> Config {
-    Config { kind: crate::Kind::Postgres, url: server.url(), indexes_archives: true, ..Config::default() }
+    Config {
+        kind: crate::Kind::Postgres,
+        url: server.url(),
+        indexes_archives: true,
+        timeout_ms: 60_000,
+        ..Config::default()
+    }
 }
 
 /// A connection for the statements of a test.
@@ -153,7 +160,8 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
 fn a_killed_server_is_found_again_and_has_everything() {
     let mut server = start_server();
     contract::run(async {
-        let store = open(&config(&server)).await;
+        // The write to the killed server waits for the whole timeout.
+        let store = open(&Config { timeout_ms: 5_000, ..config(&server) }).await;
         for n in 0..50 {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }

@@ -54,7 +54,7 @@ fn message(sender: u64, minute: u64) -> Vec<Write> {
 fn a_chat_message_with_receipt_and_marker_stays_small() {
     let server = start_server();
     contract::run(async {
-        let config = crate::Config { indexes_archives: false, timeout_ms: 60_000, ..config(&server) };
+        let config = crate::Config { indexes_archives: false, ..config(&server) };
         let store = StoreUnderTest(Arc::new(CompressedArchives::new(open(&config).await, true)));
         for minute in 0..MINUTES {
             store.write(Vec::from_iter((0..SENDERS).flat_map(|sender| message(sender, minute)))).await;

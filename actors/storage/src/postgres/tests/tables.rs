@@ -6,7 +6,7 @@ use muster_store::{Key, Page, Query, Reply, Write, collection};
 use tokio_postgres::Client;
 
 use super::super::maintenance;
-use super::super::partitions::DAY;
+use super::super::partitions::{DAY, DROP_LIMITS};
 use super::{Postgres, start_server};
 use super::{config, connect, number, open, put};
 use crate::contract::{self, StoreUnderTest, all, document, external};
@@ -21,8 +21,13 @@ fn archive() -> Key {
     Key::new(collection::ARCHIVE, "a@x")
 }
 
-async fn maintain(server: &Postgres) -> Result<(), tokio_postgres::Error> {
-    maintenance::run(&super::super::Server::new(&config(server)).unwrap()).await
+async fn maintain_within(server: &Postgres, limits: &str) -> Result<(), tokio_postgres::Error> {
+    maintenance::run(&super::super::Server::new(&config(server)).unwrap(), limits).await
+}
+
+/// Runs the maintenance without its time limits, which a slow machine would exceed.
+async fn maintain(server: &Postgres) {
+    maintain_within(server, "").await.unwrap();
 }
 
 /// The partitions of the years 2010 to 2024.
@@ -75,17 +80,13 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
         store.write([Write::Trim(archive(), YEAR_2020)]).await;
         // A backup keeps a partition from being dropped, but not from being created.
         client.batch_execute("BEGIN; LOCK TABLE archives IN ACCESS SHARE MODE").await.unwrap();
-        assert!(maintain(&server).await.is_err());
+        assert!(maintain_within(&server, DROP_LIMITS).await.is_err());
         store
             .write([append(YEAR_2020 - 2 * YEAR), Write::RemoveEntry(archive(), YEAR_2020 - 2 * YEAR)])
             .await;
         client.batch_execute("COMMIT").await.unwrap();
         assert_eq!(old_partitions(&client).await.len(), 4);
-        // Maintenance gives up if the machine is slow.
-        let mut attempts = 0..100;
-        while let Err(error) = maintain(&server).await {
-            assert!(attempts.next().is_some(), "{error:?}");
-        }
+        maintain(&server).await;
         assert_eq!(old_partitions(&client).await, ["archives_2020", "archives_2021"]);
         assert_eq!((read(all()).await, number(&client, ahead).await), (ids[3..].to_vec(), 2));
 
@@ -140,7 +141,7 @@ fn only_the_batch_ids_of_silent_writers_are_deleted() {
         let marks = "INSERT INTO marks VALUES (1, 10, 1, now() - interval '61 minutes'), (1, 20, 1, now() - interval '59 minutes'),
             (2, 20, 1, now() - interval '61 minutes')";
         client.batch_execute(marks).await.unwrap();
-        maintain(&server).await.unwrap();
+        maintain(&server).await;
         assert_eq!(number(&client, "SELECT sum(writer)::BIGINT FROM marks").await, 40);
     });
 }

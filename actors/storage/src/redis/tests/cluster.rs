@@ -84,9 +84,7 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
     let mut servers = start();
     contract::run(async {
         let addresses = vec![servers[0].address()];
-        let store =
-            open(&Config { addresses, topology: Topology::Cluster, timeout_ms: 2_000, ..Config::default() })
-                .await;
+        let store = open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await;
         for n in 0..200 {
             store.write(put(&format!("{n}@x"), "1")).await.unwrap();
         }
@@ -166,7 +164,6 @@ fn writes_survive(fail_over: impl FnOnce(&Fixture, &Fixture)) {
         // The only configured server is the one that fails.
         addresses: vec![servers[0].address()],
         topology: Topology::Cluster,
-        timeout_ms: 2_000,
         recent_writes_seconds_max: 600,
         ..Config::default()
     };
@@ -207,9 +204,7 @@ fn a_store_finds_the_cluster_again_after_all_servers_were_down() {
     let mut servers = start();
     contract::run(async {
         let addresses = vec![servers[0].address()];
-        let store =
-            open(&Config { addresses, topology: Topology::Cluster, timeout_ms: 1_000, ..Config::default() })
-                .await;
+        let store = open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await;
         let write =
             || join_all((0..100).map(|n| store.write(put(&format!("{n}@x"), "1"))).collect::<Vec<_>>());
         let until = Instant::now() + muster_kit::WAIT_TIME_MAX;

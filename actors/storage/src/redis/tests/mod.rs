@@ -87,7 +87,7 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
 fn an_outage_is_answered_in_time_and_ends_by_itself() {
     let mut server = Fixture::start(&[]);
     contract::run(async {
-        let store = open(&Config { timeout_ms: 1_000, ..config(&server) }).await;
+        let store = open(&config(&server)).await;
         store.write(put("a@x", "1")).await.unwrap();
         assert!(store.is_reachable());
         server.redis.kill();
@@ -115,7 +115,7 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
 fn a_hanging_server_is_unavailable() {
     let server = Fixture::start(&[]);
     contract::run(async {
-        let store = open(&Config { timeout_ms: 500, ..config(&server) }).await;
+        let store = open(&config(&server)).await;
         store.write(put("a@x", "1")).await.unwrap();
         // Every client is held up, as by a stopped process.
         server.command(&["CLIENT", "PAUSE", "60000", "ALL"]).unwrap();

@@ -43,7 +43,6 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
             addresses: vec![sentinel.address()],
             topology: Topology::Sentinel,
             sentinel_master: "verona".to_owned(),
-            timeout_ms: 2_000,
             recent_writes_bytes_max: 128 << 20,
             ..Config::default()
         };
@@ -117,7 +116,6 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
             topology: Topology::Sentinel,
             sentinel_master: "verona".to_owned(),
             replicas_min: 1,
-            timeout_ms: 2_000,
             ..Config::default()
         };
         let unknown = Config { sentinel_master: "mantua".to_owned(), ..config.clone() };

@@ -66,7 +66,6 @@ fn only_the_configured_authority_is_trusted() {
             addresses: vec![format!("127.0.0.1:{port}")],
             tls: true,
             ca: ca.map(file),
-            timeout_ms: 2_000,
             ..Config::default()
         };
         let store = StoreUnderTest(open(&with(Some("ca"))).await);
