@@ -13,17 +13,14 @@ from xml.etree import ElementTree as ET
 
 import aiohttp
 
+from kit import until_async
 from slix import WAIT, Client
 
 COMMANDS = "http://jabber.org/protocol/commands"
 
 
 async def befriended(client, contact):
-    for _ in range(100):
-        if client.client_roster[contact]["subscription"] == "both":
-            return
-        await asyncio.sleep(0.1)
-    raise AssertionError(f"{client.boundjid} and {contact}: {client.client_roster[contact]}")
+    await until_async(lambda: client.client_roster[contact]["subscription"] == "both")
 
 
 async def invite(client):
@@ -115,4 +112,4 @@ async def scene(muster, ports):
 
 if __name__ == "__main__":
     folder = Path(sys.argv[2])
-    asyncio.run(asyncio.wait_for(scene(sys.argv[1], [int(port) for port in sys.argv[3].split(",")]), 120))
+    asyncio.run(scene(sys.argv[1], [int(port) for port in sys.argv[3].split(",")]))
