@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::fault::Fault::{self, CutLink, CutOneWay, Drain, Join, Kill, Pause, Slow, StoreCut};
+use crate::fault::Fault::{self, CutLink, CutOneWay, Drain, Join, Kill, Slow, StoreCut};
 use crate::fault::ScheduledFault;
 use crate::runner::Script;
 
@@ -18,7 +18,7 @@ pub(crate) const ALL: [fn() -> Script; 11] = [
     old_owner_dies,
     late_replica,
     drain_without_link,
-    drain_beside_paused_node,
+    drain_beside_failing_node,
     drain_without_store,
     two_nodes_die,
 ];
@@ -109,9 +109,10 @@ pub fn drain_without_link() -> Script {
     crowded(3, 6, 300, &[(700, 8_000, CutLink(0, 1)), (1_000, 2_000, Drain(0))])
 }
 
-/// A node drains, and another one is paused at the same moment.
-pub fn drain_beside_paused_node() -> Script {
-    crowded(4, 16, 1_000, &[(1_000, 2_000, Drain(1)), (1_030, 6_000, Pause(3))])
+/// A node that drains is the first to notice the silence of another one, which then dies.
+pub fn drain_beside_failing_node() -> Script {
+    let faults = [(900, 5_000, CutOneWay(3, 1)), (1_000, 2_000, Drain(1)), (2_000, 5_000, Kill(3, true))];
+    crowded(4, 16, 1_000, &faults)
 }
 
 /// A node drains while it cannot write.

@@ -139,7 +139,7 @@ fn a_handover_does_not_wait_for_a_dead_backup() {
 /// owner. The receivers then took these for duplicates.
 #[test]
 fn a_new_owner_first_repeats_unconfirmed_effects() {
-    let script = crowded(2, 6, 100, &[(1_000, 3_000, Fault::Kill(0, true))]);
+    let script = Script { pace: Some(50), ..script(2, &[(1_000, 3_000, Fault::Kill(0, true))]) };
     reach("inputs-wait-for-pending-effects", &Script { slow: Duration::from_millis(30), ..script });
 }
 
@@ -179,7 +179,7 @@ fn an_old_replica_does_not_replace_a_newer_state() {
 /// Otherwise two replicas would be lost at the same time.
 #[test]
 fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
-    reach("draining-node-stays-for-silent-peer", &races::drain_beside_paused_node());
+    reach("draining-node-stays-for-silent-peer", &races::drain_beside_failing_node());
 }
 
 /// Regression: a replica was on its way to a backup when the slot got another one. The former backup was never told to
