@@ -456,6 +456,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         self.set_timer(ctx);
         if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {
+            reached!("leaving-entity-waits-for-answer", if self.open_requests > 0 && self.leaving.is_some());
             return;
         }
         self.confirm_duplicates(ctx);

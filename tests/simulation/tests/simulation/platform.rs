@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use muster_simulation::sites::{self, Plan};
-use muster_simulation::{Defect, Fault, Invariant, Outcome, ScheduledFault, Script, aloud, play_script};
+use muster_simulation::{Defect, Fault, Invariant, Outcome, ScheduledFault, Script, aloud, races};
 
 use crate::number;
+use crate::regressions::reach;
 use crate::tasks::play_with_webhooks;
 
 /// Plays the histories, and fails with the first violation of each.
@@ -40,7 +41,8 @@ fn invariants_hold_when_the_store_or_all_nodes_fail() {
 /// One node is isolated, so lists wait for its rooms. Meanwhile another node drains.
 #[test]
 fn a_list_that_waits_for_a_room_is_answered_after_a_handover() {
-    hold(125..126, |seed, loud| play_script(seed, Script { platform: true, ..Script::default() }, loud));
+    let faults = [(3_000, 6_000, Fault::CutOff(3, false)), (4_000, 5_000, Fault::Drain(0))];
+    reach("leaving-entity-waits-for-answer", &Script { platform: true, ..races::script(5, &faults) });
 }
 
 /// The default seed moves an account and a room.

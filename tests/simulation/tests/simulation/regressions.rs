@@ -39,7 +39,7 @@ fn hold(seed: u64, script: Script) -> Outcome {
 }
 
 /// Plays the script with one seed after the other, until enough histories have reached the mark. None may have a violation.
-fn reach(mark: &str, script: &Script) {
+pub fn reach(mark: &str, script: &Script) {
     let reaching = (0..SEEDS_MAX).filter(|seed| hold(*seed, script.clone()).marks[mark] > 0);
     let count = reaching.take(REACHING_HISTORIES).count();
     assert_eq!(count, REACHING_HISTORIES, "too few of {SEEDS_MAX} histories reach {mark}");
