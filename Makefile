@@ -213,13 +213,13 @@ test-programs: needs web
 # Real nodes go first. With a still lower priority, any other busy program would stop this part.
 .PHONY: test-when-idle
 test-when-idle:
-	nice -n 5 $(TEST) $(OPTIMISED) --lib --test '*' --no-run
+	nice -n 5 $(TEST) $(OPTIMISED) --lib --bin muster --test '*' --no-run
 	nice -n 5 $(MAKE) --no-print-directory test-simulation
 
 .PHONY: test-units
 test-units: needs web needs-ldap needs-redis needs-postgres
 	$(call need,type -P kill && command -v python3,procps python3)
-	$(TEST) $(OPTIMISED) --lib --no-fail-fast
+	$(TEST) $(OPTIMISED) --lib --bin muster --no-fail-fast
 
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
@@ -229,7 +229,7 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-simulation
 test-simulation: needs web
-	SEEDS=500 $(TEST) $(OPTIMISED) --test simulation every_history
+	SEEDS=500 $(TEST) $(OPTIMISED) --test simulation every_history -- --nocapture
 	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test simulation every_history
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
