@@ -38,11 +38,11 @@ fn invariants_hold_when_the_store_or_all_nodes_fail() {
     hold(0..4, |seed, loud| play_with_webhooks(seed, script(faults[seed as usize % 4].clone()), loud));
 }
 
-/// One node is isolated, so lists wait for its rooms. Meanwhile another node drains.
+/// A link is cut, so lists wait for the rooms behind it. Meanwhile the node of their accounts drains.
 #[test]
 fn a_list_that_waits_for_a_room_is_answered_after_a_handover() {
-    let faults = [(3_000, 6_000, Fault::CutOff(3, false)), (4_000, 5_000, Fault::Drain(0))];
-    reach("leaving-entity-waits-for-answer", &Script { platform: true, ..races::script(5, &faults) });
+    let faults = [(3_000, 4_000, Fault::CutLink(0, 1)), (4_800, 2_000, Fault::Drain(0))];
+    reach("leaving-entity-waits-for-answer", &Script { platform: true, ..races::script(4, &faults) });
 }
 
 /// The default seed moves an account and a room.
