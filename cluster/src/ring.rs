@@ -137,6 +137,10 @@ impl Owners {
         before: Option<&RoutingTable>,
         seeds: &[MemberSeed],
     ) -> Box<[(u16, u16)]> {
+        // Nobody owns a slot while all members are joining.
+        if !view.members.iter().any(|member| matches!(member.state, State::Up | State::Draining)) {
+            return Slot::all().map(|_| (NO_MEMBER, NO_MEMBER)).collect();
+        }
         if !MemberSeed::are_uniform(seeds) {
             return Slot::all().map(|slot| Owners::pick(view, seeds, slot)).collect();
         }
