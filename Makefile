@@ -177,7 +177,7 @@ test-fast: ## The same without long simulations, chaos, and the clients of other
 	@tests/run check-format test-units test-integration
 
 .PHONY: test-long
-test-long: $(addprefix long-,$(T)) ## Run the separate test or benchmark T, or list them without T; MUSTER= names another binary
+test-long: $(if $(filter test-long,$(MAKECMDGOALS)),$(addprefix long-,$(T))) ## Run the separate test or benchmark T, or list them without T; MUSTER= names another binary
 	@$(if $(T),true,sed -nE 's/^long-([a-z-]+):.*## /\1\t/p' tests/long.mk | sort | expand -t 18)
 
 # The directories of the crates that `make t` tests. By default: the features, and the scenes.
@@ -185,7 +185,7 @@ IN := proto/features tests
 package = -p $(or $(shell sed -n '2s/^name = "\(.*\)"$$/\1/p' $(1)/Cargo.toml),$(error IN=$(1) is not the directory of a crate))
 
 .PHONY: t
-t: needs web ## Run the tests whose names contain T in the crates IN, without lints: make t T=blocking, make t IN=actors T=handover
+t: needs web ## Run the tests whose names contain T in the crates IN, without lints: make t T=blocking, make t IN=actors T=replica
 	@set -o pipefail; cargo test --locked $(PLAIN) -p muster-dependencies $(foreach crate,$(IN),$(call package,$(crate))) --tests -q -- $(T) | \
 	  awk '{ print; fflush() } /^running [1-9]/ { ran = 1 } END { if (!ran) print "No test ran in $(IN). Check T and IN."; exit !ran }'
 
