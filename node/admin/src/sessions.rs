@@ -89,7 +89,7 @@ impl SessionToken {
         self.hash(&serde_json::to_vec(&credentials).expect("keys are plain data"))
     }
 
-    /// As [`SessionToken::fingerprint`], but from the salts. Another site could test guesses of the password against the keys.
+    /// As `SessionToken::fingerprint`, but from the salts. Another site could test guesses of the password against the keys.
     pub fn public_fingerprint(&self, found: &Credentials) -> String {
         let salts = Hash::ALL.map(|hash| found.keys(hash).map(|keys| &keys.salt));
         let state = (salts, found.disabled, found.generation, &found.external);
