@@ -2,7 +2,7 @@
 //!
 //! | part | limits |
 //! |---|---|
-//! | [`TokenBucket`](muster_proto::token_bucket::TokenBucket) | a fixed rate |
+//! | [`TokenBucket`] | a fixed rate |
 //! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
 //! | [`FairSemaphore`] | the same with a queue, in which domains take turns |
 //! | [`EvictionOrder`](eviction::EvictionOrder) | the share of a domain in a full table |

@@ -53,7 +53,7 @@ impl Config {
         self.written.of_cluster().into_iter().map(read).collect()
     }
 
-    /// The beginning of the names of this node's [`SecretFiles`].
+    /// The beginning of the names of this node's `SecretFiles`.
     pub fn secret_prefix(&self) -> String {
         format!(".setting_{}_", self.node.id)
     }

@@ -73,7 +73,7 @@ impl SiteCredentials {
         serde_json::from_slice(&clear).map_err(|error| error.to_string())
     }
 
-    /// See [`SealingKey::reseal_stored`].
+    /// See `SealingKey::reseal_stored`.
     pub async fn reseal(system: &System) -> Result<usize, StoreError> {
         sealing_key(system).reseal_stored(&*system.storage(), SITES.table, OWNER, None, OWNER).await
     }
