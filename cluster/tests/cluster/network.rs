@@ -22,7 +22,7 @@ use crate::proxy::Proxy;
 /// Gossip reports a node as dead after this silence.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// What all simulated nodes of a test share.
+/// The state that all simulated nodes of a test share.
 pub(crate) struct SimulatedNetwork {
     start: Instant,
     draws: AtomicU64,
