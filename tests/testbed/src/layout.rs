@@ -165,6 +165,7 @@ impl Layout {
             environment: order.environment.clone(),
             process: None,
             paused: false,
+            quota: None,
         }
     }
 

@@ -15,6 +15,7 @@ mod node;
 pub mod phones;
 mod postgres;
 mod proxy_thread;
+mod quota;
 mod redis;
 mod redis_cluster;
 mod redis_group;
@@ -40,6 +41,7 @@ pub use layout::{Layout, Store};
 use network::{LinkState, Network};
 pub use node::{Node, ProcessState};
 use postgres::PostgresPair;
+pub use quota::Quota;
 pub use redis::Redis;
 use redis_cluster::RedisCluster;
 use redis_group::WholeGroup;
@@ -152,6 +154,14 @@ pub trait StoreServer: Send {
     /// There is no standby, or it does not start.
     fn swap_with_standby(&mut self) -> anyhow::Result<()> {
         bail!("this store has no standby")
+    }
+
+    /// Limits the running primary to a share of one core. `None` lifts the limit.
+    ///
+    /// # Errors
+    /// The store is not PostgreSQL, or [`Quota`] fails.
+    fn limit_cpu(&mut self, _share: Option<f64>) -> anyhow::Result<()> {
+        bail!("only PostgreSQL can get a CPU quota")
     }
 
     /// The masters and replicas, if the store consists of such Redis servers.

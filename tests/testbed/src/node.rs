@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use muster_dev::child::Process;
 use rustix::process::Signal;
 
-use super::StatusClient;
+use super::{Quota, StatusClient};
 
 /// The state of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,7 @@ pub struct Node {
     pub(super) environment: Vec<(String, String)>,
     pub(super) process: Option<Process>,
     pub(super) paused: bool,
+    pub(super) quota: Option<Quota>,
 }
 
 impl Node {
@@ -55,6 +56,7 @@ impl Node {
         command.process_group(0);
         let process = Process::start(command, &self.log())?;
         let pid = process.pid();
+        self.quota.iter().try_for_each(|quota| quota.add(pid))?;
         self.process = Some(process);
         self.paused = false;
         self.should_run = true;
@@ -112,6 +114,14 @@ impl Node {
     /// A system call fails.
     pub fn limit_descriptors(&mut self, count_max: Option<u64>) -> anyhow::Result<()> {
         self.process.as_ref().map_or(Ok(()), |process| process.limit_descriptors(count_max))
+    }
+
+    /// Limits the node to a share of one core, also after a restart. `None` lifts the limit.
+    ///
+    /// # Errors
+    /// [`Quota`] fails.
+    pub fn limit_cpu(&mut self, share: Option<f64>) -> anyhow::Result<()> {
+        Quota::limit(&mut self.quota, self.process.as_ref().map(Process::pid), share)
     }
 
     /// From the next start on it runs the other build.

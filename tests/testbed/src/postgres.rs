@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use toml::{Table, Value};
 
-use super::{StoreServer, TestbedConfig};
+use super::{Quota, StoreServer, TestbedConfig};
 
 /// The `[storage]` section for the database at `STORE_URL`.
 pub(super) fn external(config: &TestbedConfig) -> anyhow::Result<Table> {
@@ -38,6 +38,7 @@ pub(crate) struct PostgresPair {
     primary: Postgres,
     standby: Postgres,
     is_paused: bool,
+    quota: Option<Quota>,
     _directory: TempDir,
 }
 
@@ -54,7 +55,7 @@ impl PostgresPair {
         let (mut primary, mut standby) = (server("a")?, server("b")?);
         primary.start_empty("")?;
         standby.start_as_standby(&mut primary)?;
-        Ok(Self { primary, standby, is_paused: false, _directory: directory })
+        Ok(Self { primary, standby, is_paused: false, quota: None, _directory: directory })
     }
 
     /// The `[storage]` section of the nodes.
@@ -106,6 +107,10 @@ impl StoreServer for PostgresPair {
         }
         std::mem::swap(&mut self.primary, &mut self.standby);
         Ok(())
+    }
+
+    fn limit_cpu(&mut self, share: Option<f64>) -> anyhow::Result<()> {
+        Quota::limit(&mut self.quota, self.primary.pid(), share)
     }
 
     fn data(&self) -> PathBuf {

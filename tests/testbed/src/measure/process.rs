@@ -113,7 +113,7 @@ impl Processes {
     }
 
     /// The processes and all that descend from them.
-    fn family(&self) -> BTreeSet<u32> {
+    pub(crate) fn family(&self) -> BTreeSet<u32> {
         let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
             if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok())
