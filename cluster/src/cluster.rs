@@ -480,6 +480,15 @@ impl<M: Message> Cluster<M> {
         *self.shared.load.lock() = load;
     }
 
+    /// The longest [`Load::delay`] that the other members that are up have reported.
+    pub fn peer_delay(&self) -> Duration {
+        let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
+        let is_up = |incarnation| table.member_of(incarnation).is_some_and(|it| it.state == State::Up);
+        let peers =
+            reports.values().filter(|it| it.incarnation != self.incarnation() && is_up(it.incarnation));
+        peers.map(|report| report.load.delay()).max().unwrap_or_default()
+    }
+
     /// Reports what the application has measured. After the first call, a node without a call for three seconds counts as slow.
     pub fn report_fitness(&self, fitness: Fitness) {
         self.shared.meter.lock().report = Some((fitness, clock::now()));

@@ -28,9 +28,29 @@ pub struct Load {
     pub epoch: u64,
     /// The phase of the node's life.
     pub phase: Phase,
+    /// How long the work of online users waits, in milliseconds.
+    #[serde(default)]
+    pub delay_millis: u64,
+    /// How long new clients wait for their admission, in milliseconds.
+    #[serde(default)]
+    pub admission_wait_millis: u64,
+    /// The used share of its processor time, in percent.
+    #[serde(default)]
+    pub utilization_percent: u8,
 }
 
 impl Load {
+    /// How long the work of online users waits.
+    pub fn delay(&self) -> Duration {
+        Duration::from_millis(self.delay_millis)
+    }
+
+    /// The utilization, from 0 to 1, plus the longest wait in seconds. Below 1, the rest is headroom. Above 1, work waits.
+    pub fn level(&self) -> f64 {
+        let wait = Duration::from_millis(self.delay_millis.max(self.admission_wait_millis));
+        f64::from(self.utilization_percent) / 100.0 + wait.as_secs_f64()
+    }
+
     /// Whether every entity that the node owns by the view of that epoch has a replica.
     pub fn is_replicated(&self, epoch: u64) -> bool {
         self.epoch >= epoch && self.lacking == 0

@@ -12,10 +12,12 @@
 //! [`rate_limits`] applies the first two to IP addresses. [`login_admission`] and [`handshakes`] order the work of logins.
 
 pub mod backpressure;
+mod cpu_quota;
 pub mod eviction;
 pub(crate) mod fair_queue;
 pub mod handshakes;
 pub mod json;
+pub mod load;
 pub mod login_admission;
 pub mod pacer;
 pub mod rate_limits;
@@ -33,6 +35,7 @@ use parking_lot::Mutex;
 use crate::requests::Requests;
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
+use load::LoadMeter;
 use login_admission::{LoginAdmission, WAITING_MAX};
 use pacer::Pacer;
 use rate_limits::RateLimits;
@@ -40,6 +43,8 @@ pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 
 /// The overload state that the actors of a node share.
 pub struct Overload {
+    /// How long work waits at this node and at its peers.
+    pub load: Arc<LoadMeter>,
     /// The credit for bursts of clients and for busy rooms.
     pub pacer: Arc<Pacer>,
     /// Limits for connections and login attempts.
@@ -69,6 +74,7 @@ impl Overload {
         requests: &Arc<Requests>,
     ) -> Self {
         Self {
+            load: Arc::default(),
             pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
             rate_limits: RateLimits::new(limits.clone(), executors.len()),
             login_admission: LoginAdmission::new(limits.logins_at_once_max, WAITING_MAX),

@@ -70,8 +70,8 @@ struct Round {
     class: WorkClass,
     credit: usize,
     spent: usize,
-    /// Waiting producers with their costs.
-    waiting: VecDeque<(usize, oneshot::Sender<()>)>,
+    /// Waiting producers with their costs and their times of arrival.
+    waiting: VecDeque<(usize, Instant, oneshot::Sender<()>)>,
     /// A task sends barriers and begins the next rounds.
     is_running: bool,
 }
@@ -88,7 +88,7 @@ impl Round {
             return None;
         }
         let (admit, admitted) = oneshot::channel();
-        self.waiting.push_back((cost, admit));
+        self.waiting.push_back((cost, Instant::now(), admit));
         Some(admitted)
     }
 
@@ -101,7 +101,7 @@ impl Round {
         };
         (self.credit, self.spent) = (credit.clamp(credit_min, credit_max), 0);
         while self.spent < self.credit
-            && let Some((cost, admit)) = self.waiting.pop_front()
+            && let Some((cost, _, admit)) = self.waiting.pop_front()
         {
             if admit.send(()).is_ok() {
                 self.spent += cost;
@@ -237,6 +237,11 @@ impl Pacer {
             }
         }
     }
+}
+
+/// The time for which the first socket in the queue of this thread has waited for a read.
+pub(super) fn read_wait(now: Instant) -> Duration {
+    READ_ROUND.with_borrow(|round| round.waiting.front().map_or(Duration::ZERO, |(_, since, _)| now - *since))
 }
 
 /// Stops the paced reads of this thread.

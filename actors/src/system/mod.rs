@@ -259,6 +259,8 @@ impl System {
         tasks.critical("timers", self.clone().run_periodic_tasks());
         tasks.serve("join", async move || system.join().await);
         follow_settings(&self.context);
+        let threads = self.context.executors.iter().chain(&self.context.link_executors);
+        self.context.overload.load.start(threads, tasks);
         self.report_fitness();
         reload::start(&self.context);
         crate::services::block_lists::start(&self.context, self.on_owner());
@@ -539,10 +541,20 @@ impl System {
             self.context.overload.login_admission.expire(tokio::time::Instant::now());
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
+            self.context.overload.load.set_peer_delay(self.cluster.peer_delay());
         }
     }
 
-    fn load(&self) -> Load {
+    /// The longest time that the work of online users waits at this node, or at another one that is up.
+    pub fn cluster_delay(&self) -> Duration {
+        self.context.overload.load.cluster_delay()
+    }
+
+    /// The load of this node.
+    pub fn load(&self) -> Load {
+        let meter = &self.context.overload.load;
+        // With steps of 10 ms, gossip need not spread the jitter of an idle node.
+        let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let phase = match (
             self.context.lifecycle.draining.load(Ordering::Relaxed),
@@ -560,6 +572,9 @@ impl System {
             lacking: number(self.context.repair.under_replicated_slots()),
             epoch: self.context.membership.epoch(),
             phase,
+            delay_millis: millis(meter.delay()),
+            admission_wait_millis: millis(meter.admission_wait()),
+            utilization_percent: (meter.utilization() * 100.0) as u8,
         }
     }
 }

@@ -60,6 +60,20 @@ fn an_impaired_node_withdraws_in_ten_seconds_and_its_peers_serve_all_accounts() 
 }
 
 #[test]
+fn each_node_knows_the_delay_of_a_slow_peer() {
+    on_three_nodes(0, 1, 0, async move |scene, _| {
+        let delay = || scene.nodes.ask(0, |system| system.cluster_delay()).unwrap();
+        assert!(delay() < Duration::from_millis(10));
+        let act =
+            ScheduledFault { at: Duration::ZERO, lasts: Duration::from_secs(3), fault: Fault::Starve(1) };
+        act.play(scene.clone(), Rng::new(0)).await;
+        assert!(delay() > Duration::from_millis(300), "{:?}", delay());
+        sleep(Duration::from_secs(7)).await;
+        assert!(delay() < Duration::from_millis(10));
+    });
+}
+
+#[test]
 fn no_node_withdraws_if_most_are_impaired() {
     for faults in [
         vec![Fault::StoreAway],
