@@ -31,6 +31,7 @@ pub use account_providers::{
     AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, StoredAccounts, TokenVerifier,
 };
 pub use connection::AcceptedStream;
+pub use connection::admission::closed_by_peer;
 pub use connection::certificate_selection::select_certificates;
 pub use connection::dialer::Federation;
 pub use connection::listener::{ClientListener, ListenerTls};
@@ -40,6 +41,7 @@ pub use diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};
 pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
+pub use overload::admission::{AdmissionQueue, LoginPermit, NotAdmitted, PeerClass};
 pub use overload::json;
 pub use overload::rate_limits::{Admission, LoginSource, network};
 pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};

@@ -335,11 +335,6 @@ crate::with_defaults! {
         pub room_presences_per_minute_max: usize = 30_000,
         /// Bytes that a room sends in a minute for messages: their size times the receivers.
         pub room_sent_bytes_per_minute_max: usize = 512 * 1024 * 1024,
-
-        /// New connections of the node in a second. 0: 500 for each actor thread.
-        pub logins_per_second_max: u32 = 0,
-        /// Logins in progress on the node: credential queries, binds and resumptions.
-        pub logins_at_once_max: usize = 64,
     }
 }
 

@@ -91,7 +91,7 @@ def scale(chat, pods):
 
 def upgrade_and_roll_back(chat, pods):
     before, resumed = kubectl('get', 'configmap', 'muster', '--output=jsonpath={.data}'), chat.reports()[-1]['resumed']
-    deploy(3, 0, os.environ.get('UPGRADE_IMAGE', IMAGE), '--set', 'settings.limits.logins_at_once_max=99')
+    deploy(3, 0, os.environ.get('UPGRADE_IMAGE', IMAGE), '--set', 'settings.node.drain_seconds_max=21')
     upgraded = settle(3)
     expect('pods that the upgrade has not replaced', pods & upgraded, set())
     expect('every user has resumed', chat.continues('upgrade')['resumed'] >= resumed + USERS, True)

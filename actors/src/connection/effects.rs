@@ -11,7 +11,6 @@ use muster_proto::machine::SessionRequest;
 use muster_proto::sasl::{Failure, Refusal};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
-use muster_proto::store::StoreError;
 use muster_proto::stream::{
     CloseReason, Effect, Input, LoginMethod, Profile, Registrant, StreamCondition, StreamError,
 };
@@ -20,7 +19,7 @@ use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
 use crate::account_providers::key_derivation;
 use crate::federation::dane::PeerCertificates;
-use crate::overload::login_admission::{AdmissionResult, LoginPriority};
+use crate::overload::admission::LoginPermit;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -55,11 +54,13 @@ impl Socket {
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => {
                 self.note_password_test();
+                self.with_permit(LoginPermit::begin_request);
                 let (options, domain) =
                     (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
                 let derived = key_derivation::offload(&domain, move || derivation.run());
                 let derived = async move { key_derivation::while_active(&options, &domain, derived).await };
                 ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
+                    socket.with_permit(LoginPermit::end_request);
                     match derived {
                         Ok(Ok(derived)) => socket.feed(Input::Derived(derived), ctx),
                         Ok(Err(_)) => return,
@@ -94,12 +95,14 @@ impl Socket {
             Effect::RequestSession(request) => self.attach(request, ctx),
             Effect::Stanza(mut stanza) => {
                 self.trace_received(&mut stanza);
+                self.note_request(&stanza);
                 self.send_event(SessionEvent::Client(stanza));
             }
             Effect::SmEvent(SmEvent::Acked(h)) if self.delay_ack(h, ctx) => {}
             Effect::SmEvent(mut event) => {
                 if let SmEvent::Stanza(_, stanza) = &mut event {
                     self.trace_received(stanza);
+                    self.note_request(stanza);
                 }
                 self.send_event(SessionEvent::SmEvent(event));
             }
@@ -184,85 +187,30 @@ impl Socket {
         self.count_failure(account, mechanism, refusal);
     }
 
-    /// Looks up the keys of the account when a login permit is available.
+    /// Looks up the keys of the account.
     pub(super) fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        let entered = self.with_login_permit(LoginPriority::Authenticate, ctx, |socket, ctx| {
-            let providers = socket.context.providers.clone();
-            let revision = providers.cache.revision();
-            let answer = async move { (providers.scram_keys(&account).await, account) };
-            ctx.spawn(answer.into_actor(socket).map(move |(found, account), socket, ctx| {
-                socket.set_login_permit(None);
-                if let Ok(Some(credentials)) = &found {
-                    socket.note_credentials(revision, account, credentials);
-                }
-                socket.feed(Input::Credentials(found), ctx);
-                socket.wake();
-            }));
-        });
-        if !entered {
-            self.note_limit("the node has too many logins at once (limits.logins_at_once_max)");
-            let full = Err(StoreError::Unavailable("too many logins".into()));
-            self.feed(Input::Credentials(full), ctx);
-        }
+        self.with_permit(LoginPermit::begin_request);
+        let providers = self.context.providers.clone();
+        let revision = providers.cache.revision();
+        let answer = async move { (providers.scram_keys(&account).await, account) };
+        ctx.spawn(answer.into_actor(self).map(move |(found, account), socket, ctx| {
+            socket.with_permit(LoginPermit::end_request);
+            if let Ok(Some(credentials)) = &found {
+                socket.note_credentials(revision, account, credentials);
+            }
+            socket.feed(Input::Credentials(found), ctx);
+            socket.wake();
+        }));
     }
 
-    /// Requests a session from the owner when a login permit is available.
+    /// Requests a session from the owner.
     fn attach(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
         if !self.admits_component() {
             // The answer equals the one for a wrong secret, so a guess over the limit reveals nothing.
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
-        let priority = match request {
-            SessionRequest::Bind { .. } | SessionRequest::Server(_) | SessionRequest::Component => {
-                LoginPriority::Bind
-            }
-            SessionRequest::Resume { .. } => LoginPriority::Resume,
-        };
-        let entered = self.with_login_permit(priority, ctx, move |socket, ctx| {
-            socket.request_session_if_valid(request, ctx)
-        });
-        if !entered {
-            let why = "too many logins; please try again later";
-            self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
-        }
-    }
-
-    /// Calls `then` when a login permit is available. Returns `false` if the queue for permits is full.
-    fn with_login_permit(
-        &mut self,
-        priority: LoginPriority,
-        ctx: &mut Context<Self>,
-        then: impl FnOnce(&mut Self, &mut Context<Self>) + 'static,
-    ) -> bool {
-        match self
-            .context
-            .overload
-            .login_admission
-            .acquire(self.stream.domain().unwrap_or_default(), priority)
-        {
-            AdmissionResult::Now(permit) => {
-                self.set_login_permit(Some(permit));
-                then(self, ctx);
-            }
-            AdmissionResult::Later(turn) => {
-                ctx.spawn(turn.into_actor(self).map(|permit, socket, ctx| {
-                    // During the wait the stream may have ended, or the client may have disconnected.
-                    let goes_on = !matches!(socket.state, State::Closing | State::Closed);
-                    if let Ok(permit) = permit
-                        && goes_on
-                        && socket.check_connected(ctx)
-                    {
-                        socket.set_login_permit(Some(permit));
-                        then(socket, ctx);
-                    }
-                }));
-            }
-            AdmissionResult::Full => {
-                crate::runtime::metrics::muster_logins_refused_total().increment(1);
-                return false;
-            }
-        }
-        true
+        self.with_permit(LoginPermit::begin_request);
+        self.request_session_if_valid(request, ctx);
     }
 
     /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt

@@ -11,7 +11,6 @@ use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
-use crate::overload::login_admission::LoginPermit;
 
 /// A login in progress.
 #[derive(Default)]
@@ -20,8 +19,6 @@ pub(super) struct LoginState {
     pub(super) timer: SpawnHandle,
     /// The request for a session. The next owner gets it again.
     pub(super) session_request: Option<Box<SessionRequest>>,
-    /// The permit that limits concurrent logins.
-    permit: Option<LoginPermit>,
     /// The revision of all credentials before the first look-up.
     revision: Option<u64>,
     /// The fingerprint of the password of the last account that was found.
@@ -41,13 +38,6 @@ pub(super) struct LoginState {
 }
 
 impl Socket {
-    /// Holds or releases the login permit.
-    pub(super) fn set_login_permit(&mut self, permit: Option<LoginPermit>) {
-        if let Some(login) = &mut self.login {
-            login.permit = permit;
-        }
-    }
-
     /// Notes whether the current attempt tests a password against a verifier. Returns the previous value.
     pub(super) fn note_guess(&mut self, is_guess: bool) -> bool {
         self.login.as_mut().is_some_and(|login| std::mem::replace(&mut login.is_guess, is_guess))
@@ -75,7 +65,7 @@ impl Socket {
         }
     }
 
-    /// Lets the provider of the account check a password. The login holds no permit meanwhile, because a source can be slow.
+    /// Lets the provider of the account check a password.
     pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
         self.note_password_test();
         let host = self.context.accounts();
@@ -108,7 +98,7 @@ impl Socket {
         }));
     }
 
-    /// Asks the source of the account for its SCRAM keys, also without a permit.
+    /// Asks the source of the account for its SCRAM keys.
     pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
         let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
         let address = account.clone();

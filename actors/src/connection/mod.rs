@@ -3,6 +3,7 @@
 //! An idle connection holds no read buffer and no timer: the registry checks all connections in turn.
 
 mod ack_coalescing;
+pub(crate) mod admission;
 mod backlog;
 mod bearer;
 pub(crate) mod certificate_selection;
@@ -36,6 +37,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
+use muster_cluster::clock;
 use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
@@ -48,7 +50,7 @@ use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::entity::memory::MemoryShare;
 use crate::federation::peer_metrics::ConnectionMetrics;
-use crate::overload::handshakes;
+use crate::overload::admission::LoginPermit;
 use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
 use crate::runtime::executor::PollFn;
@@ -256,7 +258,12 @@ impl Socket {
         if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
             self.waker = Some(cx.waker().clone());
         }
+        let began = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
+        if let Some(began) = began {
+            self.with_permit(|permit| permit.record(began));
+            self.expire_permit();
+        }
         if self.state == State::Closed { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -295,9 +302,6 @@ impl Socket {
 
     /// Continues the TLS handshake. Returns whether it has succeeded.
     fn continue_handshake(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
-        if self.io.is_readable(cx) && !handshakes::may_run(self.id.number, cx.waker()) {
-            return false;
-        }
         let error = match self.io.poll_handshake(cx) {
             Poll::Pending => return false,
             Poll::Ready(Err(error)) => Some(error.to_string()),
@@ -374,7 +378,7 @@ impl Socket {
         self.release_events();
         self.hasten_acks();
         self.sid = None;
-        self.set_login_permit(None);
+        self.admission.login = None;
         self.suspend_attempt();
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
             let gone = SessionInput::Closed { socket: self.id, resumable };
@@ -386,7 +390,7 @@ impl Socket {
     /// Detaches without telling the session, because the session has ended or refused this connection.
     fn clear_session(&mut self) {
         (self.sid, self.attached) = (None, false);
-        self.set_login_permit(None);
+        self.with_permit(LoginPermit::end_request);
     }
 
     /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may add output or allow reads.

@@ -41,7 +41,10 @@ impl Socket {
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
             is_output_full: !self.stream.is_managed()
                 && self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2,
-            needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
+            needs_read_credit: !has_unparsed
+                && self.sid.is_some()
+                && self.admission.login.is_none()
+                && self.io.is_readable(cx),
         };
         let wait = self.gate.check(status, &self.context.overload.pacer, |admitted| {
             ctx.spawn(fut::wrap_future::<_, Self>(admitted).map(|(), socket, _| {

@@ -14,6 +14,7 @@ use super::unacked_events::SessionEvent;
 use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
 use crate::delivery::input::is_response;
 use crate::federation::peer_metrics::ConnectionMetrics;
+use crate::overload::admission::LoginPermit;
 use crate::overload::read_gate::WaitReason;
 use crate::runtime::mailbox::later;
 
@@ -83,6 +84,7 @@ impl Socket {
             && let Some(account) = self.stream.account()
         {
             self.unacked.answered(account, stanza);
+            self.with_permit(LoginPermit::end_request);
         }
         if let Some(message) = self.hold_back(message, ctx) {
             self.handle_session_message(message, ctx);
@@ -120,6 +122,7 @@ impl Socket {
             ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.sid.is_some() => {}
             ToSocket::Bound { sid, jid, inline } => {
                 self.open_session(sid, &jid, "bound", ctx);
+                self.with_permit(LoginPermit::begin_session);
                 self.feed(Input::Bound(jid, inline), ctx);
                 self.reset_if_killed();
             }
@@ -167,6 +170,7 @@ impl Socket {
     /// The session continues on this connection.
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
         self.attempt.take().into_iter().for_each(|mut attempt| attempt.succeeded());
+        self.admission.login = None;
         if self.stream.is_client() {
             crate::runtime::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);

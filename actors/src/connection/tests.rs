@@ -27,7 +27,6 @@ use crate::connection::registry::SocketCall;
 use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
-use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 use crate::overload::pacer;
 use crate::state::moving_slots::SLOTS;
 use crate::storage::Batch;
@@ -305,22 +304,36 @@ fn clients_are_not_silent_while_their_data_is_unread() {
     on_a_thread_of_its_own.join().unwrap();
 }
 
-#[test]
-fn logins_that_wait_for_the_server_have_more_time() {
-    actix::System::new().block_on(async {
-        let context = context(Limits { login_seconds_max: 1, ..Limits::default() }).await;
-        let inside = || match context.overload.login_admission.acquire("", LoginPriority::Authenticate) {
-            AdmissionResult::Now(permit) => Some(permit),
-            AdmissionResult::Later(_) | AdmissionResult::Full => None,
+#[actix::test]
+async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its_time_is_over() {
+    let context = context(Limits::default()).await;
+    let (queue, port) = (&context.overload.admission, std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let _all = crate::overload::admission::tests::fill(queue);
+    let mut clients = Vec::new();
+    for _ in 0..2 {
+        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+        client.write_all(words().as_bytes()).await.unwrap();
+        let (tcp, peer) = port.accept().unwrap();
+        let (admission, _) = context.overload.rate_limits.admit(peer.ip(), false).unwrap();
+        let listener = Arc::new(super::ClientListener::new(super::ListenerTls::StartTls, false, None));
+        let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
+        super::admission::admit(&context, connection);
+        clients.push(client);
+    }
+    for waiting in [2, 1] {
+        clients.truncate(waiting);
+        let is_seen = async {
+            while queue.waiting() != waiting {
+                tokio::task::yield_now().await;
+            }
         };
-        let all: Vec<_> = std::iter::from_fn(inside).collect();
-        let mut registrant = newcomer(&context).await;
-        hears(&mut registrant, "</stream:features>").await;
-        let mut stranger = stranger(&context);
-        hears(&mut stranger, "<connection-timeout").await;
-        drop(all);
-        hears(&mut registrant, "<jid>").await;
-    });
+        timeout(PATIENCE, is_seen).await.unwrap();
+    }
+    assert_eq!(SocketRegistry::of(&context).count(), 0);
+    tokio::time::pause();
+    tokio::time::advance(crate::overload::admission::WAIT_MAX).await;
+    tokio::time::resume();
+    assert!(hears(&mut clients[0], "</stream:stream>").await.contains("<resource-constraint"));
 }
 
 #[test]

@@ -9,16 +9,15 @@
 //! | [`Pacer`] | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
-//! [`rate_limits`] applies the first two to IP addresses. [`login_admission`] and [`handshakes`] order the work of logins.
+//! [`rate_limits`] applies the first two to IP addresses. [`admission`] orders new connections, and limits the time of their logins.
 
+pub mod admission;
 pub mod backpressure;
 mod cpu_quota;
 pub mod eviction;
 pub(crate) mod fair_queue;
-pub mod handshakes;
 pub mod json;
 pub mod load;
-pub mod login_admission;
 pub mod pacer;
 pub mod rate_limits;
 pub mod read_gate;
@@ -36,7 +35,7 @@ use crate::requests::Requests;
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
 use load::LoadMeter;
-use login_admission::{LoginAdmission, WAITING_MAX};
+use admission::AdmissionQueue;
 use pacer::Pacer;
 use rate_limits::RateLimits;
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
@@ -49,8 +48,8 @@ pub struct Overload {
     pub pacer: Arc<Pacer>,
     /// Limits for connections and login attempts.
     pub rate_limits: RateLimits,
-    /// Limits for concurrent logins.
-    pub login_admission: Arc<LoginAdmission>,
+    /// The queue of new connections.
+    pub admission: Arc<AdmissionQueue>,
     /// Limits the log lines about refused stanzas: first those of components and servers, then those of clients.
     pub(crate) refusal_lines: [Mutex<TokenBucket>; 2],
     /// The memory of the entities of each domain that has a quota.
@@ -76,8 +75,8 @@ impl Overload {
         Self {
             load: Arc::default(),
             pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
-            rate_limits: RateLimits::new(limits.clone(), executors.len()),
-            login_admission: LoginAdmission::new(limits.logins_at_once_max, WAITING_MAX),
+            rate_limits: RateLimits::new(limits.clone()),
+            admission: AdmissionQueue::new(executors),
             refusal_lines: Default::default(),
             memory_by_domain: Mutex::default(),
         }

@@ -1,4 +1,4 @@
-//! Limits before login: connections of each address, new connections of the node, and failed logins.
+//! Limits before login: connections of each address, and failed logins.
 //!
 //! An IPv6 network of 64 bits counts as one address, because one customer usually has all of it. An attempt counts when
 //! it starts, so that parallel attempts cannot exceed the limit; a successful one is subtracted again. An address is
@@ -16,12 +16,9 @@ use muster_proto::site::SiteId;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
+use super::admission::LoginPermit;
 use super::{KeyedSemaphore, Permit};
 
-/// The default number of new connections in a second for each actor thread. They take about a third of a core.
-const PER_SECOND: u32 = 500;
-/// The burst size of the accept rate, as a time. It lets a few simultaneous connections in without a delay.
-const ACCEPT_BURST: Duration = Duration::from_millis(20);
 /// The time for which a failure counts.
 const WINDOW: Duration = Duration::from_secs(60);
 /// The time for which a new account counts.
@@ -72,9 +69,6 @@ pub struct RateLimits {
     /// Relayed connections without a session, by site.
     relayed: KeyedSemaphore<ConnectionKey>,
     connects: Mutex<HashMap<IpAddr, AddressConnections>>,
-    /// New connections of all addresses together.
-    accepts: Mutex<TokenBucket>,
-    accept_rate: Rate,
     attempts: Mutex<Attempts>,
     /// The counted attempts that have no result yet. A connection has one at most.
     pub(crate) undecided: KeyedSemaphore<(LoginSource, BareJid)>,
@@ -128,6 +122,8 @@ pub struct Admission {
     pub address: IpAddr,
     /// Boxed, so that a connection with a session keeps only a pointer.
     permit: Option<Box<Permit<ConnectionKey>>>,
+    /// Set from the turn of the connection in the admission queue until the end of its login.
+    pub login: Option<Box<LoginPermit>>,
 }
 
 impl Admission {
@@ -159,19 +155,12 @@ pub fn network(address: IpAddr) -> IpAddr {
 }
 
 impl RateLimits {
-    /// The counters of a node with this number of actor threads.
-    pub fn new(limits: Limits, threads: usize) -> Self {
-        let per_second = match limits.logins_per_second_max {
-            0 => PER_SECOND.saturating_mul(u32::try_from(threads).unwrap_or(u32::MAX)),
-            given => given,
-        };
-        let burst = (ACCEPT_BURST * per_second).as_secs().max(1);
+    /// Empty counters.
+    pub fn new(limits: Limits) -> Self {
         Self {
             connections: KeyedSemaphore::new(usize::MAX, limits.connections_per_address_max),
             relayed: KeyedSemaphore::new(usize::MAX, RELAYED_CONNECTIONS_MAX),
             connects: Mutex::default(),
-            accepts: Mutex::default(),
-            accept_rate: Rate { tokens: burst, period: Duration::from_secs(burst) / per_second.max(1) },
             attempts: Mutex::default(),
             undecided: KeyedSemaphore::new(usize::MAX, usize::MAX),
             limits: Mutex::new(limits),
@@ -184,15 +173,10 @@ impl RateLimits {
         self.limits.lock().clone_from(limits);
     }
 
-    /// Counts a new connection of the node. Returns the time for which it must wait.
-    pub fn accept_delay(&self, now: Duration) -> Duration {
-        self.accepts.lock().reserve(1, &self.accept_rate, now)
-    }
-
     /// Counts a new connection of an address. Returns the time for which it must wait. `None` refuses the connection.
     pub fn admit(&self, address: IpAddr, is_limited: bool) -> Option<(Admission, Duration)> {
         if !is_limited {
-            return Some((Admission { address, permit: None }, Duration::ZERO));
+            return Some((Admission { address, permit: None, login: None }, Duration::ZERO));
         }
         self.admit_at(address, clock::now())
     }
@@ -200,7 +184,7 @@ impl RateLimits {
     /// Counts a connection that a site relays. That site has applied the limits of the address. `None` refuses the connection.
     pub fn admit_relayed(&self, address: IpAddr, site: SiteId) -> Option<Admission> {
         let permit = self.relayed.try_acquire(ConnectionKey::Site(site))?;
-        Some(Admission { address, permit: Some(Box::new(permit)) })
+        Some(Admission { address, permit: Some(Box::new(permit)), login: None })
     }
 
     fn admit_at(&self, address: IpAddr, now: Duration) -> Option<(Admission, Duration)> {
@@ -220,7 +204,7 @@ impl RateLimits {
         };
         let tokens = u64::from(self.limits.lock().connections_per_address_per_second_max) * 2;
         let wait = connects.accepted.reserve(1, &Rate { tokens, period: Duration::from_secs(2) }, now);
-        Some((Admission { address, permit: Some(Box::new(permit)) }, wait))
+        Some((Admission { address, permit: Some(Box::new(permit)), login: None }, wait))
     }
 
     fn rate(&self, attempt_key: &AttemptKey) -> Rate {
@@ -371,7 +355,7 @@ mod tests {
     #[test]
     fn a_successful_login_leaves_only_the_counters_of_earlier_failures() {
         for (failures, counters) in [(0, 0), (1, 3)] {
-            let (limits, juliet) = (RateLimits::new(Limits::default(), 1), account("juliet"));
+            let (limits, juliet) = (RateLimits::new(Limits::default()), account("juliet"));
             assert_eq!(judged(&limits, HOME, &juliet, failures + 1), failures + 1);
             limits.succeeded(HOME, &juliet);
             assert_eq!(limits.attempts.lock().left.len(), counters);
@@ -380,7 +364,7 @@ mod tests {
 
     #[test]
     fn the_connections_of_an_address_are_limited_and_released_once() {
-        let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() }, 1);
+        let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() });
         let first = limits.admit(HOME, true).unwrap();
         let _second = limits.admit(HOME, true).unwrap();
         assert!(limits.admit(HOME, true).is_none());
@@ -396,7 +380,7 @@ mod tests {
 
     #[test]
     fn an_address_registers_so_many_accounts_in_a_day() {
-        let limits = RateLimits::new(Limits { registrations_per_address_max: 3, ..Limits::default() }, 1);
+        let limits = RateLimits::new(Limits { registrations_per_address_max: 3, ..Limits::default() });
         let registered = |at: Duration| (0..5).filter(|_| limits.register_at(HOME, at)).count();
         assert_eq!(registered(NOW), 3);
         limits.refund_registration(HOME);
@@ -409,7 +393,7 @@ mod tests {
     #[test]
     fn only_addresses_above_their_rate_are_delayed() {
         let limits =
-            RateLimits::new(Limits { connections_per_address_per_second_max: 10, ..Limits::default() }, 1);
+            RateLimits::new(Limits { connections_per_address_per_second_max: 10, ..Limits::default() });
         let waits: Vec<_> = (0..40).map(|_| limits.admit_at(HOME, NOW).unwrap().1).collect();
         assert!(waits[..20].iter().all(Duration::is_zero));
         // Closing connections does not help: these were all closed at once.
@@ -418,18 +402,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_accepts_connections_at_its_rate_and_a_few_at_once() {
-        let limits = RateLimits::new(Limits::default(), 2);
-        for now in [NOW, NOW * 2] {
-            let delays: Vec<_> = (0..1_020).map(|_| limits.accept_delay(now)).collect();
-            assert_eq!(delays.iter().filter(|delay| delay.is_zero()).count(), 20);
-            assert_eq!(delays.last(), Some(&Duration::from_secs(1)));
-        }
-    }
-
-    #[test]
     fn an_ipv6_network_of_64_bits_is_one_address() {
-        let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() }, 1);
+        let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() });
         let admit = |address: &str| limits.admit(address.parse().unwrap(), true);
         let _two = (admit("2001:db8::1").unwrap(), admit("2001:db8::2:3:4:5").unwrap());
         assert!(admit("2001:db8::ffff").is_none());
@@ -441,10 +415,10 @@ mod tests {
 
     #[test]
     fn attempts_count_when_they_start_and_success_gives_them_back() {
-        let limits = RateLimits::new(Limits::default(), 1);
+        let limits = RateLimits::new(Limits::default());
         let juliet = account("juliet");
         assert_eq!(judged(&limits, HOME, &juliet, 300), 10);
-        let limits = RateLimits::new(Limits::default(), 1);
+        let limits = RateLimits::new(Limits::default());
         for _ in 0..100 {
             assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
             limits.succeeded(HOME, &juliet);
@@ -453,7 +427,7 @@ mod tests {
 
     #[test]
     fn guesses_from_many_addresses_do_not_lock_out_familiar_ones() {
-        let limits = RateLimits::new(Limits::default(), 1);
+        let limits = RateLimits::new(Limits::default());
         let juliet = account("juliet");
         assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
         limits.succeeded(HOME, &juliet);
@@ -464,7 +438,7 @@ mod tests {
 
     #[test]
     fn guessing_does_not_lock_out_familiar_users_of_the_same_address() {
-        let limits = RateLimits::new(Limits::default(), 1);
+        let limits = RateLimits::new(Limits::default());
         let juliet = account("juliet");
         assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
         limits.succeeded(HOME, &juliet);
@@ -481,7 +455,7 @@ mod tests {
 
     #[test]
     fn a_branch_that_invents_addresses_has_finite_guesses_and_connections() {
-        let limits = RateLimits::new(Limits::default(), 1);
+        let limits = RateLimits::new(Limits::default());
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
         let guess = |site, number, name: &str| {
             let source = LoginSource::new(address(number), Some(SiteId(site)));
@@ -497,7 +471,7 @@ mod tests {
 
     #[test]
     fn a_branch_cannot_use_up_the_attempts_of_a_familiar_address() {
-        let (limits, juliet) = (RateLimits::new(Limits::default(), 1), account("juliet"));
+        let (limits, juliet) = (RateLimits::new(Limits::default()), account("juliet"));
         limits.succeeded(HOME, &juliet);
         while limits.attempt_at(LoginSource::new(HOME, Some(SiteId(1))), Some(&juliet), NOW).is_ok() {}
         assert_eq!(judged(&limits, HOME, &juliet, 1), 1);

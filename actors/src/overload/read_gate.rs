@@ -41,7 +41,7 @@ pub struct SocketStatus {
     pub is_window_full: bool,
     /// See [`WaitReason::SlowReader`].
     pub is_output_full: bool,
-    /// The socket has a session, and the kernel has data for it. So logins and resumptions need no credit.
+    /// The login of the socket has ended, and the kernel has data for it. The admission queue paces logins.
     pub needs_read_credit: bool,
 }
 

@@ -44,7 +44,7 @@ muster_metrics::declare! {
     pub Counter muster_registrations_refused_total():
         "Registrations refused because their address has created too many accounts.";
     pub Counter muster_tls_failures_total(): "TLS handshakes with clients that failed.";
-    pub Counter muster_logins_refused_total(): "Logins refused because the queue was full.";
+    pub Counter muster_logins_refused_total(): "Connections refused after 30 s in the admission queue.";
     pub Counter muster_logins_with_cached_keys_total(): "Logins checked with cached keys because the store was unavailable.";
     pub Counter muster_over_budget_total(
         limit = ["sent_bytes_per_minute_max", "sent_bytes_per_day_max", "work_per_minute_max",

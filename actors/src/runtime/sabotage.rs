@@ -11,6 +11,8 @@ pub const TOKENS_STAY: &str = "tokens-stay";
 pub const DEDUP_OFF: &str = "dedup-off";
 /// A new owner takes the copies on the nodes of its sockets for empty.
 pub const SOCKET_COPIES_EMPTY: &str = "socket-copies-empty";
+/// The admission queue admits each connection at once, so handshakes run in the order of arrival.
+pub const ADMIT_ALL: &str = "admit-all";
 /// Every site grants every name, without its registrar.
 pub const SITE_GRANTS_TWICE: &str = "site-grants-twice";
 /// A move copies the data without waiting for the stanzas that other sites have sent before.

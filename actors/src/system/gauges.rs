@@ -24,7 +24,7 @@ muster_metrics::declare! {
     Gauge muster_slots_arriving(): "Slots that are moving to this node.";
     Gauge muster_slots_leaving(): "Slots that are moving from this node.";
     Gauge muster_epoch(): "Epoch of the view that this node has applied.";
-    Gauge muster_logins_waiting(): "Logins that wait in the queue.";
+    Gauge muster_logins_waiting(): "Connections in the admission queue.";
 }
 
 /// Sets the gauges.

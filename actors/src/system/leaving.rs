@@ -8,24 +8,13 @@ use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
 use super::System;
+use super::close_queue::{CloseQueue, Peers, STEP};
 use crate::connection::registry::SocketRegistry;
 
-/// The interval at which a drain closes connections and checks its progress.
-const STEP: Duration = Duration::from_millis(100);
 /// Interval of log lines during a drain.
 const LOG_EVERY: Duration = Duration::from_secs(2);
 /// The time that clients of a replaced node have to close their connections.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
-/// While its clients keep up, a drain closes at least so many connections in each step. The clients resume on other nodes.
-const CLOSED_PER_STEP_MIN: usize = 200;
-/// While its clients keep up, a drain closes any number of connections within so many steps.
-const CLOSE_STEPS_MAX: usize = 300;
-/// A drain slows down when so many clients have not connected again. At the slowest rate, they need 200 seconds.
-const ABSENT_MAX: usize = 10_000;
-/// The connections in each step at the slowest rate: 50 in a second.
-const SLOWEST_PER_STEP: usize = 5;
-/// A drain stops waiting for the absent clients if they have returned below the slowest rate for so many steps.
-const WAIT_STEPS_MAX: usize = 50;
 
 impl System {
     /// Makes the node not ready for this time before a drain, so that load balancers send clients elsewhere. The node
@@ -42,7 +31,7 @@ impl System {
         tokio::time::sleep(delay).await;
     }
 
-    /// Hands all slots over and closes the connections at a limited rate. The node accepts no new ones from now on. A second call waits
+    /// Hands all slots over and closes the connections as fast as the other nodes admit the clients. The node accepts no new ones from now on. A second call waits
     /// for the same drain.
     ///
     /// Returns whether the node is empty. It is not if the drain was cancelled, or made no progress for `stall_time_max`.
@@ -74,7 +63,7 @@ impl System {
             if is_cancelled() {
                 return 0;
             }
-            let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.connections_of_peers());
+            let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.peers());
             batch.into_iter().for_each(|number| sockets.close(number, &why));
             sockets.count()
         };
@@ -110,16 +99,18 @@ impl System {
         Ok(())
     }
 
-    /// The connections of all other nodes by gossip, without waiting logins. Draining nodes count too, so simultaneous drains slow
-    /// each other down.
+    /// The other nodes by gossip. Draining nodes count too, so simultaneous drains slow each other down.
     /// `None`: no node could take a client.
-    fn connections_of_peers(&self) -> Option<usize> {
+    fn peers(&self) -> Option<Peers> {
         let status = self.cluster.status();
-        let peers =
+        let others =
             status.members.iter().filter(|it| it.member.node != status.me && it.member.state != State::Down);
-        let loads = peers.filter_map(|it| Some(it.gossip.as_ref()?.load));
-        let sum: u64 = loads.map(|load| load.connections.saturating_sub(load.waiting_logins)).sum();
-        usize::try_from(sum).ok().filter(|_| !self.is_last())
+        let loads = others.filter_map(|it| Some(it.gossip.as_ref()?.load));
+        let mut loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
+        loads.sort_by_key(|it| it.admission_wait_millis);
+        let connections = usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
+        let millis = loads.get(loads.len() / 2).map_or(0, |it| it.admission_wait_millis);
+        (!self.is_last()).then_some(Peers { connections, admission_wait: Duration::from_millis(millis) })
     }
 
     /// The number of replicas on this node that others may need until they have their own.
@@ -184,63 +175,6 @@ impl System {
     }
 }
 
-/// The connections that a drain has still to close.
-#[derive(Default)]
-struct CloseQueue {
-    numbers: Vec<u64>,
-    per_step: usize,
-    closed: usize,
-    absent: AbsentClients,
-}
-
-impl CloseQueue {
-    /// The connections to close in this step. `open` lists all connections, `own` counts them, and `of_peers` counts those of the
-    /// other nodes.
-    fn next_batch(
-        &mut self,
-        open: impl FnOnce() -> Vec<u64>,
-        own: usize,
-        of_peers: Option<usize>,
-    ) -> Vec<u64> {
-        if self.numbers.is_empty() {
-            self.numbers = open();
-            self.per_step = self.numbers.len().div_ceil(CLOSE_STEPS_MAX).max(CLOSED_PER_STEP_MIN);
-        }
-        // A busy node closes late. Those clients cannot have returned, however long the drain has waited for them.
-        let closing = own.saturating_sub(self.numbers.len());
-        let absent = of_peers.map_or(0, |count| self.absent.update(count).max(closing)).min(self.closed);
-        let count =
-            ABSENT_MAX.saturating_sub(absent).clamp(SLOWEST_PER_STEP, self.per_step).min(self.numbers.len());
-        self.closed += count;
-        self.absent.expected += count;
-        self.numbers.split_off(self.numbers.len() - count)
-    }
-}
-
-/// Estimates the clients that a drain has disconnected and that have not returned. Their sessions expire if they wait too long.
-#[derive(Default)]
-struct AbsentClients {
-    /// The connections of the other nodes when all these clients have returned.
-    expected: usize,
-    /// The lowest number of those connections in the last `steps`.
-    lowest: usize,
-    steps: usize,
-}
-
-impl AbsentClients {
-    /// Takes the connections of the other nodes, once in each step. Returns the estimate.
-    fn update(&mut self, connections: usize) -> usize {
-        (self.lowest, self.steps) = (self.lowest.min(connections), self.steps + 1);
-        self.expected = self.expected.max(connections);
-        if connections >= self.lowest + SLOWEST_PER_STEP * WAIT_STEPS_MAX {
-            (self.lowest, self.steps) = (connections, 0);
-        } else if self.steps >= WAIT_STEPS_MAX {
-            *self = Self { expected: connections, lowest: connections, steps: 0 };
-        }
-        self.expected - connections
-    }
-}
-
 /// The time of the last progress of a drain. Only a new minimum of a count is progress, so each drain ends.
 struct Progress {
     last: Instant,
@@ -283,54 +217,5 @@ mod tests {
         assert!(progress.wait_while("slots", || falling.next().unwrap()).await);
         let mut alternating = (0..20_usize).map(|step| 1 + step % 2);
         assert!(!progress.wait_while("slots", || alternating.next().unwrap()).await);
-    }
-
-    #[test]
-    fn a_drain_closes_each_of_many_connections_once_although_none_has_ended() {
-        let (mut queue, open) = (CloseQueue::default(), || (0..200_000).collect::<Vec<u64>>());
-        let mut closed: Vec<u64> =
-            (0..CLOSE_STEPS_MAX).flat_map(|_| queue.next_batch(open, 200_000, None)).collect();
-        closed.sort_unstable();
-        assert!(closed == open());
-    }
-
-    /// Drains a node. This percentage of its clients returns, at a limited rate, and gossip reports once a second.
-    /// Returns the steps of the drain, and the longest wait of a client in steps.
-    fn drain(connections: u64, percent: u64, resumed_per_step: usize) -> (usize, usize) {
-        let (mut queue, mut waiting) = (CloseQueue::default(), 0);
-        let (mut of_peers, mut reported, mut steps, mut wait_max) = (70_000, 0, 0, 0);
-        while steps == 0 || !queue.numbers.is_empty() {
-            if steps % 10 == 0 {
-                reported = of_peers;
-            }
-            let batch = queue.next_batch(|| (0..connections).collect(), queue.numbers.len(), Some(reported));
-            waiting += batch.iter().filter(|number| *number % 100 < percent).count();
-            wait_max = wait_max.max(waiting / resumed_per_step);
-            let resumed = waiting.min(resumed_per_step);
-            (waiting, of_peers, steps) = (waiting - resumed, of_peers + resumed, steps + 1);
-        }
-        (steps, wait_max)
-    }
-
-    #[test]
-    fn a_drain_follows_the_rate_of_resumptions() {
-        for percent in [100, 70, 10] {
-            let (steps, wait_max) = drain(200_000, percent, 15);
-            assert!(steps <= 200_000 / 15 && wait_max <= 700, "{percent}: {steps}, {wait_max}");
-        }
-        assert_eq!(drain(200_000, 100, 1_000).0, CLOSE_STEPS_MAX);
-    }
-
-    #[test]
-    fn a_drain_slows_down_while_its_node_has_not_closed_the_connections() {
-        let (mut queue, steps) = (CloseQueue::default(), 10 * WAIT_STEPS_MAX);
-        let batch = |_| queue.next_batch(|| (0..200_000).collect(), 200_000, Some(0)).len();
-        assert!((0..steps).map(batch).sum::<usize>() <= ABSENT_MAX + steps * SLOWEST_PER_STEP);
-    }
-
-    #[test]
-    fn clients_that_never_return_do_not_stall_a_drain() {
-        assert_eq!(drain(10_000, 0, 1).0, 10_000 / CLOSED_PER_STEP_MIN);
-        assert!(drain(200_000, 0, 1).0 <= 1_000);
     }
 }

@@ -2,6 +2,7 @@
 
 mod accounts;
 pub(crate) mod assembly;
+mod close_queue;
 mod connections;
 mod diagnostics;
 mod domains;
@@ -53,6 +54,7 @@ use crate::context::{ContextParts, NodeContext};
 use crate::dispatcher::Dispatcher;
 use crate::message::NodeMessage;
 use crate::other_sites::{NodeEvent, OtherSites, SiteData};
+use crate::overload::admission::AdmissionQueue;
 use crate::overload::rate_limits::Admission;
 use crate::runtime::executor::Executor;
 use crate::runtime::metrics;
@@ -271,11 +273,7 @@ impl System {
     pub fn connect(&self, pipe: Box<dyn Pipe>, listener: &Arc<ClientListener>) {
         let peer = std::net::IpAddr::from([127, 0, 0, 1]);
         let Some((admission, _)) = self.context.overload.rate_limits.admit(peer, false) else { return };
-        if !self.context.lifecycle.draining.load(Ordering::Relaxed) {
-            let listener = listener.clone();
-            let transport = AcceptedStream::Simulated(pipe);
-            SocketRegistry::open(&self.context, Connection { transport, listener, admission, attempt: None });
-        }
+        self.accept(AcceptedStream::Simulated(pipe), admission, listener);
     }
 
     /// Admits a connection from this address, with the time for which it must wait. `None`: the address has too many
@@ -288,24 +286,24 @@ impl System {
         admitted
     }
 
-    /// Accepts a connection. Drops it if the node is draining.
+    /// Accepts a connection when the admission queue allows it. Drops it if the node is draining.
     pub fn accept(
         &self,
         transport: impl Into<AcceptedStream>,
         admission: Admission,
         listener: &Arc<ClientListener>,
     ) {
-        if self.context.lifecycle.draining.load(Ordering::Relaxed)
-            || SocketRegistry::of(&self.context).fence.is_closed()
-        {
-            return;
-        }
         let connection =
             Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
-        SocketRegistry::open(&self.context, connection);
+        crate::connection::admission::admit(&self.context, connection);
     }
 
-    /// The number of connected clients.
+    /// The queue of new connections. [`Self::accept`] uses it, unless the admission has a permit already.
+    pub fn admission_queue(&self) -> &Arc<AdmissionQueue> {
+        &self.context.overload.admission
+    }
+
+    /// The number of connections that the admission queue has admitted.
     pub fn connections(&self) -> usize {
         SocketRegistry::of(&self.context).count()
     }
@@ -318,11 +316,6 @@ impl System {
     /// Iterations of PBKDF2 for new passwords.
     pub fn iterations(&self) -> u32 {
         self.context.options.sasl_iterations
-    }
-
-    /// Counts a new connection against `limits.logins_per_second_max`. Returns the time for which it must wait.
-    pub fn accept_delay(&self) -> Duration {
-        self.context.overload.rate_limits.accept_delay(muster_cluster::clock::now())
     }
 
     /// The domains and limits.
@@ -538,7 +531,7 @@ impl System {
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load { epoch: before, ..self.load() };
             before = self.context.membership.epoch();
-            self.context.overload.login_admission.expire(tokio::time::Instant::now());
+            self.context.overload.admission.expire();
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
             self.context.overload.load.set_peer_delay(self.cluster.peer_delay());
@@ -566,7 +559,7 @@ impl System {
         };
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
-            waiting_logins: number(self.context.overload.login_admission.waiting()),
+            waiting_logins: number(self.context.overload.admission.waiting()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),

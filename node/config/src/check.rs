@@ -440,11 +440,11 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
             errors.at("limits.exempt_accounts", format!("{account} is not the address of an account"), fix);
         }
     }
-    // A limit of 0 would refuse every client. Only two keys give 0 a meaning.
+    // A limit of 0 would refuse every client. It turns registration off, and the size of stanzas has a check of its own.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
-            let allows_zero = ["logins_per_second_max", "registrations_per_address_max"].contains(&&*key);
-            if value.as_u64() == Some(0) && !allows_zero && key != "stanza_bytes_max" {
+            let allows_zero = ["stanza_bytes_max", "registrations_per_address_max"].contains(&&*key);
+            if value.as_u64() == Some(0) && !allows_zero {
                 errors.at(&format!("limits.{key}"), "must not be 0", "leave it out for the default");
             } else if key.contains("seconds") && value.as_u64() > Some(u32::MAX.into()) {
                 errors.at(

@@ -24,9 +24,8 @@ pub(super) const LISTS: [&str; 7] =
 pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
     let is = |keys: &[&str]| keys.contains(&key);
     match section {
-        "block_list" | "filter" | "calls" | "component" | "peer" | "redis_stream" | "rooms" | "webhook" => {
-            true
-        }
+        "block_list" | "filter" | "calls" | "component" | "limits" | "peer" | "redis_stream" | "rooms"
+        | "webhook" => true,
         "admin" => is(&["admins", "viewers", "totp_required"]),
         "auth" => is(&["iterations", "token_days_max"]),
         "upload" => is(&["file_bytes_max", "account_bytes_max", "component_bytes_max"]),
@@ -35,7 +34,6 @@ pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
         // Listeners and certificates need these keys before the store answers.
         "domain" => !is(&["name", "conference", "pubsub", "upload", "web_url", "certificate", "key"]),
         "federation" => !is(&["ca", "name_server"]),
-        "limits" => !is(&["logins_per_second_max", "logins_at_once_max"]),
         "sites" => !is(&["listen", "addresses"]),
         _ => false,
     }

@@ -122,7 +122,7 @@ muster_proto::with_defaults! {
         pub address: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 0)),
         /// The TLS mode. Links and gossip are always encrypted.
         pub tls: Option<ListenerTls>,
-        /// Whether the limits for each IP address and `limits.logins_per_second_max` apply.
+        /// Whether the limits for each IP address apply.
         pub rate_limited: bool = true,
         /// The load balancers and reverse proxies that may name the address of a client.
         #[serde(deserialize_with = "super::proxies::networks")]

@@ -71,7 +71,7 @@ mod tests {
             ("resume_seconds_max", "6M", None),
             ("file_bytes_max", "10m", None),
             ("file_bytes_max", "99999999999TB", None),
-            ("logins_per_second_max", "1s", None),
+            ("connections_per_address_per_second_max", "1s", None),
         ] {
             assert_eq!(super::parse(key, text), number, "{key} = {text}");
         }

@@ -1,14 +1,17 @@
 //! The clients of an HTTP listener: their addresses behind proxies, and the share of the connections that each address gets.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
-use muster_actors::{KeyedSemaphore, Permit, network};
+use muster_actors::{
+    AdmissionQueue, KeyedSemaphore, LoginPermit, PeerClass, Permit, closed_by_peer, network,
+};
 use tokio::net::TcpStream;
 
-use super::budget::{Budget, CONNECTION_BYTES};
+use super::budget::{Budget, CONNECTION_BYTES, count_excess};
 use muster_config::Listener;
 use muster_runtime::proxy_protocol;
 
@@ -33,13 +36,22 @@ pub(crate) struct Clients {
     pub(super) budget: Budget,
     needs_proxy_tls: bool,
     permits: KeyedSemaphore<IpAddr>,
+    /// The connections in the admission queue. They leave half of the listener's connections to online users and administrators.
+    waiting: KeyedSemaphore<IpAddr>,
 }
 
 impl Clients {
     pub(crate) fn new(settings: &Listener) -> Self {
         let permits = KeyedSemaphore::fair(settings.connection_limit());
+        let waiting = KeyedSemaphore::fair(settings.connection_limit().div_ceil(2));
         let budget = Budget::new(settings.rate_limited);
-        Self { settings: settings.clone(), budget, needs_proxy_tls: settings.needs_proxy_tls(), permits }
+        Self {
+            settings: settings.clone(),
+            budget,
+            needs_proxy_tls: settings.needs_proxy_tls(),
+            permits,
+            waiting,
+        }
     }
 
     /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
@@ -55,6 +67,25 @@ impl Clients {
         let permit = self.permits.try_acquire(network(peer.ip()))?;
         self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
         Some((peer, Some(permit)))
+    }
+
+    /// Waits for the turn of a connection in the admission queue. `None`: the caller must close the connection.
+    pub(super) async fn wait_for_turn(
+        &self,
+        queue: &Arc<AdmissionQueue>,
+        tcp: &std::net::TcpStream,
+        peer: IpAddr,
+    ) -> Option<LoginPermit> {
+        let class = queue.web_class(peer);
+        let leaves = async {
+            let place = self.waiting.try_acquire(network(peer));
+            if place.is_some() || class == PeerClass::Administrator {
+                closed_by_peer(tcp).await;
+            } else {
+                count_excess("waiting_connections");
+            }
+        };
+        queue.acquire(class, peer, leaves).await.ok()
     }
 
     /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.

@@ -77,6 +77,7 @@ pub(super) async fn run(
         if !is_complete {
             head.set_connection_type(ConnectionType::Close);
         }
+        body.demand.permit.take();
         body.demand.set(Phase::Handler);
         let next = if is_complete { Phase::Response } else { Phase::Closing };
         ResponseBody { content, unsent: Bytes::new(), request: body, next, _permits: (permit, memory) }

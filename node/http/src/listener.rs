@@ -110,6 +110,11 @@ impl HttpListener {
         self.services.contains(&service)
     }
 
+    /// Whether XMPP clients connect to the listener.
+    pub(super) fn serves_xmpp(&self) -> bool {
+        self.serves(Service::Websocket) || self.serves(Service::Bosh)
+    }
+
     fn has_host(&self, name: &str) -> bool {
         self.hosts.iter().any(|host| host == name)
             || self.domains.at_web_host(name).is_some_and(|it| it.is_stored)

@@ -1,7 +1,7 @@
 //! The servers of listeners for pages and for files: TLS, requests, and upgrades to WebSockets.
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,10 +122,26 @@ impl Worker {
             let (http, worker) = (http.clone(), worker.clone());
             async move {
                 let Some((peer, _permit)) = worker.clients.admit(&mut tcp).await else { return Ok(()) };
-                let tls = worker.tls(&tcp).await?;
-                http.call((Connection::open(tcp, tls).await?, Protocol::Http1, Some(peer))).await
+                let Some(connection) = worker.open(tcp, peer.ip()).await? else { return Ok(()) };
+                http.call((connection, Protocol::Http1, Some(peer))).await
             }
         })))
+    }
+
+    /// Performs the TLS handshake. If XMPP clients use the listener, the admission queue comes first. `None`: it has refused.
+    async fn open(&self, tcp: TcpStream, peer: IpAddr) -> io::Result<Option<Connection>> {
+        let tls = self.tls(&tcp).await?;
+        let system = match &self.content {
+            Content::Pages(listener, backend) if tls.is_some() && listener.serves_xmpp() => backend.system(),
+            Content::Pages(..) | Content::Files(..) => None,
+        };
+        let Some(system) = system else { return Connection::open(tcp, tls).await.map(Some) };
+        let tcp = tcp.into_std()?;
+        let turn = self.clients.wait_for_turn(system.admission_queue(), &tcp, peer).await;
+        let Some(mut permit) = turn else { return Ok(None) };
+        let connection = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls)).await?;
+        connection.demand.permit.set(Some(Box::new(permit)));
+        Ok(Some(connection))
     }
 
     /// The TLS context for a new connection.

@@ -53,7 +53,8 @@ pub(super) async fn upgrade(
         Ok((answer, system, admitted))
     });
     match accepted {
-        Ok((answer, system, (admission, wait))) => {
+        Ok((answer, system, (mut admission, wait))) => {
+            admission.login = connection.demand.permit.take();
             tokio::time::sleep(wait).await;
             timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
             system.accept(connection.into_stream()?, admission, &listener.sockets);
@@ -75,7 +76,9 @@ async fn refuse(mut connection: Connection, (status, why): Refusal) -> io::Resul
 
 /// The actors, if they run and the connection limit allows one more client.
 pub(super) fn system_with_capacity(backend: &dyn Backend) -> Option<System> {
-    backend.system().filter(|system| system.connections() < listen::connections_max())
+    backend
+        .system()
+        .filter(|it| it.connections() + it.admission_queue().waiting() < listen::connections_max())
 }
 
 /// The response that completes the handshake, or the reason to refuse it.

@@ -119,9 +119,6 @@ pub trait AdmissionPolicy: 'static {
     /// A permit for a connection from this address, and its delay. `None` refuses the connection.
     fn admit(&self, peer: SocketAddr) -> Option<(Self::Permit, Duration)>;
 
-    /// Counts an admitted connection against the rate limit of the node. Returns its delay.
-    fn node_delay(&self) -> Duration;
-
     /// The silence after which the server pings a client.
     fn idle_time_max(&self) -> Duration;
 
@@ -129,8 +126,7 @@ pub trait AdmissionPolicy: 'static {
     fn accept(&self, socket: TcpStream, permit: Self::Permit);
 }
 
-/// Accepts connections until the future is dropped. The limits for each address are checked first, so that one address
-/// cannot use up the common rate.
+/// Accepts connections until the future is dropped.
 pub async fn accept_all<A: AdmissionPolicy>(listener: &TcpListener, admission: A) {
     let mut logged: Option<Instant> = None;
     let mut report_error = |error: &dyn std::fmt::Display| {
@@ -160,13 +156,11 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: &TcpListener, admission: A
                         let admission = admission.clone();
                         delayed.spawn_local(async move {
                             tokio::time::sleep(wait).await;
-                            wait_for_node(&*admission).await;
                             admission.accept(socket, permit);
                         });
                     }
                     continue;
                 }
-                wait_for_node(&*admission).await;
                 admission.accept(socket, permit);
             }
             Err(error) if is_exhaustion(&error) => {
@@ -194,13 +188,6 @@ async fn next_client(
             return Ok((socket, peer));
         }
         pending.push(socket, peer);
-    }
-}
-
-async fn wait_for_node(admission: &impl AdmissionPolicy) {
-    let delay = admission.node_delay();
-    if !delay.is_zero() {
-        tokio::time::sleep(delay).await;
     }
 }
 
@@ -254,10 +241,6 @@ mod tests {
 
         fn admit(&self, _: SocketAddr) -> Option<((), Duration)> {
             Some(((), self.wait))
-        }
-
-        fn node_delay(&self) -> Duration {
-            Duration::ZERO
         }
 
         fn idle_time_max(&self) -> Duration {

@@ -10,6 +10,7 @@ mod impaired;
 mod limits;
 mod links;
 mod outages;
+mod overload;
 mod partitions;
 mod passes;
 mod pubsub;

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::commits::Commits;
+use crate::cpu::{Cpu, Work};
 use crate::external::SERVER_PORT;
 use crate::network::{HostId, Network, OUTSIDE, Port};
 use crate::rng::Rng;
@@ -82,8 +83,8 @@ impl Clock {
         Self { since, rate, ahead }
     }
 
-    fn now(&self) -> Duration {
-        let micros = u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX);
+    fn at(&self, now: Instant) -> Duration {
+        let micros = u64::try_from((now - self.since).as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(micros * self.rate / 1_000) + Duration::from_secs(1_000)
     }
 }
@@ -134,6 +135,8 @@ pub struct NodeEnvironment {
     pub version: u8,
     /// Its clocks.
     pub clock: Clock,
+    /// Its processor.
+    pub cpu: Cpu,
     /// Its random numbers.
     pub rng: Mutex<Rng>,
     /// The network.
@@ -170,15 +173,12 @@ impl Environment for NodeEnvironment {
     }
 
     fn now(&self) -> Duration {
-        self.clock.now()
+        self.clock.at(self.cpu.now())
     }
 
     fn wall_clock(&self) -> Duration {
         let error = ERRORS.with_borrow(|errors| errors.get(&self.place).copied().unwrap_or(0));
-        Duration::from_secs(DAY.saturating_add_signed(error))
-            + SKIPPED.get()
-            + self.clock.ahead
-            + self.clock.now()
+        Duration::from_secs(DAY.saturating_add_signed(error)) + SKIPPED.get() + self.clock.ahead + self.now()
     }
 
     fn skipped_time(&self) -> Duration {
@@ -212,12 +212,14 @@ impl Environment for NodeEnvironment {
     }
 
     fn counts_messages(&self) -> bool {
-        RECEIVED.with_borrow(Option::is_some)
+        RECEIVED.with_borrow(Option::is_some) || self.cpu.is_limited()
     }
 
     fn receives(&self, kind: &'static str, bytes: usize) {
+        self.cpu.spend(Work::Message);
         RECEIVED.with_borrow_mut(|kinds| {
-            let sum = kinds.get_or_insert_default().entry(kind).or_default();
+            let Some(kinds) = kinds else { return };
+            let sum = kinds.entry(kind).or_default();
             *sum = (sum.0 + 1, sum.1 + bytes);
         });
     }

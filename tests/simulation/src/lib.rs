@@ -8,6 +8,7 @@ mod commits;
 #[cfg(test)]
 mod conversations;
 pub mod counts;
+pub mod cpu;
 mod environment;
 mod external;
 mod fault;

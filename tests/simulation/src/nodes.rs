@@ -19,9 +19,10 @@ use muster_proto::wire::{VERSION, VersionGuard};
 use muster_sites::{HasSite, SITES};
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, LocalSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::commits::Commits;
+use crate::cpu::{Cpu, MeteredEnd};
 use crate::environment::{self, Clock, GossipBoard, NodeEnvironment};
 use crate::history::History;
 use crate::network::{HostId, Network, Port};
@@ -72,6 +73,7 @@ pub struct NodeConfig {
 struct Node {
     roles: Roles,
     clock: Clock,
+    cpu: Cpu,
     /// The version of its records.
     version: u8,
     run: Option<NodeProcess>,
@@ -84,6 +86,8 @@ struct NodeProcess {
     environment: Arc<NodeEnvironment>,
     system: System,
     line: AbortHandle,
+    /// Continues the process when its processor is free.
+    alarm: Option<Pin<Box<Sleep>>>,
 }
 
 impl Nodes {
@@ -143,6 +147,11 @@ impl Nodes {
         self.0.borrow_mut().tasks = Some(tasks);
     }
 
+    /// The processor of a node.
+    pub fn cpu(&self, place: HostId) -> Cpu {
+        self.0.borrow().nodes[place].cpu.clone()
+    }
+
     /// The number of nodes.
     pub fn count(&self) -> usize {
         self.0.borrow().nodes.len()
@@ -174,6 +183,7 @@ impl Nodes {
             place,
             version,
             clock: all.nodes[place].clock,
+            cpu: all.nodes[place].cpu.clone(),
             rng: Mutex::new(all.rng.fork()),
             network: all.network.clone(),
             gossip_board: all.gossip_board.clone(),
@@ -214,7 +224,8 @@ impl Nodes {
         ];
         for (port, profile) in ports {
             all.network.listen(place, port);
-            tokio::task::spawn_local(accept(all.network.clone(), (place, port), profile, system.clone()));
+            let (network, cpu) = (all.network.clone(), environment.cpu.clone());
+            tokio::task::spawn_local(accept(network, (place, port), profile, cpu, system.clone()));
         }
         if let Some(uplink) = &all.setting.uplink {
             tokio::task::spawn_local(uplink.listen(place, system.clone()));
@@ -222,7 +233,13 @@ impl Nodes {
         all.tasks.iter().for_each(|tasks| tasks.start(place, system.clone()));
         drop(outside);
         drop(guard);
-        let run = NodeProcess { local: Rc::new(RefCell::new(local)), environment, system, line: line_task };
+        let run = NodeProcess {
+            local: Rc::new(RefCell::new(local)),
+            environment,
+            system,
+            line: line_task,
+            alarm: None,
+        };
         all.nodes[place].run = Some(run);
         all.nodes[place].paused = false;
     }
@@ -328,12 +345,14 @@ impl Nodes {
         run.local.borrow().spawn_local(async move { task(system).await });
     }
 
-    /// Polls all nodes that are not paused, in random order.
+    /// Polls all nodes that are neither paused nor busy, in random order.
     pub fn poll(&self, cx: &mut Context<'_>) {
         let mut turns: Vec<_> = {
             let mut all = self.0.borrow_mut();
-            let going = all.nodes.iter().filter(|node| !node.paused).filter_map(|node| node.run.as_ref());
-            let mut turns: Vec<_> = going.map(|run| (run.local.clone(), run.environment.clone())).collect();
+            let going = all.nodes.iter_mut().filter(|node| !node.paused).filter_map(|node| node.run.as_mut());
+            let turn =
+                |run: &mut NodeProcess| run.is_free(cx).then(|| (run.local.clone(), run.environment.clone()));
+            let mut turns: Vec<_> = going.filter_map(turn).collect();
             all.rng.shuffle(&mut turns);
             turns
         };
@@ -351,9 +370,26 @@ impl NodesState {
     }
 }
 
+impl NodeProcess {
+    /// Whether the processor has done its work. If not, the task is woken then.
+    fn is_free(&mut self, cx: &mut Context<'_>) -> bool {
+        // Timers have a resolution of one millisecond.
+        let free_at = self.environment.cpu.now() - Duration::from_millis(1);
+        free_at <= Instant::now()
+            || self.alarm.insert(Box::pin(sleep_until(free_at))).as_mut().poll(cx).is_ready()
+    }
+}
+
 impl Node {
     fn new(roles: Roles, since: Instant, ahead: Duration, rng: &mut Rng) -> Self {
-        Self { roles, clock: clock(since, ahead, rng), version: VERSION, run: None, paused: false }
+        Self {
+            roles,
+            clock: clock(since, ahead, rng),
+            cpu: Cpu::default(),
+            version: VERSION,
+            run: None,
+            paused: false,
+        }
     }
 }
 
@@ -410,11 +446,11 @@ fn end(run: NodeProcess) {
     drop(local);
 }
 
-async fn accept(network: Network, (place, port): (HostId, Port), profile: Profile, system: System) {
+async fn accept(network: Network, (place, port): (HostId, Port), profile: Profile, cpu: Cpu, system: System) {
     let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(profile));
     loop {
         let end = network.accept(place, port).await;
-        system.connect(Box::new(end), &listener);
+        system.connect(Box::new(MeteredEnd::new(end, cpu.clone())), &listener);
     }
 }
 

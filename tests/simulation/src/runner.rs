@@ -193,6 +193,7 @@ pub(crate) fn run<F: Future + 'static>(
             place: OUTSIDE,
             version: VERSION,
             clock: Clock::new(Instant::now(), 1_000, Duration::ZERO),
+            cpu: crate::cpu::Cpu::default(),
             rng: Mutex::new(rng.fork()),
             network: network.clone(),
             gossip_board: GossipBoard::default(),

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::link::{HEARTBEAT_TIME, RelayLink};
 use crate::account_providers::key_derivation;
+use crate::connection::admission::admit;
 use crate::connection::io::Io;
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::registry::SocketRegistry;
 use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
 use crate::other_sites::SiteConnection;
@@ -53,11 +52,6 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
     actix_rt::spawn(async move {
         let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
         let Ok(Some(RelayFrame::Open(client))) = first else { return };
-        if context.lifecycle.draining.load(Ordering::Relaxed)
-            || SocketRegistry::of(&context).fence.is_closed()
-        {
-            return;
-        }
         let Some(admission) = context.overload.rate_limits.admit_relayed(client.address, visited) else {
             return crate::runtime::metrics::connection_refused();
         };
@@ -67,7 +61,7 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
         if let Some(stream) = Stream::relayed(client.stream, visited, key_derivation::seed(), &context.env())
         {
             let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
-            SocketRegistry::open(&context, Connection { transport, listener, admission, attempt: None });
+            admit(&context, Connection { transport, listener, admission, attempt: None });
         }
     });
 }

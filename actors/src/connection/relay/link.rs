@@ -18,7 +18,7 @@ const SILENT_INTERVALS_MAX: u8 = 5;
 
 /// One end of a relay.
 pub struct RelayLink {
-    pub(super) peer: SiteId,
+    pub(in crate::connection) peer: SiteId,
     stream: Box<dyn SiteStream>,
     /// Received bytes. The link stops reading at [`FRAME_BYTES_MAX`].
     input: Vec<u8>,

@@ -341,7 +341,7 @@ impl listen::AdmissionPolicy for Acceptor {
     type Permit = Admission;
 
     fn is_full(&self, waiting: usize) -> bool {
-        self.system.connections() + waiting >= self.connections_max
+        self.system.connections() + self.system.admission_queue().waiting() + waiting >= self.connections_max
     }
 
     fn is_proxy(&self, peer: SocketAddr) -> bool {
@@ -350,10 +350,6 @@ impl listen::AdmissionPolicy for Acceptor {
 
     fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
         self.system.admit(peer, &self.listener)
-    }
-
-    fn node_delay(&self) -> Duration {
-        if self.listener.rate_limited { self.system.accept_delay() } else { Duration::ZERO }
     }
 
     fn idle_time_max(&self) -> Duration {

@@ -9,6 +9,7 @@ mod session;
 use std::collections::HashMap;
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -22,12 +23,13 @@ use actix_web::web::{self, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
-use muster_actors::AcceptedStream;
+use muster_actors::{AcceptedStream, LoginPermit};
 use muster_cluster::simulation::Pipe;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
+use super::connection::Demand;
 use super::listener::{HttpListener, header_text};
 use super::{Backend, exchange, websocket};
 use body::Body;
@@ -76,9 +78,11 @@ async fn request(
         Err(Some(condition)) => return response.body(refuse(condition)),
         Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
     };
+    let permit = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.permit.take());
+    let permit = permit.filter(|_| body.attribute("sid").is_none());
     let session = match body.attribute("sid") {
         Some(sid) => listener.sessions.all().get(sid).map(|(queue, _)| queue.clone()).ok_or("item-not-found"),
-        None => open(&request, &body, &listener, &**backend),
+        None => open(&request, &body, &listener, &**backend, permit),
     };
     let session = match session {
         Ok(session) => session,
@@ -148,11 +152,13 @@ fn open(
     body: &Body,
     listener: &Data<HttpListener>,
     backend: &dyn Backend,
+    permit: Option<Box<LoginPermit>>,
 ) -> Result<mpsc::Sender<Request>, &'static str> {
     let place = websocket::system_with_capacity(backend).zip(request.peer_addr());
     let (system, peer) = place.ok_or("system-shutdown")?;
     // The delay of the connection rate limit is not applied here. The login is delayed instead.
-    let (admission, _) = system.admit(peer, &listener.sockets).ok_or("policy-violation")?;
+    let (mut admission, _) = system.admit(peer, &listener.sockets).ok_or("policy-violation")?;
+    admission.login = permit;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
     let id = HEXLOWER.encode(&id);

@@ -86,6 +86,10 @@ pub(super) async fn check(
         Err(refused) => return Ok(request.into_response(refused.error_response())),
     };
     let (peer, method) = (request.peer_addr().map(|peer| peer.ip()), request.method().clone());
+    let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
+    if let (Some(system), Some(peer), None) = (system, peer, caller.tenant()) {
+        system.admission_queue().note_administrator(peer);
+    }
     // The token of an invitation is a secret.
     let path = match request.match_info().get("token") {
         Some(_) => format!("{}{}", super::PATH, operation.path),

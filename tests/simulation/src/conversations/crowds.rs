@@ -18,13 +18,15 @@ const WINDOW: Duration = Duration::from_secs(3);
 const MEASURED_MESSAGES: usize = 6;
 
 /// Clients that resume their sessions, and check that messages arrive once and in order.
-struct Crowd {
+pub(super) struct Crowd {
     scene: FaultTargets,
     count: usize,
     /// The clients are in the room. Otherwise all connect to the first node, and write to a partner when they have resumed.
     is_in_room: bool,
     ready: Cell<usize>,
-    resumed: Cell<usize>,
+    pub(super) resumed: Cell<usize>,
+    /// The longest time from the end of a connection to the resumption.
+    pub(super) longest_absence: Cell<Duration>,
     received: Cell<usize>,
 }
 
@@ -53,7 +55,7 @@ async fn reach(what: &str, counter: &Cell<usize>, goal: usize) {
     }
 }
 
-async fn log_in(scene: &FaultTargets, place: usize, user: &str) -> Connection {
+pub(super) async fn log_in(scene: &FaultTargets, place: usize, user: &str) -> Connection {
     scene.store.put(Batch::unfenced(vec![crate::runner::account(&format!("{user}@{DOMAIN}"))])).await;
     let mut client = Connection::open(&scene.network, place, user).await.unwrap();
     ask(&mut client, "", &format!("<bind xmlns='{BIND}'><resource>r</resource></bind>")).await;
@@ -61,9 +63,17 @@ async fn log_in(scene: &FaultTargets, place: usize, user: &str) -> Connection {
 }
 
 impl Crowd {
-    async fn start(scene: &FaultTargets, count: usize, is_in_room: bool) -> Rc<Self> {
-        let (ready, resumed, received) = Default::default();
-        let crowd = Rc::new(Self { scene: scene.clone(), count, is_in_room, ready, resumed, received });
+    pub(super) async fn start(scene: &FaultTargets, count: usize, is_in_room: bool) -> Rc<Self> {
+        let (ready, resumed, longest_absence, received) = Default::default();
+        let crowd = Rc::new(Self {
+            scene: scene.clone(),
+            count,
+            is_in_room,
+            ready,
+            resumed,
+            longest_absence,
+            received,
+        });
         for number in 0..count {
             reach("logins", &crowd.ready, number.saturating_sub(LOGINS_AT_ONCE)).await;
             tokio::task::spawn_local(crowd.clone().run(number));
@@ -105,6 +115,7 @@ impl Crowd {
 
     async fn resume(&self, number: usize, request: &str) -> Connection {
         let (FaultTargets { nodes, network, .. }, mut rng) = (&self.scene, Rng::new(number as u64));
+        let since = Instant::now();
         loop {
             sleep(rng.millis(100, 3_000)).await;
             if let Ok(mut client) = Connection::open(network, nodes.choose(&mut rng), &user(number)).await
@@ -112,6 +123,7 @@ impl Crowd {
                 && let Ok(answer) = client.answer().await
             {
                 assert_eq!(answer.name, "resumed", "{}", answer.xml);
+                self.longest_absence.set(self.longest_absence.get().max(since.elapsed()));
                 self.resumed.set(self.resumed.get() + 1);
                 if !self.is_in_room {
                     let partner = format!("{}@{DOMAIN}/r", user(self.count - 1 - number));
@@ -123,7 +135,7 @@ impl Crowd {
     }
 
     /// Checks that each client has got so many messages, and that none has failed.
-    async fn expect(self: &Rc<Self>, messages: usize) {
+    pub(super) async fn expect(self: &Rc<Self>, messages: usize) {
         reach("messages", &self.received, messages * self.count).await;
         sleep(WINDOW).await;
         assert_eq!((self.received.get(), Rc::strong_count(self)), (messages * self.count, self.count + 1));

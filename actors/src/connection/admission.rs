@@ -1,0 +1,128 @@
+//! Takes an accepted connection through the [admission queue](crate::overload::admission). Its actor starts only afterwards, and
+//! reports the progress of the login to its permit.
+
+use std::io::Write;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use muster_cluster::simulation;
+use muster_proto::stanza::Stanza;
+use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use super::listener::ListenerTls;
+use super::registry::SocketRegistry;
+use super::{AcceptedStream, Connection, Socket, new_stream};
+use crate::context::NodeContext;
+use crate::overload::admission::{LoginPermit, NotAdmitted, PeerClass};
+
+/// The interval at which a waiting connection without a TCP socket is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Starts the actor of a connection when the queue admits it. Closes the connection if the node takes no clients.
+pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
+    let takes_clients = |context: &NodeContext| {
+        !context.lifecycle.draining.load(Ordering::Relaxed) && !SocketRegistry::of(context).fence.is_closed()
+    };
+    if !takes_clients(context) {
+        return;
+    }
+    if connection.admission.login.is_some() {
+        return SocketRegistry::open(context, connection);
+    }
+    let executor = context.executors[simulation::random() as usize % context.executors.len()].clone();
+    let context = context.clone();
+    let admitted = async move {
+        let (class, address) = (class_of(&connection), connection.admission.address);
+        match context.overload.admission.acquire(class, address, closed(&mut connection.transport)).await {
+            Ok(permit) if takes_clients(&context) => {
+                connection.admission.login = Some(Box::new(permit));
+                SocketRegistry::open(&context, connection);
+            }
+            Ok(_) | Err(NotAdmitted::Left) => {}
+            Err(NotAdmitted::TimedOut) => refuse(&context, connection),
+        }
+    };
+    executor.run(|| drop(actix_rt::spawn(admitted)));
+}
+
+fn class_of(connection: &Connection) -> PeerClass {
+    match (&connection.transport, connection.listener.profile) {
+        (AcceptedStream::Relay(link, _), _) => PeerClass::Relayed(link.peer),
+        (_, Profile::Client) if connection.listener.tls == ListenerTls::WebSocket => PeerClass::Web,
+        (_, Profile::Client) => PeerClass::Client,
+        (_, Profile::Server) => PeerClass::Server,
+        (_, Profile::Component) => PeerClass::Component,
+    }
+}
+
+/// Completes when the peer has closed the connection.
+async fn closed(transport: &mut AcceptedStream) {
+    loop {
+        match transport {
+            AcceptedStream::Tcp(tcp) => return closed_by_peer(tcp).await,
+            AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe) if pipe.is_closed_by_peer() => {
+                return;
+            }
+            AcceptedStream::Relay(link, _) if link.is_closed_by_peer() => return,
+            _ => tokio::time::sleep(CHECK_INTERVAL).await,
+        }
+    }
+}
+
+/// Completes when the peer has closed a connection, without reading from it. The socket must not be registered with this runtime.
+pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
+    #[expect(deprecated, reason = "the borrowed descriptor stays open, and the successor is unsafe")]
+    let Ok(events) = AsyncFd::with_interest(tcp.as_fd(), Interest::READABLE) else { return };
+    while let Ok(mut event) = events.readable().await
+        && !event.ready().is_read_closed()
+    {
+        event.clear_ready();
+    }
+}
+
+/// Tells a peer that expects XML why its connection ends (RFC 6120 §4.9.3.17). Other peers would need a TLS handshake for that.
+fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connection) {
+    let (AcceptedStream::Tcp(mut tcp), ListenerTls::StartTls | ListenerTls::None) = (transport, listener.tls)
+    else {
+        return;
+    };
+    let error = StreamError::with_text(
+        StreamCondition::ResourceConstraint,
+        "too many logins; please try again later",
+    );
+    let (mut stream, mut effects) =
+        (new_stream(&listener, None, muster_proto::stream::Channel::Clear), Vec::new());
+    stream.handle(Input::End(error), &context.env(), &mut effects);
+    for effect in effects {
+        if let muster_proto::stream::Effect::Write(bytes) = effect {
+            // The buffer of a new connection has room, and the connection ends in any case.
+            drop(tcp.write(&bytes));
+        }
+    }
+}
+
+impl Socket {
+    /// Calls a function with the permit, while the connection logs in.
+    pub(super) fn with_permit(&mut self, call: impl FnOnce(&mut LoginPermit)) {
+        self.admission.login.as_deref_mut().map(call);
+    }
+
+    /// Counts a first request of a session, if an entity of this cluster answers it. A peer could delay any other answer.
+    pub(super) fn note_request(&mut self, stanza: &Stanza) {
+        let Some(permit) = self.admission.login.as_mut().filter(|_| stanza.is_request()) else { return };
+        let is_local =
+            |to: &jid::Jid| to.is_bare() && self.context.options.domains.find(to.domain().as_str()).is_some();
+        if stanza.to.as_ref().is_none_or(is_local) {
+            permit.begin_request();
+        }
+    }
+
+    /// Drops the permit when the time for the first requests is over.
+    pub(super) fn expire_permit(&mut self) {
+        self.admission.login.take_if(|permit| permit.is_over());
+    }
+}

@@ -1,0 +1,237 @@
+//! The admission queue. Each new connection waits here before the node spends any time on it, so also before TLS.
+//!
+//! - A connection that closes leaves the queue at no cost. One that waits for [`WAIT_MAX`] is refused.
+//! - Classes of peers, their networks and their addresses take [turns](turns).
+//! - An admitted connection holds a [`LoginPermit`] until it has resumed, or its first requests are answered. It waits in no other queue.
+//! - The [window](window) is the number of permits. It follows the delay of the threads, so no rate or limit is configured.
+
+mod permit;
+#[cfg(test)]
+pub(crate) mod tests;
+mod turns;
+mod window;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_cluster::{clock, critical};
+use muster_proto::site::SiteId;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::runtime::executor::Executor;
+use crate::runtime::sabotage;
+pub use permit::LoginPermit;
+use permit::{Awaits, SERVER_WAIT_MAX};
+use turns::{Path, Turns};
+use window::Window;
+
+/// The longest wait in the queue. Most clients give up earlier, and each refusal causes another attempt.
+pub const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The number of administrators' addresses that a node remembers.
+const ADMINISTRATORS_MAX: usize = 64;
+/// The interval at which permits expire while connections wait.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A kind of peer. All classes that have waiting connections get the same number of turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerClass {
+    /// A client on a listener for XMPP.
+    Client,
+    /// A connection to an HTTP listener that serves WebSocket or BOSH.
+    Web,
+    /// The same from an address at which an administrator has authenticated.
+    Administrator,
+    /// Another server.
+    Server,
+    /// An external component.
+    Component,
+    /// A client that this other site relays.
+    Relayed(SiteId),
+}
+
+/// Why a connection was not admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotAdmitted {
+    /// The connection has ended while it waited.
+    Left,
+    /// The connection has waited for [`WAIT_MAX`].
+    TimedOut,
+}
+
+/// The queue of a node, and its permits.
+pub struct AdmissionQueue {
+    state: Mutex<State>,
+    /// Runs the task that expires permits.
+    executor: Executor,
+}
+
+struct State {
+    window: Window,
+    waiting: Turns<oneshot::Sender<()>>,
+    /// The permits by their number: when each expires, and for whom its login waits.
+    held: BTreeMap<u64, (Duration, Awaits)>,
+    /// The last addresses at which administrators have authenticated.
+    administrators: VecDeque<IpAddr>,
+    last_number: u64,
+    is_task_running: bool,
+}
+
+impl AdmissionQueue {
+    /// The queue of a node with these actor threads.
+    pub fn new(executors: &[Executor]) -> Arc<Self> {
+        let state = State {
+            window: Window::new(executors.len()),
+            waiting: Turns::default(),
+            held: BTreeMap::new(),
+            administrators: VecDeque::new(),
+            last_number: 0,
+            is_task_running: false,
+        };
+        let executor = executors.first().cloned().unwrap_or(Executor::Local);
+        Arc::new(Self { state: Mutex::new(state), executor })
+    }
+
+    /// Waits for a permit. It must run on a thread that does the work of logins, because it measures the delay of that thread.
+    ///
+    /// `leaves` completes when the connection has ended. It is polled only if the connection has to wait.
+    ///
+    /// # Errors
+    /// The connection must be closed.
+    pub async fn acquire(
+        self: &Arc<Self>,
+        class: PeerClass,
+        address: IpAddr,
+        leaves: impl Future<Output = ()>,
+    ) -> Result<LoginPermit, NotAdmitted> {
+        let (place, mut turn) = self.enter(Path::new(class, address));
+        if turn.try_recv().is_err() {
+            tokio::select! {
+                biased;
+                () = leaves => return Err(NotAdmitted::Left),
+                _ = turn => {}
+                () = sleep(WAIT_MAX) => {
+                    crate::runtime::metrics::muster_logins_refused_total().increment(1);
+                    return Err(NotAdmitted::TimedOut);
+                }
+            }
+        }
+        let began = clock::now();
+        // A new task runs after all tasks that are ready now.
+        drop(actix_rt::spawn(std::future::ready(())).await);
+        let now = clock::now();
+        self.update(now, |state| state.window.adapt(now.saturating_sub(began), state.held.len(), now));
+        Ok(LoginPermit::new(place, now))
+    }
+
+    fn enter(self: &Arc<Self>, path: Path) -> (Place, oneshot::Receiver<()>) {
+        let ((sender, turn), now) = (oneshot::channel(), clock::now());
+        let mut state = self.state.lock();
+        state.last_number += 1;
+        let number = state.last_number;
+        state.waiting.push(path, number, now, sender);
+        state.admit(now);
+        let needs_task = !state.waiting.is_empty() && !std::mem::replace(&mut state.is_task_running, true);
+        drop(state);
+        if needs_task {
+            let queue = self.clone();
+            self.executor.run(|| drop(actix_rt::spawn(critical::task("admission", queue.expire_permits()))));
+        }
+        (Place { queue: self.clone(), path, number }, turn)
+    }
+
+    /// Runs until no connection waits.
+    async fn expire_permits(self: Arc<Self>) {
+        loop {
+            self.expire();
+            sleep(EXPIRY_INTERVAL).await;
+            let mut state = self.state.lock();
+            state.is_task_running = !state.waiting.is_empty();
+            if !state.is_task_running {
+                return;
+            }
+        }
+    }
+
+    /// Takes back the permits of logins that make no progress. These logins continue without a permit.
+    pub fn expire(&self) {
+        let now = clock::now();
+        self.update(now, |State { held, window, .. }| {
+            for (_, (_, awaits)) in held.extract_if(.., |_, (expires_at, _)| *expires_at <= now) {
+                if awaits == Awaits::Server {
+                    window.note_slow_answer();
+                }
+            }
+        });
+    }
+
+    /// Remembers that an administrator has authenticated at this address.
+    pub fn note_administrator(&self, address: IpAddr) {
+        let known = &mut self.state.lock().administrators;
+        known.retain(|it| *it != address);
+        known.truncate(ADMINISTRATORS_MAX - 1);
+        known.push_front(address);
+    }
+
+    /// The class of an HTTP connection from this address.
+    pub fn web_class(&self, address: IpAddr) -> PeerClass {
+        match self.state.lock().administrators.contains(&address) {
+            true => PeerClass::Administrator,
+            false => PeerClass::Web,
+        }
+    }
+
+    /// Sets the time for which the work of online users waits on the slowest node. Logins cause work on all nodes.
+    pub fn set_cluster_delay(&self, delay: Duration) {
+        self.state.lock().window.cluster_delay = delay;
+    }
+
+    /// The number of waiting connections.
+    pub fn waiting(&self) -> usize {
+        self.state.lock().waiting.len()
+    }
+
+    /// The time for which the oldest connection has waited.
+    pub fn longest_wait(&self) -> Duration {
+        self.state.lock().waiting.oldest().map_or(Duration::ZERO, |since| clock::now().saturating_sub(since))
+    }
+
+    fn update(&self, now: Duration, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        state.admit(now);
+    }
+}
+
+impl State {
+    /// Hands out the free permits.
+    fn admit(&mut self, now: Duration) {
+        while (self.held.len() < self.window.permits() || sabotage::is_on(sabotage::ADMIT_ALL))
+            && let Some((number, sender)) = self.waiting.pop(now)
+        {
+            self.held.insert(number, (now + SERVER_WAIT_MAX, Awaits::Server));
+            // If the connection has just ended, its place releases the permit.
+            _ = sender.send(());
+        }
+    }
+}
+
+/// The entry of a connection, among the waiting ones or among the permits. Dropping it removes the entry.
+struct Place {
+    queue: Arc<AdmissionQueue>,
+    path: Path,
+    number: u64,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.queue.update(clock::now(), |state| {
+            if state.held.remove(&self.number).is_none() {
+                state.waiting.remove(self.path, self.number);
+            }
+        });
+    }
+}

@@ -1,0 +1,63 @@
+//! Tests of the queue and its permits. The simulation tests their behaviour under load.
+
+use std::future::{pending, ready};
+
+use futures_util::FutureExt;
+
+use super::*;
+
+const ATTACKER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+const USER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
+
+/// A queue whose permits are all taken, and do not expire.
+pub(crate) fn fill(queue: &Arc<AdmissionQueue>) -> Vec<impl Sized + use<>> {
+    let path = Path::new(PeerClass::Client, ATTACKER);
+    let permits = queue.state.lock().window.permits();
+    let places = Vec::from_iter((0..permits).map(|_| queue.enter(path).0));
+    queue.state.lock().held.values_mut().for_each(|held| held.0 = Duration::MAX);
+    places
+}
+
+#[actix::test]
+async fn a_connection_that_leaves_or_waits_too_long_gives_up_its_place() {
+    tokio::time::pause();
+    let queue = AdmissionQueue::new(&[]);
+    let _all = fill(&queue);
+    assert_eq!(queue.acquire(PeerClass::Client, USER, ready(())).await.err(), Some(NotAdmitted::Left));
+    let since = tokio::time::Instant::now();
+    assert_eq!(queue.acquire(PeerClass::Client, USER, pending()).await.err(), Some(NotAdmitted::TimedOut));
+    assert_eq!((since.elapsed().as_secs(), queue.waiting()), (WAIT_MAX.as_secs(), 0));
+}
+
+#[actix::test]
+async fn a_flood_delays_another_address_and_an_administrator_by_one_turn_each() {
+    let queue = AdmissionQueue::new(&[]);
+    let mut all = fill(&queue);
+    let enter = |class, address| queue.enter(Path::new(class, address));
+    let _flood = [(); 500].map(|()| enter(PeerClass::Web, ATTACKER));
+    queue.note_administrator("2001:db8::1".parse().unwrap());
+    let others = [USER, "2001:db8::1".parse().unwrap()].map(|it| enter(queue.web_class(it), it));
+    assert_eq!(queue.web_class(USER), PeerClass::Web);
+    all.truncate(all.len() - 3);
+    assert!(others.into_iter().all(|(_, turn)| turn.now_or_never() == Some(Ok(()))));
+}
+
+#[actix::test]
+async fn the_permit_of_a_session_lasts_until_its_requests_are_answered() {
+    let queue = AdmissionQueue::new(&[]);
+    let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
+    let awaits = |permit: &mut LoginPermit| {
+        permit.record(clock::now());
+        queue.state.lock().held.values().map(|(_, awaits)| *awaits).next()
+    };
+    permit.begin_request();
+    permit.begin_session();
+    assert_eq!(awaits(&mut permit), Some(Awaits::Peer));
+    (0..2).for_each(|_| permit.begin_request());
+    permit.end_request();
+    assert_eq!(awaits(&mut permit), Some(Awaits::Server));
+    permit.end_request();
+    assert_eq!(awaits(&mut permit), Some(Awaits::Peer));
+    drop(permit);
+    assert!(queue.state.lock().held.is_empty());
+}

@@ -1,0 +1,154 @@
+//! The order of waiting connections: round robin over classes, over the networks of a class, and over the addresses of a network.
+//! So many connections from one address, or many addresses in one network, get no more turns than one.
+//!
+//! This order ignores the age of connections. In the order of arrival, a long queue would admit only clients that are about to give up.
+//! One address can stand for many clients. Its connections keep their order until they wait long, and then the newest goes first.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::PeerClass;
+
+/// When the oldest connection of an address has waited for this time, the newest goes first.
+const ORDERED_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Class, network and address.
+const LEVELS: usize = 3;
+
+/// The class, the network and the address of a connection. A network has 24 bits in IPv4 and 48 in IPv6, where an address has 64.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Path([u64; LEVELS]);
+
+impl Path {
+    pub(super) fn new(class: PeerClass, address: IpAddr) -> Self {
+        let class = match class {
+            PeerClass::Client => 0,
+            PeerClass::Web => 1,
+            PeerClass::Administrator => 2,
+            PeerClass::Server => 3,
+            PeerClass::Component => 4,
+            PeerClass::Relayed(site) => 5 + u64::from(site.0),
+        };
+        match address.to_canonical() {
+            IpAddr::V4(address) => Self([class, u64::from(address.to_bits() >> 8), address.to_bits().into()]),
+            IpAddr::V6(address) => {
+                let bits = (address.to_bits() >> 64) as u64;
+                Self([class, bits >> 16 | 1 << 48, bits])
+            }
+        }
+    }
+
+    /// The path with `value` from this level on.
+    fn filled(mut self, level: usize, value: u64) -> Self {
+        self.0[level..].fill(value);
+        self
+    }
+}
+
+/// The waiting connections.
+pub(super) struct Turns<T> {
+    /// The items with their arrival, by path and number.
+    items: BTreeMap<(Path, u64), (Duration, T)>,
+    /// For each level and each parent that has items: the child that had the last turn.
+    last_turns: BTreeMap<(usize, Path), u64>,
+}
+
+impl<T> Default for Turns<T> {
+    fn default() -> Self {
+        Self { items: BTreeMap::new(), last_turns: BTreeMap::new() }
+    }
+}
+
+impl<T> Turns<T> {
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// The earliest arrival. It reads all items.
+    pub(super) fn oldest(&self) -> Option<Duration> {
+        self.items.values().map(|(since, _)| *since).min()
+    }
+
+    /// Adds an item. Its number must exceed all earlier ones.
+    pub(super) fn push(&mut self, path: Path, number: u64, now: Duration, item: T) {
+        self.items.insert((path, number), (now, item));
+    }
+
+    /// Removes the item that has its turn. Returns it with its number.
+    pub(super) fn pop(&mut self, now: Duration) -> Option<(u64, T)> {
+        let mut path = Path([0; LEVELS]);
+        for level in 0..LEVELS {
+            let parent = (level, path.filled(level, 0));
+            let next = self.last_turns.get(&parent).and_then(|last| last.checked_add(1));
+            let next = next.and_then(|next| self.first_child(path, level, next));
+            path.0[level] = next.or_else(|| self.first_child(path, level, 0))?;
+            self.last_turns.insert(parent, path.0[level]);
+        }
+        let mut own = self.items.range((path, 0)..=(path, u64::MAX));
+        let (oldest, (since, _)) = own.next()?;
+        let newest = own.next_back().filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
+        let (_, number) = *newest.map_or(oldest, |(key, _)| key);
+        Some((number, self.remove(path, number)?))
+    }
+
+    pub(super) fn remove(&mut self, path: Path, number: u64) -> Option<T> {
+        let (_, item) = self.items.remove(&(path, number))?;
+        for level in 0..LEVELS {
+            if self.first_child(path, level, 0).is_none() {
+                self.last_turns.remove(&(level, path.filled(level, 0)));
+            }
+        }
+        Some(item)
+    }
+
+    /// The lowest value from `least` on at this level, among the items that share the higher levels of `parent`.
+    fn first_child(&self, parent: Path, level: usize, least: u64) -> Option<u64> {
+        let mut first = parent.filled(level, 0);
+        first.0[level] = least;
+        let ((path, _), _) =
+            self.items.range((first, 0)..=(parent.filled(level, u64::MAX), u64::MAX)).next()?;
+        Some(path.0[level])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The order in which these connections leave the queue, by their index.
+    fn order(connections: &[(PeerClass, &str)], now: Duration) -> Vec<u64> {
+        let mut turns = Turns::default();
+        for (number, (class, address)) in (0..).zip(connections) {
+            turns.push(Path::new(*class, address.parse().unwrap()), number, Duration::ZERO, ());
+        }
+        let order = std::iter::from_fn(|| turns.pop(now)).map(|(number, ())| number).collect();
+        assert!(turns.last_turns.is_empty());
+        order
+    }
+
+    #[test]
+    fn classes_networks_and_addresses_take_turns() {
+        use PeerClass::{Client, Server};
+        for (many, other) in [
+            (["192.0.2.1"; 3], (Client, "192.0.2.2")),
+            (["192.0.2.1", "192.0.2.2", "192.0.2.3"], (Client, "198.51.100.1")),
+            (["2001:db8::1", "2001:db8::2", "2001:db8::3"], (Client, "2001:db8:0:1::1")),
+            (["2001:db8:0:1::", "2001:db8:0:2::", "2001:db8:0:3::"], (Client, "2001:db8:1::")),
+            (["192.0.2.1", "198.51.100.1", "203.0.113.1"], (Server, "203.0.113.2")),
+        ] {
+            let all = Vec::from_iter(many.map(|it| (Client, it)).into_iter().chain([other]));
+            assert_eq!(order(&all, Duration::ZERO), [0, 3, 1, 2], "{all:?}");
+        }
+    }
+
+    #[test]
+    fn the_newest_connection_of_an_address_goes_first_after_a_long_wait() {
+        let all = [(PeerClass::Client, "192.0.2.1"); 3];
+        assert_eq!(order(&all, ORDERED_WAIT_MAX / 2), [0, 1, 2]);
+        assert_eq!(order(&all, ORDERED_WAIT_MAX), [2, 1, 0]);
+    }
+}

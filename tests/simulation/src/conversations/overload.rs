@@ -1,0 +1,150 @@
+//! Storms of returning clients at nodes with little processor time. The clients give up after four seconds of silence.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use super::crowds::{Crowd, log_in};
+use super::*;
+use crate::network::Port;
+
+/// While clients wait, some complete within this time.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const CLIENTS: usize = 900;
+
+/// Runs a test on three nodes with this share of a core each, in percent. The crowd is connected to the first node.
+fn with_crowd<T: 'static>(percent: u32, test: impl AsyncFnOnce(FaultTargets, Rc<Crowd>) -> T + 'static) -> T {
+    simulate(0, Script { nodes: Some(3), ..Script::default() }, false, async move |scene, script, mut rng| {
+        start(&scene, 0, script.slow, &mut rng).await;
+        let crowd = Crowd::start(&scene, CLIENTS, false).await;
+        (0..3).for_each(|place| scene.nodes.cpu(place).limit(percent));
+        test(scene, crowd).await
+    })
+}
+
+/// Waits until all clients have resumed, and checks their progress. Returns the time from the first to the last.
+async fn recovery(crowd: &Crowd) -> Duration {
+    let (mut first, mut last) = (None, (0, Instant::now()));
+    while last.0 < CLIENTS {
+        sleep(Duration::from_millis(100)).await;
+        if crowd.resumed.get() > last.0 {
+            last = (crowd.resumed.get(), Instant::now());
+            first.get_or_insert(last.1);
+        }
+        assert!(last.1.elapsed() < PROGRESS_INTERVAL, "no client resumes after {} of {CLIENTS}", last.0);
+    }
+    first.unwrap().elapsed()
+}
+
+/// Kills the node of the crowd. Returns the time of the recovery.
+fn kill(percent: u32) -> Duration {
+    with_crowd(percent, async |scene, crowd| {
+        let epoch = scene.nodes.status(1).unwrap().epoch;
+        scene.nodes.kill(0, false);
+        let took = recovery(&crowd).await;
+        crowd.expect(1).await;
+        assert_eq!(scene.nodes.status(1).unwrap().epoch, epoch + 1, "only the dead node is removed");
+        took
+    })
+}
+
+#[test]
+fn all_clients_of_a_dead_node_resume_and_twice_the_processor_time_admits_them_twice_as_fast() {
+    let (slow, fast) = (kill(4), kill(8));
+    // Two nodes with 4 % of a core need 22.5 s for the handshakes alone.
+    assert!(slow < Duration::from_secs(45), "{slow:?}");
+    assert!((1.6..2.4).contains(&slow.div_duration_f64(fast)), "{slow:?} and {fast:?}");
+}
+
+#[cfg(feature = "sabotage")]
+#[test]
+#[should_panic(expected = "no client resumes")]
+fn without_the_admission_queue_the_cluster_does_not_recover() {
+    muster_actors::sabotage::enable(muster_actors::sabotage::ADMIT_ALL);
+    kill(4);
+}
+
+/// Lets a new user write to itself, with one message in flight. Notes the longest round trip, and counts the messages.
+async fn chat(scene: FaultTargets, number: usize, longest: Rc<Cell<Duration>>, count: Rc<Cell<usize>>) {
+    let user = format!("online{number}");
+    let mut client = log_in(&scene, 1 + number % 2, &user).await;
+    loop {
+        let since = Instant::now();
+        client.send(&burst(&format!("{user}@{DOMAIN}/r"), "headline", 1)).await.unwrap();
+        wait_for(&mut client, "<body>").await;
+        longest.set(longest.get().max(since.elapsed()));
+        count.set(count.get() + 1);
+    }
+}
+
+#[test]
+fn online_users_and_logins_each_keep_a_share_of_the_time() {
+    with_crowd(8, async |scene, crowd| {
+        let (longest, count) = (Rc::default(), Rc::new(Cell::new(0)));
+        for number in 0..40 {
+            tokio::task::spawn_local(chat(scene.clone(), number, Rc::clone(&longest), count.clone()));
+            sleep(Duration::from_millis(50)).await;
+        }
+        let rate = async |seconds: usize| {
+            count.set(0);
+            sleep(Duration::from_secs(seconds as u64)).await;
+            count.get() / seconds
+        };
+        let alone = rate(2).await;
+        scene.nodes.kill(0, false);
+        sleep(Duration::from_secs(8)).await;
+        longest.set(Duration::ZERO);
+        let (before, beside) = (crowd.resumed.get(), rate(5).await);
+        // Without online users, two nodes could do 400 handshakes in that time.
+        let resumed = crowd.resumed.get() - before;
+        assert!(resumed >= 70 && beside >= alone / 2, "{resumed} logins; {beside} of {alone} messages");
+        assert!(longest.get() < Duration::from_secs(2), "{:?}", longest.get());
+    });
+}
+
+#[test]
+fn a_drain_closes_connections_only_as_fast_as_the_other_nodes_admit_them() {
+    with_crowd(6, async |scene, crowd| {
+        let nodes = scene.nodes.clone();
+        tokio::task::spawn_local(async move { nodes.drain(0).await });
+        recovery(&crowd).await;
+        crowd.expect(1).await;
+        assert!(crowd.longest_absence.get() <= Duration::from_secs(15), "{:?}", crowd.longest_absence.get());
+    });
+}
+
+#[test]
+fn silent_connections_hold_up_a_login_only_briefly() {
+    on_three_nodes(0, 0, 0, async |scene, _| {
+        let mut silent = Vec::new();
+        for _ in 0..400 {
+            silent.push(Connection::dial(&scene.network, 0, Port::Clients).await.unwrap());
+        }
+        // All connections have one address here, so the order of addresses does not help.
+        log_in(&scene, 0, "romeo").await;
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(scene.nodes.status(0).unwrap().load.waiting_logins, 0);
+    });
+}
+
+#[test]
+fn a_login_that_waits_for_the_server_has_more_time() {
+    simulate(0, Script { nodes: Some(2), ..Script::default() }, false, async |scene, script, mut rng| {
+        scene.nodes.configure(|options| options.limits.login_seconds_max = 1);
+        start(&scene, 0, script.slow, &mut rng).await;
+        let owner =
+            scene.nodes.ask(0, |system| system.ring(&format!("romeo@{DOMAIN}").parse().unwrap()).owner);
+        let owner = usize::from(owner.flatten().unwrap() != crate::environment::name(0).to_string());
+        let mut stranger = Connection::dial(&scene.network, 1 - owner, Port::Clients).await.unwrap();
+        stranger.header().await.unwrap();
+        scene.nodes.pause(owner, true);
+        let nodes = scene.nodes.clone();
+        tokio::task::spawn_local(async move {
+            sleep(Duration::from_millis(1_300)).await;
+            nodes.pause(owner, false);
+        });
+        let since = Instant::now();
+        log_in(&scene, 1 - owner, "romeo").await;
+        assert!(since.elapsed() > Duration::from_secs(1));
+        assert!(stranger.answer().await.unwrap_err().0.contains("<connection-timeout"));
+    });
+}
