@@ -43,6 +43,7 @@ pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::admission::{AdmissionQueue, LoginPermit, NotAdmitted, PeerClass};
 pub use overload::json;
+pub use overload::planned::pause_after;
 pub use overload::rate_limits::{Admission, LoginSource, network};
 pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 pub use runtime::clock::{local_clocks, now};

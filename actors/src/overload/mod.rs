@@ -19,12 +19,14 @@ pub(crate) mod fair_queue;
 pub mod json;
 pub mod load;
 pub mod pacer;
+pub mod planned;
 pub mod rate_limits;
 pub mod read_gate;
 mod semaphore;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use muster_cluster::map::HashMap;
 use muster_proto::options::Limits;
@@ -34,8 +36,8 @@ use parking_lot::Mutex;
 use crate::requests::Requests;
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
-use load::LoadMeter;
 use admission::AdmissionQueue;
+use load::LoadMeter;
 use pacer::Pacer;
 use rate_limits::RateLimits;
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
@@ -80,6 +82,14 @@ impl Overload {
             refusal_lines: Default::default(),
             memory_by_domain: Mutex::default(),
         }
+    }
+
+    /// Exchanges the measurements of the load meter and the admission queue. `peer_delay` is the longest delay of other nodes.
+    pub(crate) fn tick(&self, peer_delay: Duration) {
+        self.admission.expire();
+        self.load.set_admission_wait(self.admission.longest_wait());
+        self.load.set_peer_delay(peer_delay);
+        self.admission.set_cluster_delay(self.load.cluster_delay());
     }
 
     /// The counter of the bytes that the entities of a domain use at this node.

@@ -531,10 +531,9 @@ impl System {
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load { epoch: before, ..self.load() };
             before = self.context.membership.epoch();
-            self.context.overload.admission.expire();
+            self.context.overload.tick(self.cluster.peer_delay());
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
-            self.context.overload.load.set_peer_delay(self.cluster.peer_delay());
         }
     }
 

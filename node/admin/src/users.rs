@@ -211,7 +211,7 @@ impl Users {
     /// Repeats the import of an account while the store is unavailable.
     async fn import_patiently(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
         for _ in 1..IMPORT_ATTEMPTS_MAX {
-            match self.import_one(jid.clone(), secret.clone()).await {
+            match self.host.paced(self.import_one(jid.clone(), secret.clone())).await {
                 Err(
                     UserError::Store(StoreError::Unavailable(_))
                     | UserError::Unavailable(_, AccountError::Busy),

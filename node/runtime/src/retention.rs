@@ -41,7 +41,7 @@ async fn step(host: &AccountService, name: &str) -> Result<Next, StoreError> {
     let Some(domain) = domain.map(|domain| Domain::clone(&domain)) else { return Ok(Next::End) };
     let mut results = Vec::new();
     for named in domain.hosts() {
-        results.push(host.sweep_step(named).await);
+        results.push(host.paced(host.sweep_step(named)).await);
     }
     // A failing host does not delay the others.
     if results.contains(&Ok(true)) {

@@ -23,12 +23,14 @@ use muster_proto::site::SiteId;
 use muster_proto::site::table::SITES;
 use muster_proto::store::{CLUSTER, Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
+use tokio::time::{Instant, sleep};
 
 use crate::account_providers::AccountProviders;
 use crate::account_providers::removal_hooks::FileDeleter;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::other_sites::{NameChange, NodeEvent};
+use crate::overload::planned::pause_after;
 use crate::router::entity_requests::until_safe;
 use crate::runtime::clock::local_clocks;
 use crate::storage::Storage;
@@ -55,6 +57,18 @@ impl AccountService {
             files,
             process: Process::CommandLine(Box::new(options)),
         }
+    }
+
+    /// Runs a step of planned work, and then pauses if users wait.
+    pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
+        let (began, outcome) = (Instant::now(), step.await);
+        if let Process::Node(context) = &self.process {
+            let pause = pause_after(began.elapsed(), context.overload.load.cluster_delay());
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+        }
+        outcome
     }
 
     /// The node that runs the operations.

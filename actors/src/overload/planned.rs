@@ -1,0 +1,25 @@
+//! The pace of work that nobody waits for: retention, imports and backups. It has no fixed rate, and pauses while users wait.
+
+use std::time::Duration;
+
+/// Users wait if their work is delayed for this time on any node.
+const DELAY_MIN: Duration = Duration::from_millis(100);
+/// The longest pause, as a multiple of the work before it. So the work keeps a tenth of its speed, and always ends.
+const FACTOR_MAX: f64 = 9.0;
+
+/// The pause after a step of planned work that took `work`. `delay` is the longest delay of users' work in the cluster.
+pub fn pause_after(work: Duration, delay: Duration) -> Duration {
+    work.mul_f64((delay.div_duration_f64(DELAY_MIN) - 1.0).clamp(0.0, FACTOR_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_grows_with_the_delay_up_to_a_limit() {
+        for (delay, seconds) in [(0, 0), (100, 0), (200, 1), (500, 4), (60_000, 9)] {
+            assert_eq!(pause_after(Duration::from_secs(1), Duration::from_millis(delay)).as_secs(), seconds);
+        }
+    }
+}
