@@ -1,7 +1,7 @@
 //! The pace at which a drain closes connections: as fast as the other nodes admit the clients. This module is pure.
 //!
 //! The rate starts low, and changes once in each round. A round lasts until its first clients have returned, so the drain sees the
-//! effect of a rate before it doubles it. While online users wait, the admission queues slow down, and the drain follows them.
+//! effect of a rate before it raises it. While online users wait, the admission queues slow down, and the drain follows them.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ const SLOWEST: (f64, f64) = (0.5, 18_000.0);
 const FASTEST: (f64, f64) = (200.0, 300.0);
 /// The steps of a round. Gossip needs the shorter time, and some clients never return.
 const ROUND_STEPS: (usize, usize) = (10, 50);
-/// The rate doubles after a round in which new clients have waited less than this time.
-const WAIT_SHORT: Duration = Duration::from_secs(1);
+/// The rate rises by half after a round in which new clients have waited less than this time.
+const WAIT_SHORT: Duration = Duration::from_millis(500);
 /// The rate halves after a round in which they have waited for this time. Meanwhile the lowest rate applies.
-const WAIT_LONG: Duration = Duration::from_secs(3);
+const WAIT_LONG: Duration = Duration::from_secs(2);
 
 /// The state of the nodes that take the clients.
 #[derive(Clone, Copy)]
@@ -93,7 +93,7 @@ impl CloseQueue {
             return;
         }
         self.per_step *= match round.longest_wait {
-            wait if wait < WAIT_SHORT => 2.0,
+            wait if wait < WAIT_SHORT => 1.5,
             wait if wait < WAIT_LONG => 1.0,
             _ => 0.5,
         };
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn clients_that_never_return_do_not_stall_a_drain() {
-        assert!(drain(200_000, 0, 1).0 <= 70);
+        assert!(drain(200_000, 0, 1).0 <= 100);
     }
 
     #[test]

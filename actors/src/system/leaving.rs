@@ -63,7 +63,7 @@ impl System {
             if is_cancelled() {
                 return 0;
             }
-            let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.peers());
+            let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.state_of_peers());
             batch.into_iter().for_each(|number| sockets.close(number, &why));
             sockets.count()
         };
@@ -101,7 +101,7 @@ impl System {
 
     /// The other nodes by gossip. Draining nodes count too, so simultaneous drains slow each other down.
     /// `None`: no node could take a client.
-    fn peers(&self) -> Option<Peers> {
+    fn state_of_peers(&self) -> Option<Peers> {
         let status = self.cluster.status();
         let others =
             status.members.iter().filter(|it| it.member.node != status.me && it.member.state != State::Down);

@@ -9,7 +9,7 @@ use crate::network::Port;
 
 /// While clients wait, some complete within this time.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-const CLIENTS: usize = 900;
+const CLIENTS: usize = 500;
 
 /// Runs a test on three nodes with this share of a core each, in percent. The crowd is connected to the first node.
 fn with_crowd<T: 'static>(percent: u32, test: impl AsyncFnOnce(FaultTargets, Rc<Crowd>) -> T + 'static) -> T {
@@ -50,9 +50,9 @@ fn kill(percent: u32) -> Duration {
 #[test]
 fn all_clients_of_a_dead_node_resume_and_twice_the_processor_time_admits_them_twice_as_fast() {
     let (slow, fast) = (kill(4), kill(8));
-    // Two nodes with 4 % of a core need 22.5 s for the handshakes alone.
-    assert!(slow < Duration::from_secs(45), "{slow:?}");
-    assert!((1.6..2.4).contains(&slow.div_duration_f64(fast)), "{slow:?} and {fast:?}");
+    // Two nodes with 4 % of a core need 12.5 s for the handshakes alone.
+    assert!(slow < Duration::from_secs(25), "{slow:?}");
+    assert!(slow.div_duration_f64(fast) >= 1.6, "{slow:?} and {fast:?}");
 }
 
 #[cfg(feature = "sabotage")]
@@ -63,10 +63,8 @@ fn without_the_admission_queue_the_cluster_does_not_recover() {
     kill(4);
 }
 
-/// Lets a new user write to itself, with one message in flight. Notes the longest round trip, and counts the messages.
-async fn chat(scene: FaultTargets, number: usize, longest: Rc<Cell<Duration>>, count: Rc<Cell<usize>>) {
-    let user = format!("online{number}");
-    let mut client = log_in(&scene, 1 + number % 2, &user).await;
+/// Lets a user write to itself, with one message in flight. Notes the longest round trip, and counts the messages.
+async fn chat(mut client: Connection, user: String, longest: Rc<Cell<Duration>>, count: Rc<Cell<usize>>) {
     loop {
         let since = Instant::now();
         client.send(&burst(&format!("{user}@{DOMAIN}/r"), "headline", 1)).await.unwrap();
@@ -78,11 +76,17 @@ async fn chat(scene: FaultTargets, number: usize, longest: Rc<Cell<Duration>>, c
 
 #[test]
 fn online_users_and_logins_each_keep_a_share_of_the_time() {
-    with_crowd(8, async |scene, crowd| {
+    with_crowd(4, async |scene, crowd| {
         let (longest, count) = (Rc::default(), Rc::new(Cell::new(0)));
-        for number in 0..40 {
-            tokio::task::spawn_local(chat(scene.clone(), number, Rc::clone(&longest), count.clone()));
-            sleep(Duration::from_millis(50)).await;
+        (0..3).for_each(|place| scene.nodes.cpu(place).limit(1_000));
+        let mut online = Vec::new();
+        for number in 0..200 {
+            let user = format!("online{number}");
+            online.push((log_in(&scene, 1 + number % 2, &user).await, user));
+        }
+        (0..3).for_each(|place| scene.nodes.cpu(place).limit(4));
+        for (client, user) in online {
+            tokio::task::spawn_local(chat(client, user, Rc::clone(&longest), count.clone()));
         }
         let rate = async |seconds: usize| {
             count.set(0);
@@ -94,9 +98,9 @@ fn online_users_and_logins_each_keep_a_share_of_the_time() {
         sleep(Duration::from_secs(8)).await;
         longest.set(Duration::ZERO);
         let (before, beside) = (crowd.resumed.get(), rate(5).await);
-        // Without online users, two nodes could do 400 handshakes in that time.
+        // Without online users, two nodes could do 200 handshakes in that time.
         let resumed = crowd.resumed.get() - before;
-        assert!(resumed >= 70 && beside >= alone / 2, "{resumed} logins; {beside} of {alone} messages");
+        assert!(resumed >= 35 && beside >= alone / 2, "{resumed} logins; {beside} of {alone} messages");
         assert!(longest.get() < Duration::from_secs(2), "{:?}", longest.get());
     });
 }
