@@ -131,7 +131,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
-    ("actors/src/", 16),
+    ("actors/src/", 18),
     ("actors/storage/", 2),
     ("node/import/", 1),
     ("node/admin/src/", 2),

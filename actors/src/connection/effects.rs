@@ -8,7 +8,7 @@ use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::machine::SessionRequest;
-use muster_proto::sasl::{Failure, Refusal};
+use muster_proto::sasl::{Derivation, Failure, Refusal};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::stream::{
@@ -52,23 +52,7 @@ impl Socket {
             Effect::SaveTokens { account, client, tokens } => self.save_tokens(account, client, tokens, ctx),
             Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
-            Effect::Derive(derivation) => {
-                self.note_password_test();
-                self.with_permit(LoginPermit::begin_request);
-                let (options, domain) =
-                    (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
-                let derived = key_derivation::offload(&domain, move || derivation.run());
-                let derived = async move { key_derivation::while_active(&options, &domain, derived).await };
-                ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
-                    socket.with_permit(LoginPermit::end_request);
-                    match derived {
-                        Ok(Ok(derived)) => socket.feed(Input::Derived(derived), ctx),
-                        Ok(Err(_)) => return,
-                        Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
-                    }
-                    socket.wake();
-                }));
-            }
+            Effect::Derive(derivation) => self.derive(derivation, ctx),
             Effect::VerifyPassword(check) => self.verify_password(check, ctx),
             Effect::FindVerifier(account, query) => self.find_verifier(account, *query, ctx),
             Effect::VerifyBearer(check) => self.verify_bearer(check, ctx),
@@ -185,6 +169,25 @@ impl Socket {
         self.record_login_failure(account, &method, reason);
         self.note_token(None);
         self.count_failure(account, mechanism, refusal);
+    }
+
+    /// Derives the keys of a password on another thread.
+    fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
+        self.note_password_test();
+        self.with_permit(LoginPermit::begin_request);
+        let (options, domain) =
+            (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
+        let derived = key_derivation::offload(&domain, move || derivation.run());
+        let derived = async move { key_derivation::while_active(&options, &domain, derived).await };
+        ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
+            socket.with_permit(LoginPermit::end_request);
+            match derived {
+                Ok(Ok(derived)) => socket.feed(Input::Derived(derived), ctx),
+                Ok(Err(_)) => return,
+                Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
+            }
+            socket.wake();
+        }));
     }
 
     /// Looks up the keys of the account.

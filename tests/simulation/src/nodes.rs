@@ -217,16 +217,7 @@ impl Nodes {
         );
         let system = system.expect("the configuration is plain");
         system.site().links.simulate(environment.clone());
-        let ports = [
-            (Port::Clients, Profile::Client),
-            (Port::Components, Profile::Component),
-            (Port::Servers, Profile::Server),
-        ];
-        for (port, profile) in ports {
-            all.network.listen(place, port);
-            let (network, cpu) = (all.network.clone(), environment.cpu.clone());
-            tokio::task::spawn_local(accept(network, (place, port), profile, cpu, system.clone()));
-        }
+        listen(&environment, &system);
         if let Some(uplink) = &all.setting.uplink {
             tokio::task::spawn_local(uplink.listen(place, system.clone()));
         }
@@ -446,11 +437,24 @@ fn end(run: NodeProcess) {
     drop(local);
 }
 
-async fn accept(network: Network, (place, port): (HostId, Port), profile: Profile, cpu: Cpu, system: System) {
-    let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(profile));
-    loop {
-        let end = network.accept(place, port).await;
-        system.connect(Box::new(MeteredEnd::new(end, cpu.clone())), &listener);
+/// Accepts the connections of clients, components and servers.
+fn listen(environment: &NodeEnvironment, system: &System) {
+    let ports = [
+        (Port::Clients, Profile::Client),
+        (Port::Components, Profile::Component),
+        (Port::Servers, Profile::Server),
+    ];
+    for (port, profile) in ports {
+        let (network, place, cpu) = (environment.network.clone(), environment.place, environment.cpu.clone());
+        let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(profile));
+        let system = system.clone();
+        network.listen(place, port);
+        tokio::task::spawn_local(async move {
+            loop {
+                let end = MeteredEnd::new(network.accept(place, port).await, cpu.clone());
+                system.connect(Box::new(end), &listener);
+            }
+        });
     }
 }
 

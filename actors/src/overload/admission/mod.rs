@@ -107,7 +107,7 @@ impl AdmissionQueue {
         address: IpAddr,
         leaves: impl Future<Output = ()>,
     ) -> Result<LoginPermit, NotAdmitted> {
-        let (place, mut turn) = self.enter(Path::new(class, address));
+        let (entry, mut turn) = self.enter(Path::new(class, address));
         if turn.try_recv().is_err() {
             tokio::select! {
                 biased;
@@ -124,10 +124,10 @@ impl AdmissionQueue {
         drop(actix_rt::spawn(std::future::ready(())).await);
         let now = clock::now();
         self.update(now, |state| state.window.adapt(now.saturating_sub(began), state.held.len(), now));
-        Ok(LoginPermit::new(place, now))
+        Ok(LoginPermit::new(entry, now))
     }
 
-    fn enter(self: &Arc<Self>, path: Path) -> (Place, oneshot::Receiver<()>) {
+    fn enter(self: &Arc<Self>, path: Path) -> (QueueEntry, oneshot::Receiver<()>) {
         let ((sender, turn), now) = (oneshot::channel(), clock::now());
         let mut state = self.state.lock();
         state.last_number += 1;
@@ -140,7 +140,7 @@ impl AdmissionQueue {
             let queue = self.clone();
             self.executor.run(|| drop(actix_rt::spawn(critical::task("admission", queue.expire_permits()))));
         }
-        (Place { queue: self.clone(), path, number }, turn)
+        (QueueEntry { queue: self.clone(), path, number }, turn)
     }
 
     /// Runs until no connection waits.
@@ -213,20 +213,20 @@ impl State {
             && let Some((number, sender)) = self.waiting.pop(now)
         {
             self.held.insert(number, (now + SERVER_WAIT_MAX, Awaits::Server));
-            // If the connection has just ended, its place releases the permit.
+            // If the connection has just ended, its entry releases the permit.
             _ = sender.send(());
         }
     }
 }
 
 /// The entry of a connection, among the waiting ones or among the permits. Dropping it removes the entry.
-struct Place {
+struct QueueEntry {
     queue: Arc<AdmissionQueue>,
     path: Path,
     number: u64,
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         self.queue.update(clock::now(), |state| {
             if state.held.remove(&self.number).is_none() {

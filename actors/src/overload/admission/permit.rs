@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_cluster::clock;
 
-use super::Place;
+use super::QueueEntry;
 
 /// The longest wait for one answer of the store or an owner.
 pub(super) const SERVER_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(super) enum Awaits {
 
 /// Lets a login proceed. Dropping it admits the next connection.
 pub struct LoginPermit {
-    place: Place,
+    entry: QueueEntry,
     admitted_at: Duration,
     /// The number of answers that the server owes.
     open_requests: u32,
@@ -47,9 +47,9 @@ pub struct LoginPermit {
 }
 
 impl LoginPermit {
-    pub(super) fn new(place: Place, now: Duration) -> Self {
+    pub(super) fn new(entry: QueueEntry, now: Duration) -> Self {
         let mut permit = Self {
-            place,
+            entry,
             admitted_at: now,
             open_requests: 0,
             answered_at: now,
@@ -98,10 +98,10 @@ impl LoginPermit {
             Awaits::Server => self.answered_at + SERVER_WAIT_MAX,
             Awaits::Peer => now + silence_max.min(PEER_TIME_MAX.saturating_sub(self.peer_time)),
         };
-        let mut state = self.place.queue.state.lock();
+        let mut state = self.entry.queue.state.lock();
         let factor = if self.has_session { SESSION_COST_FACTOR } else { 1 };
         state.window.charge(now.saturating_sub(began) * factor, now);
-        if let Some(held) = state.held.get_mut(&self.place.number) {
+        if let Some(held) = state.held.get_mut(&self.entry.number) {
             *held = (expires_at.min(self.admitted_at + HOLD_MAX), awaits);
         }
     }

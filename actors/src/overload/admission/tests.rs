@@ -13,9 +13,9 @@ const USER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 pub(crate) fn fill(queue: &Arc<AdmissionQueue>) -> Vec<impl Sized + use<>> {
     let path = Path::new(PeerClass::Client, ATTACKER);
     let permits = queue.state.lock().window.permits();
-    let places = Vec::from_iter((0..permits).map(|_| queue.enter(path).0));
+    let entries = Vec::from_iter((0..permits).map(|_| queue.enter(path).0));
     queue.state.lock().held.values_mut().for_each(|held| held.0 = Duration::MAX);
-    places
+    entries
 }
 
 #[actix::test]
