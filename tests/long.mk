@@ -31,6 +31,16 @@ IMPAIRMENTS := node-disk-full,node-no-descriptors$(if $(filter redis postgres,$(
 long-impaired: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## One node lacks disk space, descriptors, STORE or processor time, for a minute each
 	$(CHAOS) run --muster $(QUICK) --out var/impaired $(EACH_ONCE) --store $(STORE) --fault $(IMPAIRMENTS)
 
+OVERLOADS := kill "kill --rsa" drain slow store logins resume
+
+.PHONY: long-overload
+long-overload: $(if $(MUSTER),,build) needs-postgres ## Overload four nodes with CPU quotas and 10,000 impatient clients, as root; OVERLOADS= OPTIONS=
+	$(call need,command -v openssl,openssl)
+	$(BUILD) $(OPTIMISED) --bin muster-chaos
+	failed=; for fault in $(OVERLOADS); do \
+	  $(SUDO) $(UNTIMED) --muster $(or $(MUSTER),$(RELEASE)) --out "var/overload/$${fault// /}" --nodes 4 --store postgres --minutes 0 \
+	    --fault overload-$$fault $(OPTIONS) || failed+=" $$fault"; done; [ -z "$$failed" ] || { echo "Failed:$$failed"; false; }
+
 .PHONY: long-store
 long-store: needs ## The storage contract against your server: URL=postgres://… (an empty database) or redis://HOST:PORT; PASSWORD_FILE= TLS=1 CA=
 	STORE_URL='$(URL)' STORE_PASSWORD_FILE='$(abspath $(PASSWORD_FILE))' STORE_TLS='$(TLS)' STORE_CA='$(abspath $(CA))' \
@@ -218,9 +228,9 @@ LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES)
 PHONE_USERS := --phones --postgres --security starttls
 
 .PHONY: long-bench-million
-long-bench-million: $(if $(MUSTER),,build) generator needs-postgres ## N=1000000 bare sessions talk for MINUTES=5; then a node is killed and another is added
+long-bench-million: $(if $(MUSTER),,build) generator needs-postgres ## N=1000000 bare sessions talk for MINUTES=5 at 60 % of their highest rate; then a node is killed and another is added
 	MUSTER_LIMITS__IDLE_SECONDS_MAX=7200 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 MUSTER_ARCHIVE__DEFAULT=never \
-	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) --rate $(or $(RATE),300)
+	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) $(if $(RATE),--rate $(RATE),--rate 500 --capacity-percent 60)
 
 .PHONY: long-bench-phones
 long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added

@@ -50,6 +50,7 @@ jobs:
           - moving
           - odd-stanzas
           - outages STORE=postgres
+          - overload
           - package
           - push
           - real-scenes

@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 use muster_testbed::Store;
 
-use crate::trial::{self, Plan, TrialPaths};
+use crate::trial::{self, Overload, Plan, TrialPaths};
 use crate::{faults, invariants, self_test, traffic, verdict};
 
 /// Injects faults into a cluster of real processes, and reports every broken promise.
@@ -70,9 +70,11 @@ struct Run {
     /// Keep the accounts in two replicated OpenLDAP servers, so that `mix` has their faults. Naming such a fault does the same
     #[arg(long)]
     directory: bool,
-    /// The duration of the faults with `outage` in their names, and of `site-long-cut`
+    /// The duration of the faults with `outage` in their names, and of `site-long-cut`, `overload-slow` and `overload-store`
     #[arg(long, default_value_t = 60)]
     outage_seconds: u32,
+    #[command(flatten)]
+    overload: Overload,
     #[command(flatten)]
     place: PathArgs,
 }
@@ -160,6 +162,10 @@ fn run_plan(plan: &Plan, place: PathArgs) -> anyhow::Result<bool> {
         plan.sites == 1 || !(plan.federated || plan.directory),
         "a run with sites has no second domain and no LDAP directory"
     );
+    anyhow::ensure!(
+        plan.overload.is_none() || plan.sites == 1 && !(plan.federated || plan.directory),
+        "a run with overload has one cluster and no LDAP directory"
+    );
     let place = TrialPaths { muster: place.muster, other: place.other, out: place.out };
     std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
     let history = trial::run(plan, &place)?;
@@ -174,9 +180,11 @@ fn run_attached(Attach { target, domain, run }: &Attach) -> anyhow::Result<bool>
 
 impl Run {
     fn plan(&self) -> Plan {
-        let all = traffic::ALL
-            .iter()
-            .filter(|kind| !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name));
+        let has_overload = self.fault.iter().any(|fault| fault.starts_with(faults::OVERLOAD_PREFIX));
+        let all = traffic::ALL.iter().filter(|kind| match has_overload {
+            true => traffic::OF_OVERLOAD.contains(&kind.name),
+            false => !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name),
+        });
         let has_all = self.load.iter().any(|load| load == "all");
         let all = Vec::from_iter(all.filter(|_| has_all).map(|kind| kind.name.to_owned()));
         let named = self.load.iter().filter(|load| *load != "all" && !all.contains(load));
@@ -204,6 +212,7 @@ impl Run {
             latency_ms_max: self.latency,
             environment,
             outage_seconds: self.outage_seconds.into(),
+            overload: has_overload.then_some(self.overload),
             federated: self.federated,
             directory: self.directory
                 || self.fault.iter().any(|fault| fault.starts_with(faults::DIRECTORY_PREFIX)),
@@ -241,7 +250,10 @@ fn list(out: &mut impl Write) -> std::io::Result<()> {
         writeln!(out, "  {:<18} {}", kind.name, kind.description)?;
     }
     writeln!(out, "\nInvariants:")?;
-    for invariant in invariants::ALL.iter().chain(invariants::OF_PLATFORM).chain(invariants::OF_SITES) {
+    for invariant in [invariants::ALL, invariants::OF_PLATFORM, invariants::OF_SITES, invariants::OF_OVERLOAD]
+        .into_iter()
+        .flatten()
+    {
         writeln!(
             out,
             "  {:<24} {}\n  {:<24} ({})",

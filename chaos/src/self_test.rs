@@ -147,6 +147,7 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool)
             directory: false,
             outage_seconds: 0.0,
             sites: 1,
+            overload: None,
         };
         let plan = if of_sites { with_sites(plan) } else { plan };
         let plan = if plan.has_defects() { Plan { minutes: 0.0, factor: 0.2, ..plan } } else { plan };

@@ -1,24 +1,26 @@
 //! Sessions log in, lose their connection, and resume at another node.
 
-use std::time::Duration;
-
 use muster_testbed::client::{ClientId, Clients};
 use rand::Rng;
 
 use super::session::{SessionState, WrongCount};
-use super::{ANSWER_TIMEOUT, ASK_EVERY, ASK_IDLE, TrafficDriver};
-use crate::history::{Disconnection, FailedResumption, SessionRecord, Violation};
+use super::{ASK_EVERY, TrafficDriver};
+use crate::history::{
+    ClientCommand, ClientCounts, Disconnection, FailedResumption, SessionRecord, Violation, second_of,
+};
 
-/// The pause after a failed attempt, in milliseconds.
-const PAUSE: std::ops::Range<u64> = 50..250;
-/// After this number of failed attempts, the pause is longer by the factor.
-const QUICK_ATTEMPTS: usize = 10;
-const SLOW_FACTOR: u64 = 4;
+/// The interval at which a run with overload prints the numbers of its clients.
+const PRINT_EVERY_SECONDS: usize = 10;
 
 impl TrafficDriver {
     /// Handles a completed login, which has resumed a session or bound a new one.
     pub(super) fn on_login(&mut self, id: ClientId, clients: &mut Clients) {
         let (now, login_result) = (self.shared_history.now(), clients.login_result(id).clone());
+        if let Some(counts) =
+            self.shared_history.write().overload.as_mut().and_then(|it| it.seconds.last_mut())
+        {
+            counts.logins += 1;
+        }
         let session = &mut self.sessions[id];
         let (lost_at, tried) = (session.lost_at.take(), std::mem::take(&mut session.tried));
         (session.state, session.asked_at, session.last_ask) = (SessionState::Online, None, now);
@@ -101,8 +103,7 @@ impl TrafficDriver {
             let what = format!("client {id}: {why}");
             self.shared_history.write().violations.push(Violation { at: now, invariant: "h-is-exact", what });
         }
-        let factor = if self.sessions[id].tried.len() > QUICK_ATTEMPTS { SLOW_FACTOR } else { 1 };
-        let pause = Duration::from_millis(self.rng.random_range(PAUSE) * factor);
+        let pause = self.habits.pause(self.sessions[id].tried.len(), why, &mut self.rng);
         let session = &mut self.sessions[id];
         session.state = SessionState::Disconnected { next: now + pause };
         session.asked_at = None;
@@ -116,18 +117,21 @@ impl TrafficDriver {
             match session.state {
                 SessionState::Closed => {}
                 SessionState::Online => {
-                    if session.asked_at.is_some_and(|asked| now > asked + ANSWER_TIMEOUT) {
+                    if session
+                        .asked_at
+                        .is_some_and(|asked| self.habits.gives_up(asked, session.heard_at, now))
+                    {
                         clients.drop_connection(id);
                         self.on_disconnect(id, "no answer");
                         continue;
                     }
-                    let pause = if session.has_unacked() { ASK_EVERY } else { ASK_IDLE };
+                    let pause = if session.has_unacked() { ASK_EVERY } else { self.habits.idle_interval() };
                     if session.asked_at.is_none() && now > session.last_ask + pause {
                         (session.asked_at, session.last_ask) = (Some(now), now);
                         clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
                     }
                 }
-                SessionState::LoggingIn { since } if now > since + ANSWER_TIMEOUT => {
+                SessionState::LoggingIn { since } if self.habits.gives_up(since, session.heard_at, now) => {
                     clients.drop_connection(id);
                     self.on_disconnect(id, "no answer to a log-in");
                 }
@@ -140,6 +144,35 @@ impl TrafficDriver {
                     clients.open_at(id, node, ticket);
                 }
                 SessionState::Disconnected { .. } => {}
+            }
+        }
+    }
+
+    /// In a run with overload: counts the clients once a second, and drops all connections when a fault commands it.
+    pub(super) fn follow_overload(&mut self, clients: &mut Clients) {
+        let mut history = self.shared_history.write();
+        let Some(overload) = &mut history.overload else { return };
+        let second = second_of(self.shared_history.now());
+        if overload.seconds.len() <= second {
+            let mut counts =
+                ClientCounts { online: vec![0; clients.addresses().len()], ..ClientCounts::default() };
+            for session in &self.sessions {
+                match session.state {
+                    SessionState::Closed => {}
+                    SessionState::Online => counts.online[session.node] += 1,
+                    SessionState::Disconnected { .. } | SessionState::LoggingIn { .. } => counts.waiting += 1,
+                }
+            }
+            if second.is_multiple_of(PRINT_EVERY_SECONDS) {
+                eprintln!("{second:5}     online {:?}, waiting {}", counts.online, counts.waiting);
+            }
+            overload.seconds.resize(second + 1, counts);
+        }
+        if overload.take_command(ClientCommand::Reconnect) {
+            drop(history);
+            for id in 0..self.sessions.len() {
+                clients.drop_connection(id);
+                self.on_disconnect(id, "the client has lost its network");
             }
         }
     }

@@ -8,7 +8,7 @@ use muster_testbed::client::{ClientId, Clients};
 
 use super::session::{Session, SessionState};
 use crate::history::{
-    History, Kind, Message, MessageId, ReceivedMessage, SessionId, SharedHistory, Violation,
+    ClientCommand, History, Kind, Message, MessageId, ReceivedMessage, SessionId, SharedHistory, Violation,
 };
 use crate::invariants::POISON_CONTAINED;
 
@@ -151,6 +151,11 @@ impl TrafficContext<'_> {
     pub(crate) fn is_fault_active(&self) -> bool {
         self.composing
             && self.history().incidents.last().is_some_and(|it| !it.steps.is_empty() && it.healed.is_none())
+    }
+
+    /// Whether a fault has given this command. Only one call returns true.
+    pub(crate) fn take_command(&self, command: ClientCommand) -> bool {
+        self.history().overload.as_mut().is_some_and(|it| it.take_command(command))
     }
 
     /// Tells the faults whether the clients of a kind of traffic have a wrong picture of each other now.

@@ -2,6 +2,7 @@
 
 mod connect;
 mod context;
+mod habits;
 mod session;
 
 use std::ops::Range;
@@ -13,19 +14,18 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 pub(crate) use context::TrafficContext;
+use habits::Habits;
 use session::{Session, SessionState};
 
 use crate::history::{Kind, Message, Placement, SharedHistory};
 use crate::traffic::Traffic;
+use crate::trial::Plan;
 use muster_testbed::body::StampReader;
 use muster_testbed::client::{ClientId, Clients, Load};
 
 const TICK: Duration = Duration::from_millis(10);
-/// A client leaves a server that does not answer a request for an acknowledgement within this time.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between requests for an acknowledgement.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-const ASK_IDLE: Duration = Duration::from_secs(3);
 /// Time limit for all clients to log in for the first time.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(90);
 /// How long messages are composed after all faults were removed.
@@ -62,6 +62,9 @@ pub struct TrafficDriver {
     shared_history: SharedHistory,
     signals: Arc<Signals>,
     rng: StdRng,
+    habits: Habits,
+    /// A tick visits every client, so it does not follow each poll.
+    next_tick: Duration,
     sessions: Vec<Session>,
     reader: StampReader,
     traffic: Vec<Box<dyn Traffic>>,
@@ -75,12 +78,11 @@ pub struct TrafficDriver {
 }
 
 impl TrafficDriver {
-    /// Traffic on `nodes` nodes; client ids are given out in the order of the list.
+    /// Traffic on the nodes of a plan; client ids are given out in the order of the list.
     #[must_use]
     pub fn new(
         traffic: Vec<Box<dyn Traffic>>,
-        nodes: usize,
-        seed: u64,
+        plan: &Plan,
         shared_history: SharedHistory,
         signals: Arc<Signals>,
     ) -> Self {
@@ -92,11 +94,13 @@ impl TrafficDriver {
         Self {
             shared_history,
             signals,
-            rng: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(plan.seed),
+            habits: if plan.overload.is_some() { Habits::WebChat } else { Habits::Prompt },
+            next_tick: Duration::ZERO,
             sessions: owner.iter().map(|_| Session::new()).collect(),
             reader: StampReader::default(),
             traffic,
-            targets: vec![0..nodes; owner.len()],
+            targets: vec![0..plan.nodes; owner.len()],
             owner,
             phase: Phase::LoggingIn,
             is_paused: false,
@@ -249,11 +253,21 @@ impl Load for TrafficDriver {
         }
     }
 
+    fn heard(&mut self, id: ClientId) {
+        self.sessions[id].heard_at = self.shared_history.now();
+    }
+
     fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
         self.on_disconnect(id, why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
+        let now = self.shared_history.now();
+        if now < self.next_tick {
+            return Some(self.next_tick - now);
+        }
+        self.next_tick = now + TICK;
+        self.follow_overload(clients);
         self.is_paused = self.shared_history.write().is_paused();
         self.maintain_connections(clients);
         for index in 0..self.traffic.len() {

@@ -48,6 +48,8 @@ pub(super) struct Session {
     pub(super) asked_at: Option<Duration>,
     /// When the client last requested an acknowledgement.
     pub(super) last_ask: Duration,
+    /// When the client last received bytes.
+    pub(super) heard_at: Duration,
 }
 
 /// An impossible acknowledgement.
@@ -75,6 +77,7 @@ impl Session {
             tried: vec![],
             asked_at: None,
             last_ask: Duration::ZERO,
+            heard_at: Duration::ZERO,
         }
     }
 

@@ -24,6 +24,8 @@ pub struct RunSettings {
     pub outage_seconds: f64,
     /// The latency limit of the run. A high limit stands for a busy machine.
     pub latency_max: Duration,
+    /// The CPU quota of each node in a run with overload, as a share of one core.
+    pub share: Option<f64>,
     /// The accounts of the run.
     pub accounts: Accounts,
 }
@@ -39,6 +41,7 @@ pub struct Injection<'a> {
     /// The other clusters of the run.
     pub(super) others: Vec<&'a mut Testbed>,
     pub(super) latency_max: Duration,
+    pub(super) share: Option<f64>,
     pub(super) accounts: &'a Accounts,
     shared_history: &'a SharedHistory,
 }
@@ -53,13 +56,14 @@ impl<'a> Injection<'a> {
         settings: &'a RunSettings,
     ) -> Self {
         let mut others: Vec<_> = testbeds.iter_mut().collect();
-        let RunSettings { outage_seconds, latency_max, ref accounts } = *settings;
+        let RunSettings { outage_seconds, latency_max, share, ref accounts } = *settings;
         Self {
             testbed: others.remove(at),
             others,
             rng,
             outage_seconds,
             latency_max,
+            share,
             accounts,
             shared_history,
         }

@@ -1,4 +1,4 @@
-//! The faults, one in each file. A fault begins, lasts for a while, and is removed. None needs the rights of root.
+//! The faults, one in each file. A fault begins, lasts for a while, and is removed. Only the faults of overload need root.
 
 mod cluster_partition;
 mod crash;
@@ -14,6 +14,7 @@ mod join;
 mod no_fault;
 mod one_way;
 mod outage;
+mod overload;
 mod pause;
 mod poison;
 mod rolling;
@@ -32,6 +33,7 @@ mod upgrade;
 
 pub(crate) use directory::PREFIX as DIRECTORY_PREFIX;
 pub use injection::{Injection, RunSettings};
+pub(crate) use overload::PREFIX as OVERLOAD_PREFIX;
 pub(crate) use poison::POISON;
 pub(crate) use sites::{OUTBOX_FULL, SMALL_OUTBOX};
 
@@ -61,7 +63,10 @@ impl Fault {
         let has_directory = !self.name.starts_with(DIRECTORY_PREFIX) || config.has_directory;
         let has_sites = !self.name.starts_with(sites::PREFIX) || config.site.is_some();
         let has_spare = self.name != join::JOIN.name || config.spare > 0;
+        // The nodes of a run with overload connect to each other directly, so the other faults cannot reach their links.
+        let has_quotas = self.name.starts_with(OVERLOAD_PREFIX) == config.is_measured;
         has_directory
+            && has_quotas
             && has_builds
             && has_store
             && has_peer
@@ -115,7 +120,7 @@ const BY_NAME: &[Fault] = &[
 
 /// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
-    MIXED.iter().chain(BY_NAME).chain(sites::MIXED).chain(sites::BY_NAME)
+    MIXED.iter().chain(BY_NAME).chain(sites::MIXED).chain(sites::BY_NAME).chain(overload::ALL)
 }
 
 /// The faults from which `mix` selects those that fit.

@@ -2,6 +2,7 @@
 
 mod fault;
 mod messages;
+mod overload;
 mod samples;
 mod sessions;
 mod sites;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 pub use fault::{Incident, Poison, Step, Target};
 pub use messages::{Archive, Kind, Message, MessageId, ReceivedMessage};
+pub use overload::{ClientCommand, ClientCounts, OverloadHistory, ServiceSecond, second_of};
 pub use samples::{NodeSample, Sample};
 use serde::Serialize;
 pub use sessions::{Disconnection, FailedResumption, SessionId, SessionRecord};
@@ -67,6 +69,8 @@ pub struct History {
     pub others: Vec<(String, History)>,
     /// The facts of a run with sites.
     pub sites: Option<SiteHistory>,
+    /// The facts of a run with overload.
+    pub overload: Option<OverloadHistory>,
     /// The state after all faults were removed.
     pub final_state: FinalState,
 }

@@ -11,6 +11,7 @@ mod federation;
 mod memory;
 mod occupants;
 mod order;
+mod overload;
 mod platform;
 mod pushes;
 mod refusals;
@@ -28,6 +29,8 @@ use std::time::Duration;
 
 pub(crate) use directory::DIRECTORY_LOGINS;
 pub(crate) use duplicates::NOTHING_TWICE;
+pub use overload::ALL as OF_OVERLOAD;
+pub(crate) use overload::{OVERLOAD_ENDS, SERVICE_CONTINUES};
 pub use platform::ALL as OF_PLATFORM;
 pub(crate) use platform::required_records;
 pub(crate) use refusals::POISON_CONTAINED;

@@ -4,6 +4,7 @@ mod abuse;
 pub(crate) mod changes;
 mod churn;
 mod contacts;
+mod idle;
 mod offline;
 mod pairs;
 mod phones;
@@ -85,6 +86,8 @@ pub struct Size {
     pub factor: f64,
     /// The number of sites, or 1.
     pub sites: usize,
+    /// The connections of a run with overload, or 0.
+    pub connections: usize,
     /// Whether the load `platform` has its deliberate defects.
     pub has_defects: bool,
 }
@@ -106,11 +109,14 @@ impl Size {
 /// The kinds that `all` includes only in a run with sites.
 pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
 
+/// The kinds that `all` stands for in a run with overload.
+pub const OF_OVERLOAD: [&str; 3] = ["talkers", "idle", "rooms"];
+
 /// The kind that also changes the settings of the cluster.
 pub const PLATFORM: &str = "platform";
 
 /// All kinds.
-pub const ALL: [Kind; 16] = [
+pub const ALL: [Kind; 18] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -189,6 +195,18 @@ pub const ALL: [Kind; 16] = [
         name: "abuse",
         description: "hostile clients that ask as much of the server as they can",
         make: abuse::make,
+        by_name: true,
+    },
+    Kind {
+        name: "talkers",
+        description: "with overload, the clients that write to a partner while both are online",
+        make: pairs::make_talkers,
+        by_name: true,
+    },
+    Kind {
+        name: "idle",
+        description: "with overload, the other clients, which only hold their connections",
+        make: idle::make,
         by_name: true,
     },
     Kind {

@@ -12,6 +12,10 @@ use crate::history::{Kind, Placement};
 const PAIRS: usize = 8;
 /// The interval between two messages of a client.
 const EVERY: Duration = Duration::from_millis(400);
+/// In a run with overload, one of this number of clients talks.
+const CLIENTS_PER_TALKER: usize = 16;
+/// The interval between two messages of such a client, at a factor of 1.
+const TALKER_EVERY: Duration = Duration::from_secs(4);
 const MESSAGE_BYTES: usize = 220;
 
 /// Clients 2k and 2k+1 are a pair. With two clusters, clients k and k + n/2 are a pair.
@@ -21,6 +25,8 @@ pub struct Pairs {
     count: usize,
     every: Duration,
     are_travellers: bool,
+    /// Whether a client writes only while it and its partner are online. The latency then excludes their absence.
+    needs_both_online: bool,
     templates: Vec<MessageTemplate>,
     next: Vec<Duration>,
     opened: bool,
@@ -40,12 +46,33 @@ pub(super) fn make_travellers(first: ClientId, size: &Size) -> Box<dyn Traffic> 
     Box::new(Pairs { count: 4, are_travellers: true, ..Pairs::new(Kind::Pair, first, size) })
 }
 
+/// The clients that talk in a run with overload.
+pub(super) fn make_talkers(first: ClientId, size: &Size) -> Box<dyn Traffic> {
+    let (count, every) = (2 * talking_pairs(size), TALKER_EVERY.div_f64(size.factor));
+    Box::new(Pairs { count, every, needs_both_online: true, ..Pairs::new(Kind::Pair, first, size) })
+}
+
+/// The number of their pairs.
+pub(super) fn talking_pairs(size: &Size) -> usize {
+    size.connections.div_ceil(2 * CLIENTS_PER_TALKER)
+}
+
 impl Pairs {
     fn new(kind: Kind, first: ClientId, size: &Size) -> Self {
         // Each site has a local pair, and a pair with the next site.
         let (pairs, every) = size.scale_senders(PAIRS, 2, EVERY);
         let (templates, next) = (Vec::new(), Vec::new());
-        Self { kind, first, count: pairs * 2, every, are_travellers: false, templates, next, opened: false }
+        Self {
+            kind,
+            first,
+            count: pairs * 2,
+            every,
+            are_travellers: false,
+            needs_both_online: false,
+            templates,
+            next,
+            opened: false,
+        }
     }
 
     fn partner(&self, index: usize) -> ClientId {
@@ -97,8 +124,10 @@ impl Traffic for Pairs {
         for index in 0..self.next.len() {
             if context.composing && context.now >= self.next[index] {
                 self.next[index] = context.now.max(self.next[index] + self.every);
-                let to = self.partner(index);
-                context.compose(self.kind, self.first + index, to, &mut self.templates[index]);
+                let (from, to) = (self.first + index, self.partner(index));
+                if !self.needs_both_online || context.is_online(from) && context.is_online(to) {
+                    context.compose(self.kind, from, to, &mut self.templates[index]);
+                }
             }
         }
     }

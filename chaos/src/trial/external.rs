@@ -26,8 +26,7 @@ pub fn run(plan: &Plan, domain: &str, target: SocketAddr, out: &Path) -> anyhow:
     let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
     let began = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let traffic = traffic_of(plan, domain)?;
-    let mut driver =
-        TrafficDriver::new(traffic, plan.nodes, plan.seed, shared_history.clone(), signals.clone());
+    let mut driver = TrafficDriver::new(traffic, plan, shared_history.clone(), signals.clone());
     let (first_probe, absent) = (driver.count(), driver.count() + plan.nodes);
     let (accounts, count) = (accounts_of(domain), absent + 1);
     accounts.write(&out.join("accounts"), count, &accounts.password)?;

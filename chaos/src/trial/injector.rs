@@ -32,7 +32,8 @@ pub(super) fn begin(
 ) -> anyhow::Result<JoinHandle<anyhow::Result<Vec<Testbed>>>> {
     let faults = chosen(&plan, &testbeds)?;
     let latency_max = Duration::from_millis(plan.latency_ms_max);
-    let settings = RunSettings { outage_seconds: plan.outage_seconds, latency_max, accounts };
+    let share = plan.overload.map(|overload| overload.share);
+    let settings = RunSettings { outage_seconds: plan.outage_seconds, latency_max, share, accounts };
     let thread = std::thread::Builder::new().name("faults".into()).spawn(move || {
         let done = work(testbeds, &plan, &settings, &faults, &shared_history, &signals);
         signals.broken.fetch_or(done.is_err(), Ordering::Relaxed);
@@ -53,7 +54,9 @@ fn chosen(plan: &Plan, testbeds: &[Testbed]) -> anyhow::Result<Vec<&'static Faul
         let fault = faults::named(name)
             .with_context(|| format!("there is no fault {name:?}: see `muster-chaos list`"))?;
         if !fits(&fault) {
-            bail!("{name} needs sites, other nodes, another store or another build: see `muster-chaos list`");
+            bail!(
+                "{name} needs sites, other nodes, another store, another build or a run of its own: see `muster-chaos list`"
+            );
         }
         chosen.push(fault);
     }

@@ -5,6 +5,7 @@ pub mod external;
 mod federation;
 mod injector;
 mod monitor;
+mod overload;
 mod platform;
 mod population;
 mod probes;
@@ -17,22 +18,27 @@ use std::time::Duration;
 
 use anyhow::Context;
 use muster_testbed::client::{
-    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
+    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, SourceAddresses, Targets,
+    scram_keys,
 };
 use muster_testbed::interrupt;
-use muster_testbed::{DOMAIN, REMOTE_DOMAIN, SITE_NAMES, Store, Testbed, TestbedConfig};
+use muster_testbed::{DOMAIN, Node, REMOTE_DOMAIN, SITE_NAMES, Store, Testbed, TestbedConfig};
 use serde::{Deserialize, Serialize};
 
 use crate::driver::{Signals, TrafficDriver};
-use crate::history::{History, SharedHistory, Violation};
+use crate::history::{History, OverloadHistory, SharedHistory, Violation};
 use crate::traffic::{self, Size, Traffic};
 use monitor::Monitor;
+pub use overload::Overload;
 use population::Population;
 use probes::ProbeClients;
 use readers::Readers;
 
 /// The time limit for a node to stop.
 const END_TIME_MAX: Duration = Duration::from_secs(40);
+
+/// The iterations of the SCRAM keys in a run with overload, the minimum of RFC 7677.
+const SCRAM_ROUNDS: u32 = 4096;
 
 /// The plan of a run. The same plan has the same faults in the same order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,6 +75,9 @@ pub struct Plan {
     /// The number of sites. 1: the cluster is no site.
     #[serde(default = "no_sites")]
     pub sites: usize,
+    /// The quotas and the connections of a run with overload.
+    #[serde(default)]
+    pub overload: Option<Overload>,
 }
 
 /// The name of the sabotage that the harness causes itself, in the load `platform`.
@@ -113,8 +122,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let mut accounts = accounts_of(DOMAIN);
     let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
     let traffic = traffic_of(plan, DOMAIN)?;
-    let mut driver =
-        TrafficDriver::new(traffic, plan.nodes, plan.seed, shared_history.clone(), signals.clone());
+    let mut driver = TrafficDriver::new(traffic, plan, shared_history.clone(), signals.clone());
     accounts.remote =
         RemoteAccounts { domain: REMOTE_DOMAIN.into(), numbers: driver.remote_clients(), odd: false };
     let population = Population::new(plan, &driver);
@@ -123,10 +131,8 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let journal = platform::start(plan, &testbeds, &accounts, &place.out)?;
     shared_history.write().sites = population.site_history(&testbeds);
     driver.set_targets(population.targets(&testbeds));
-    let addresses: Vec<_> =
-        testbeds.iter().flat_map(|testbed| &testbed.nodes).map(|node| node.clients).collect();
-    let connect =
-        || Engine::new(&Targets::of(&addresses), settings(accounts.clone()), population.placements.len());
+    shared_history.write().overload = plan.overload.map(|_| OverloadHistory::default());
+    let mut engine = engine_of(plan, &testbeds, &accounts, &population)?;
     // The views of different clusters have nothing to do with each other, so each has a history of its nodes.
     let others: Vec<_> = testbeds.iter().skip(1).map(|_| shared_history.sibling()).collect();
     let monitors = testbeds.iter().zip([&shared_history].into_iter().chain(&others));
@@ -134,7 +140,6 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let monitors = monitors.collect::<anyhow::Result<Vec<_>>>()?;
     let breaking =
         injector::begin(testbeds, plan.clone(), accounts.clone(), shared_history.clone(), signals.clone())?;
-    let mut engine = connect()?;
     let played = engine.run(&mut driver);
     signals.broken.store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
     let broke = breaking.join().map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
@@ -151,7 +156,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     restart(&mut testbeds[..plan.sites], &shared_history)?;
     let targets = population.targets_at_home(&testbeds, &shared_history.write());
     let mut readers = Readers::new(&shared_history.write(), targets, population.absent);
-    connect()?.run(&mut readers)?;
+    engine_of(plan, &testbeds, &accounts, &population)?.run(&mut readers)?;
     let mut history = std::mem::take(&mut *shared_history.write());
     readers.conclude(&mut history);
     journal.iter().try_for_each(|journal| journal.conclude(&testbeds, &mut history))?;
@@ -176,6 +181,13 @@ fn start(
     accounts: &Accounts,
     population: &Population,
 ) -> anyhow::Result<Vec<Testbed>> {
+    let (mut environment, mut accounts) = (plan.environment.clone(), accounts.clone());
+    if let Some(overload) = plan.overload {
+        environment.extend(overload.prepare(&place.out)?);
+        // Ready keys spare the import and the clients one derivation for each account.
+        accounts.password = scram_keys(&accounts.password, SCRAM_ROUNDS)?;
+    }
+    let accounts = &accounts;
     let config = TestbedConfig {
         muster: place.muster.clone(),
         other: place.other.clone(),
@@ -184,11 +196,11 @@ fn start(
         spare: 1,
         store: plan.store,
         has_directory: plan.directory,
-        environment: plan.environment.clone(),
+        environment,
         domain: DOMAIN,
         peer: None,
         site: None,
-        is_measured: false,
+        is_measured: plan.overload.is_some(),
     };
     let numbers: Vec<_> = (0..population.placements.len()).collect();
     match (plan.sites, plan.federated) {
@@ -196,6 +208,24 @@ fn start(
         (1, true) => federation::start(config, accounts, &numbers),
         (sites, _) => sites::start(&config, sites, accounts, &population.placements),
     }
+}
+
+/// The clients of a run. With overload they use TLS, and each has its own address.
+fn engine_of(
+    plan: &Plan,
+    testbeds: &[Testbed],
+    accounts: &Accounts,
+    population: &Population,
+) -> anyhow::Result<Engine> {
+    let nodes = testbeds.iter().flat_map(|testbed| &testbed.nodes);
+    let (security, sources, addresses): (_, _, Vec<_>) = match plan.overload {
+        Some(_) => {
+            (Security::Starttls, SourceAddresses::PerAccount, nodes.map(Node::starttls_address).collect())
+        }
+        None => (Security::Plain, SourceAddresses::One, nodes.map(|node| node.clients).collect()),
+    };
+    let settings = ClientSettings { security, ..settings(accounts.clone()) };
+    Engine::new(&Targets { sources, ..Targets::of(&addresses) }, settings, population.placements.len())
 }
 
 fn accounts_of(domain: &str) -> Accounts {
@@ -264,6 +294,7 @@ fn traffic_of(plan: &Plan, domain: &str) -> anyhow::Result<Vec<Box<dyn Traffic>>
         domain: domain.into(),
         factor: plan.factor,
         sites: plan.sites,
+        connections: plan.overload.map_or(0, |overload| overload.connections(plan.nodes)),
         has_defects: plan.has_defects(),
     };
     let (mut all, mut first) = (Vec::new(), 0);

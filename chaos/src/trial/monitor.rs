@@ -13,6 +13,8 @@ use crate::history::{NodeSample, Sample, SharedHistory};
 const EVERY: Duration = Duration::from_millis(250);
 /// A run with sites has more nodes, and observes each less often.
 const EVERY_WITH_SITES: Duration = Duration::from_millis(500);
+/// A node with a CPU quota pays for each observation from that quota.
+const EVERY_WITH_QUOTAS: Duration = Duration::from_secs(1);
 /// Metrics are read once in this number of samples.
 const METRICS_EVERY: u32 = 4;
 
@@ -28,7 +30,11 @@ impl Monitor {
     pub(super) fn begin(testbed: &Testbed, shared_history: SharedHistory) -> anyhow::Result<Self> {
         let over = Arc::<AtomicBool>::default();
         let last: LatestSamples = Arc::new(Mutex::new(vec![None; testbed.nodes.len()]));
-        let every = if testbed.config.site.is_some() { EVERY_WITH_SITES } else { EVERY };
+        let every = match (&testbed.config.site, testbed.config.is_measured) {
+            (Some(_), _) => EVERY_WITH_SITES,
+            (None, true) => EVERY_WITH_QUOTAS,
+            (None, false) => EVERY,
+        };
         let mut threads = Vec::new();
         for (number, observer) in testbed.observers().into_iter().enumerate() {
             let (over, last) = (over.clone(), last.clone());

@@ -3,6 +3,7 @@
 mod charts;
 mod figures;
 mod markdown;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -70,6 +71,10 @@ pub fn judge_and_report(plan: &Plan, history: &History, out: &Path) -> anyhow::R
     std::fs::write(out.join("report.md"), markdown::page(plan, history, &findings, &impact, &longest))?;
     std::fs::write(out.join("availability.svg"), charts::timeline(history))?;
     std::fs::write(out.join("resumption.svg"), charts::resumption(&impact))?;
+    if history.overload.is_some() {
+        std::fs::write(out.join("seconds.csv"), recovery::table(history))?;
+        std::fs::write(out.join("recovery.svg"), recovery::picture(history))?;
+    }
     print_summary(&report, out);
     Ok(findings.iter().filter(|finding| finding.count > 0).map(|finding| finding.invariant).collect())
 }
@@ -97,7 +102,8 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
     };
     let of_sites = invariants::OF_SITES.iter().filter(|_| history.sites.is_some());
     let of_platform = invariants::OF_PLATFORM.iter().filter(|_| history.final_state.platform.is_some());
-    of_sites.chain(invariants::ALL).chain(of_platform).map(judge).collect()
+    let of_overload = invariants::OF_OVERLOAD.iter().filter(|_| history.overload.is_some());
+    of_sites.chain(of_overload).chain(invariants::ALL).chain(of_platform).map(judge).collect()
 }
 
 fn print_summary(report: &Report<'_>, out: &Path) {

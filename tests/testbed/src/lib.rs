@@ -164,6 +164,11 @@ pub trait StoreServer: Send {
         bail!("only PostgreSQL can get a CPU quota")
     }
 
+    /// The CPU time of the running primary so far. Only PostgreSQL reports it.
+    fn cpu(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// The masters and replicas, if the store consists of such Redis servers.
     fn redis_group(&mut self) -> Option<&mut dyn RedisGroup> {
         None
@@ -174,9 +179,12 @@ pub trait StoreServer: Send {
 }
 
 /// Starts the servers of a store, and returns them with the `[storage]` section of the nodes. SQLite has neither.
-fn start_store(store: Store, testbed: &Path) -> anyhow::Result<Option<(Table, Box<dyn StoreServer>)>> {
+fn start_store(
+    config: &TestbedConfig,
+    testbed: &Path,
+) -> anyhow::Result<Option<(Table, Box<dyn StoreServer>)>> {
     let directory = testbed.join("redis");
-    Ok(Some(match store {
+    Ok(Some(match config.store {
         Store::Sqlite | Store::External => return Ok(None),
         Store::Redis => {
             let redis = Redis::start(testbed, "redis", "")?;
@@ -191,7 +199,7 @@ fn start_store(store: Store, testbed: &Path) -> anyhow::Result<Option<(Table, Bo
             (group.storage(), Box::new(WholeGroup { group, directory }))
         }
         Store::Postgres => {
-            let postgres = PostgresPair::start(testbed)?;
+            let postgres = PostgresPair::start(testbed, config.is_measured)?;
             (postgres.storage(), Box::new(postgres))
         }
     }))
@@ -223,7 +231,7 @@ impl Testbed {
     /// A program is missing or does not start.
     pub fn start(config: TestbedConfig, accounts: &Accounts, numbers: &[usize]) -> anyhow::Result<Self> {
         let layout = Layout::write(&config)?;
-        let (storage, server) = start_store(config.store, &layout.directory)?.unzip();
+        let (storage, server) = start_store(&config, &layout.directory)?.unzip();
         let storage =
             if config.store == Store::External { Some(postgres::external(&config)?) } else { storage };
         layout.configure(&config, storage.as_ref())?;

@@ -136,6 +136,12 @@ impl Node {
         self.environment.push(("MUSTER_LIMITS__WORK_PER_MINUTE_MAX".to_owned(), "1000000000".to_owned()));
     }
 
+    /// Where clients connect with STARTTLS.
+    #[must_use]
+    pub fn starttls_address(&self) -> SocketAddr {
+        SocketAddr::new(self.clients.ip(), self.clients.port() + 1)
+    }
+
     /// The state of the process.
     #[must_use]
     pub fn state(&self) -> ProcessState {

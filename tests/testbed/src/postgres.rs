@@ -3,6 +3,7 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use muster_dev::postgres::Postgres;
 use rustix::process::Signal;
@@ -10,6 +11,7 @@ use tempfile::TempDir;
 use toml::{Table, Value};
 
 use super::{Quota, StoreServer, TestbedConfig};
+use crate::measure::Processes;
 
 /// The `[storage]` section for the database at `STORE_URL`.
 pub(super) fn external(config: &TestbedConfig) -> anyhow::Result<Table> {
@@ -43,8 +45,8 @@ pub(crate) struct PostgresPair {
 }
 
 impl PostgresPair {
-    /// Starts both servers. Their log is in `testbed`.
-    pub(crate) fn start(testbed: &Path) -> anyhow::Result<Self> {
+    /// Starts both servers. Their log is in `testbed`. A measured cluster does not wait for the disk, which it shares.
+    pub(crate) fn start(testbed: &Path, is_measured: bool) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         std::fs::set_permissions(&directory, Permissions::from_mode(0o755))?;
         let server = |name| {
@@ -53,7 +55,7 @@ impl PostgresPair {
             anyhow::Ok(server)
         };
         let (mut primary, mut standby) = (server("a")?, server("b")?);
-        primary.start_empty("")?;
+        primary.start_empty(if is_measured { "fsync = off" } else { "" })?;
         standby.start_as_standby(&mut primary)?;
         Ok(Self { primary, standby, is_paused: false, quota: None, _directory: directory })
     }
@@ -111,6 +113,10 @@ impl StoreServer for PostgresPair {
 
     fn limit_cpu(&mut self, share: Option<f64>) -> anyhow::Result<()> {
         Quota::limit(&mut self.quota, self.primary.pid(), share)
+    }
+
+    fn cpu(&self) -> Duration {
+        Processes::new(self.primary.pid().into_iter().collect()).cpu()
     }
 
     fn data(&self) -> PathBuf {

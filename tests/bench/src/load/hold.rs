@@ -21,12 +21,14 @@ const RETRY: Duration = Duration::from_millis(100);
 pub(super) const ATTEMPTS_MAX: u8 = 130;
 
 /// The present task of the sessions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Phase {
     /// Log in and stay connected.
     Hold,
     /// Also exchange messages.
     Talk,
+    /// Exchange messages at this multiple of the rate. [`Phase::Talk`] keeps the last multiple, and discards these latencies.
+    Calibrate(f64),
     /// Stop the load.
     End,
 }
@@ -60,7 +62,7 @@ pub struct Status {
     pub stanzas: u64,
     /// Error stanzas, wrong answers and missing answers of phone-like users.
     pub failed: u64,
-    /// Whether a generator is in [`Phase::Talk`].
+    /// Whether a generator sends messages.
     pub is_talking: bool,
 }
 
@@ -108,6 +110,9 @@ pub struct HeldSessions {
     controller: PhaseController,
     status: Status,
     rate: f64,
+    /// The multiple of the rate, and whether it was set after the last [`Phase::Talk`].
+    factor: f64,
+    is_calibrating: bool,
     next_at: Option<Duration>,
     next_from: usize,
     latency: Latency,
@@ -149,6 +154,8 @@ impl HeldSessions {
             controller,
             status: Status { clients: count, ..Status::default() },
             rate,
+            factor: 1.0,
+            is_calibrating: false,
             next_at: None,
             next_from: 0,
             latency: Latency::default(),
@@ -228,7 +235,7 @@ impl HeldSessions {
 
     /// Sends all messages that are due. Disconnected clients do not write.
     fn talk(&mut self, now: Duration, clients: &mut Clients) {
-        let step = Duration::from_secs_f64(1.0 / self.rate.max(0.001));
+        let step = Duration::from_secs_f64(1.0 / (self.rate * self.factor).max(0.001));
         let mut next_at = self.next_at.unwrap_or(now);
         while next_at <= now {
             let from = self.next_from;
@@ -306,9 +313,14 @@ impl Load for HeldSessions {
                 self.next_at = None;
                 return Some(SILENT_TICK);
             }
-            Phase::Talk => self.talk(now, clients),
+            Phase::Calibrate(factor) => (self.factor, self.is_calibrating) = (factor, true),
+            Phase::Talk if self.is_calibrating => {
+                (self.latency, self.is_calibrating) = (Latency::default(), false)
+            }
+            Phase::Talk => {}
             Phase::End => return None,
         }
+        self.talk(now, clients);
         Some(TICK)
     }
 }

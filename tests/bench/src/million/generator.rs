@@ -132,7 +132,8 @@ impl Generator {
                 return phase;
             }
             next = now + REPORT_INTERVAL;
-            let status = Status { is_talking: phase == Phase::Talk, ..status.clone() };
+            let status =
+                Status { is_talking: matches!(phase, Phase::Talk | Phase::Calibrate(_)), ..status.clone() };
             match print_report(&GeneratorReport { status, last: None }) {
                 Ok(()) => phase,
                 Err(_) => Phase::End,

@@ -1,7 +1,9 @@
 //! Long runs with up to millions of sessions, which several generator processes hold while messages flow.
 //!
-//! Without a target, the run starts nodes on this machine, ends one of them and adds another. It fails if anything is lost.
+//! Without a target, the run starts nodes on this machine, ends one of them and adds another. It fails if anything is lost,
+//! or if the cluster does not recover.
 
+mod capacity;
 mod cluster;
 mod copies;
 mod fleet;
@@ -38,6 +40,8 @@ const PRINT_EVERY: u32 = 10;
 const STALL_MAX: Duration = Duration::from_secs(180);
 /// The time in which an ending node must close its first or its next connection.
 const CLOSE_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The time limit for the recovery from the death of a node. The server ends a session that has been away for this time.
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(600);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 /// Concurrent logins for each node. So a node finds several logins each time it is scheduled.
@@ -57,6 +61,9 @@ pub struct Options {
     /// Messages in a second, all together
     #[arg(long, default_value_t = 1_000.0)]
     rate: f64,
+    /// Measure the highest rate without a fault, beginning at --rate, and then send this percentage of it
+    #[arg(long, conflicts_with = "phones", value_parser = clap::value_parser!(u8).range(1..=100))]
+    capacity_percent: Option<u8>,
     #[command(flatten)]
     users: Users,
     /// Addresses of any running XMPP server that has the accounts. No nodes are started or ended
@@ -199,25 +206,29 @@ impl MillionRun<'_> {
         let (began, busy) = (Instant::now(), servers.cpu());
         let mut fleet = Fleet::start(&options.parts(self.division.generators, &targets), &options.via)?;
         let generators = Processes::new(fleet.pids());
-        self.wait(&mut fleet, "log in", |status| status.came + usize_of(status.gone) >= options.sessions)?;
+        wait(&mut fleet, "log in", |status| status.came + usize_of(status.gone) >= options.sessions)?;
         outcome.log_in_seconds = began.elapsed().as_secs_f64();
         outcome.log_in_cpu_seconds = (servers.cpu().saturating_sub(busy)).as_secs_f64();
         outcome.held = ProcessMemory::now(&servers, &generators);
         outcome.came = fleet.status()?.came;
 
+        if let Some(percent) = options.capacity_percent {
+            let (capacity, rate) = capacity::calibrate(options, percent, &mut fleet)?;
+            (outcome.capacity, outcome.rate) = (Some(capacity), rate);
+        }
         fleet.set_phase(Phase::Talk)?;
         let threads = servers.threads();
-        outcome.talk = self.talk(&mut fleet, &servers, &generators, options.minutes * 60.0)?;
+        outcome.talk = Self::talk(&mut fleet, &servers, &generators, options.minutes * 60.0)?;
         outcome.threads = ThreadReport::between(&threads, servers.threads());
         if let Some(cluster) = cluster.as_mut().filter(|_| self.division.nodes > 1) {
             self.end_node(&cluster.nodes, &mut fleet, &mut outcome)?;
             cluster.add_node()?;
             let servers = Processes::new(cluster.nodes.pids.clone());
-            outcome.after = self.talk(&mut fleet, &servers, &generators, 30.0)?;
+            outcome.after = Self::talk(&mut fleet, &servers, &generators, 30.0)?;
         }
         fleet.set_phase(Phase::Hold)?;
         let mut last = (0, Instant::now());
-        self.wait(&mut fleet, "wait for what is missing", |status| {
+        wait(&mut fleet, "wait for what is missing", |status| {
             if status.delivered > last.0 {
                 last = (status.delivered, Instant::now());
             }
@@ -229,39 +240,7 @@ impl MillionRun<'_> {
         Ok(outcome)
     }
 
-    /// Polls the generators until `done` holds, and prints the progress. Fails if the run makes no progress.
-    fn wait(
-        &self,
-        fleet: &mut Fleet,
-        what: &str,
-        mut done: impl FnMut(&Status) -> bool,
-    ) -> anyhow::Result<Status> {
-        let (mut seen, mut moved_at) = ((0, 0, 0), Instant::now());
-        for round in 0u32.. {
-            let status = fleet.status()?;
-            if done(&status) {
-                return Ok(status);
-            }
-            let now = (status.stanzas, status.connected, status.delivered);
-            if now != seen {
-                (seen, moved_at) = (now, Instant::now());
-            }
-            if interrupt::is_interrupted() {
-                bail!("interrupted");
-            }
-            if moved_at.elapsed() > STALL_MAX {
-                bail!("nothing moves any more: {what}: {status:?}");
-            }
-            if round.is_multiple_of(PRINT_EVERY) {
-                print_progress(what, &status);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        unreachable!("a wait ends by a return")
-    }
-
     fn talk(
-        &self,
         fleet: &mut Fleet,
         servers: &Processes,
         generators: &Processes,
@@ -269,7 +248,7 @@ impl MillionRun<'_> {
     ) -> anyhow::Result<PeriodReport> {
         let (began, before) = (Instant::now(), fleet.status()?);
         let (busy, own) = (servers.cpu(), generators.cpu());
-        let status = self.wait(fleet, "talk", |_| began.elapsed().as_secs_f64() >= seconds)?;
+        let status = wait(fleet, "talk", |_| began.elapsed().as_secs_f64() >= seconds)?;
         Ok(PeriodReport::between(
             began.elapsed(),
             status.delivered - before.delivered,
@@ -278,7 +257,7 @@ impl MillionRun<'_> {
         ))
     }
 
-    /// Kills or drains the last node, and waits until its clients are back.
+    /// Kills or drains the last node, and waits until its clients are back and the other nodes carry the rate.
     fn end_node(&self, nodes: &Nodes, fleet: &mut Fleet, outcome: &mut Outcome) -> anyhow::Result<()> {
         let victim = nodes.pids.last().and_then(|pid| Pid::from_raw(i32::try_from(*pid).ok()?));
         let victim = victim.context("there is a node")?;
@@ -289,19 +268,53 @@ impl MillionRun<'_> {
         eprintln!("ending process {victim:?}");
         kill_process(victim, signal)?;
         let mut last = (0, began);
-        self.wait(fleet, "come back", |status| {
+        let is_late = || !self.options.drain && began.elapsed() > RECOVERY_TIME_MAX;
+        wait(fleet, "come back", |status| {
             let back = status.connected + usize_of(status.gone) >= status.clients;
             let broken = usize_of(status.broken - before);
             if broken > last.0 {
                 last = (broken, Instant::now());
             }
-            back && (broken >= clients_min || last.1.elapsed() > CLOSE_PAUSE_MAX)
+            is_late() || back && (broken >= clients_min || last.1.elapsed() > CLOSE_PAUSE_MAX)
         })?;
         let broken = usize_of(fleet.status()?.broken - before);
         ensure!(broken >= clients_min, "the end of the node has closed only {broken} connections");
         outcome.back_seconds = began.elapsed().as_secs_f64();
+        // The server holds back messages for inactive phones, so their backlog says nothing about its load.
+        let is_prompt = |status: &Status| {
+            self.options.users.phones || capacity::backlog_seconds(status, outcome.rate) <= 1.0
+        };
+        let status = wait(fleet, "catch up", |status| is_late() || is_prompt(status))?;
+        ensure!(!is_late(), "the cluster has not recovered within {RECOVERY_TIME_MAX:?}: {status:?}");
+        outcome.recovered_seconds = began.elapsed().as_secs_f64();
         Ok(())
     }
+}
+
+/// Polls the generators until `done` holds, and prints the progress. Fails if the run makes no progress.
+fn wait(fleet: &mut Fleet, what: &str, mut done: impl FnMut(&Status) -> bool) -> anyhow::Result<Status> {
+    let (mut seen, mut moved_at) = ((0, 0, 0), Instant::now());
+    for round in 0u32.. {
+        let status = fleet.status()?;
+        if done(&status) {
+            return Ok(status);
+        }
+        let now = (status.stanzas, status.connected, status.delivered);
+        if now != seen {
+            (seen, moved_at) = (now, Instant::now());
+        }
+        if interrupt::is_interrupted() {
+            bail!("interrupted");
+        }
+        if moved_at.elapsed() > STALL_MAX {
+            bail!("nothing moves any more: {what}: {status:?}");
+        }
+        if round.is_multiple_of(PRINT_EVERY) {
+            print_progress(what, &status);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    unreachable!("a wait ends by a return")
 }
 
 fn usize_of(number: u64) -> usize {

@@ -98,7 +98,9 @@ pub(super) struct Outcome {
     sessions: usize,
     nodes: usize,
     generators: usize,
-    rate: f64,
+    pub(super) rate: f64,
+    /// The highest rate without a fault, if it was measured.
+    pub(super) capacity: Option<f64>,
     pub(super) sleepers: usize,
     pub(super) sleepers_fault: Option<String>,
     pub(super) threads: Vec<ThreadReport>,
@@ -110,6 +112,7 @@ pub(super) struct Outcome {
     pub(super) talk: PeriodReport,
     pub(super) after: PeriodReport,
     pub(super) back_seconds: f64,
+    pub(super) recovered_seconds: f64,
     end: Status,
     faults: SequenceErrors,
     latency_ms: Percentiles,
@@ -124,6 +127,7 @@ impl Outcome {
             nodes: division.nodes,
             generators: division.generators,
             rate,
+            capacity: None,
             sleepers: 0,
             sleepers_fault: None,
             threads: Vec::new(),
@@ -135,6 +139,7 @@ impl Outcome {
             talk: PeriodReport::default(),
             after: PeriodReport::default(),
             back_seconds: 0.0,
+            recovered_seconds: 0.0,
             end: Status::default(),
             faults: SequenceErrors::default(),
             latency_ms: Percentiles::default(),
@@ -172,12 +177,23 @@ impl Outcome {
 
     /// The results as Markdown.
     pub(super) fn text(&self) -> String {
-        let mut text =
-            self.summary() + "\n| process | thread | CPU s | % of the process |\n|---|---|---:|---:|\n";
+        let mut text = self.summary()
+            + &self.recovery()
+            + "\n| process | thread | CPU s | % of the process |\n|---|---|---:|---:|\n";
         for ThreadReport { process, name, seconds, percent } in self.threads.iter().take(THREADS_SHOWN) {
             let _ = writeln!(text, "| {process} | {name} | {seconds:.2} | {percent:.1} |");
         }
         text
+    }
+
+    fn recovery(&self) -> String {
+        let Self { capacity: Some(capacity), rate, recovered_seconds, .. } = self else {
+            return String::new();
+        };
+        format!(
+            "\n{capacity:.0} messages a second were carried without a fault; at {rate:.0} a second, the backlog was gone \
+             {recovered_seconds:.0} s after the end of the node\n"
+        )
     }
 
     fn summary(&self) -> String {

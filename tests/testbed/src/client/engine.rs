@@ -32,6 +32,8 @@ pub trait Load {
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients);
     /// Handles an element of stream management (XEP-0198), such as an acknowledgement.
     fn handle_sm_element(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
+    /// The socket of a client has input. This includes the steps of TLS and of a login.
+    fn heard(&mut self, _: ClientId) {}
     /// A client is no longer connected.
     fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients);
     /// Called between two polls. Returns how long the next poll may wait, or `None` to end.
@@ -107,6 +109,7 @@ impl Engine {
                     self.clients.writable(id);
                 }
                 if event.is_readable() {
+                    load.heard(id);
                     self.read(id, event.is_read_closed(), load);
                 }
             }
