@@ -46,6 +46,13 @@ impl Budget {
     }
 }
 
+impl Permit {
+    /// The size of its request.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         self.budget.requests.fetch_sub(1, Ordering::Relaxed);

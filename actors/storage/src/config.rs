@@ -24,7 +24,7 @@ pub struct Config {
     /// PostgreSQL: the servers, user and database. The node uses the server that accepts writes. The password belongs into
     /// `password_file`. Default `postgres://muster@127.0.0.1:5432/muster`.
     pub url: String,
-    /// PostgreSQL: the connections of each node, from 1 to 64. Fewer connections make larger groups of writes. Default 4.
+    /// PostgreSQL: the connections for queries and writes, from 1 to 64. Fewer connections make larger groups of writes. Default 4.
     pub connections: usize,
     /// PostgreSQL: milliseconds in which a node collects messages for one transaction, from 0 to 200. Default 20.
     pub commit_delay_ms: u64,
@@ -52,7 +52,7 @@ pub struct Config {
     /// Redis: the number of replicas that must confirm a write before it is acknowledged (`WAIT`). Each group of writes
     /// then takes another round trip between servers. 0 with a Redis Cluster. Default 0.
     pub replicas_min: u32,
-    /// Redis and PostgreSQL: milliseconds that an attempt may take, including the connection. Default 5000.
+    /// Redis and PostgreSQL: milliseconds after which a waiting request expires, and an attempt is late. Default 5000.
     pub timeout_ms: u64,
     /// Redis and PostgreSQL: seconds for which acknowledged writes are kept. They are repeated if
     /// another server takes over without them. Default 10.
@@ -107,7 +107,7 @@ impl Config {
         Duration::from_secs(self.queue_seconds_max)
     }
 
-    /// How long an attempt may take.
+    /// How long a request may wait for its turn, and then for its answer.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }

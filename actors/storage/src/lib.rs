@@ -10,6 +10,7 @@ mod config;
 #[cfg(test)]
 mod contract;
 mod error;
+mod group_limit;
 mod measured;
 mod memory;
 mod outage;

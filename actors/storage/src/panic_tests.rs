@@ -5,7 +5,6 @@ use std::process::Command;
 
 use muster_kit::WAIT_TIME_MAX;
 use rustix::process::{Resource, Rlimit, Signal, setrlimit};
-use tokio::time::Instant;
 
 use crate::Config;
 use crate::remote::recent_writes::RecentWrites;
@@ -31,7 +30,11 @@ impl worker::Worker for FaultyWorker {
     type Outcome = ();
     const SERVER: &str = "test";
 
-    async fn execute(&mut self, _: &[Request], _: Instant) -> Result<Vec<()>, String> {
+    async fn connect(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn execute(&mut self, _: &[Request]) -> Result<Vec<()>, String> {
         Ok(vec![])
     }
 
@@ -48,6 +51,8 @@ impl worker::Worker for FaultyWorker {
 
 #[test]
 fn the_panic_of_a_remote_worker_ends_the_process() {
-    let connect = || async { Ok((vec![FaultyWorker], true)) };
+    let workers =
+        worker::Workers { of_slots: vec![FaultyWorker], register: FaultyWorker, allows_multi_slot: true };
+    let connect = || async { Ok(workers) };
     assert_aborts(|| crate::contract::run(worker::open(&Config::default(), "store", |_, _| 0, connect)));
 }

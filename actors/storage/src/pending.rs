@@ -11,10 +11,29 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Called once with the time of the request and its answer.
 pub(super) type Observer<T> = fn(Instant, &Result<T, StoreError>);
-/// Receives the answer.
-type AnswerCallback<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
 
-/// An answer that arrives later. Dropping it does not cancel the request.
+/// Receives the answer.
+trait Callback<T>: Send {
+    fn call(self: Box<Self>, answer: Result<T, StoreError>);
+
+    /// See [`AnswerSender::is_abandoned`].
+    fn is_abandoned(&self) -> bool;
+}
+
+/// A function that completes a further answer.
+struct Forward<U, F>(AnswerSender<U>, F);
+
+impl<T, U: Send, F: FnOnce(Result<T, StoreError>, AnswerSender<U>) + Send> Callback<T> for Forward<U, F> {
+    fn call(self: Box<Self>, answer: Result<T, StoreError>) {
+        (self.1)(answer, self.0);
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.0.is_abandoned()
+    }
+}
+
+/// An answer that arrives later. Dropping it cancels a query that is not sent yet, but never a write.
 #[must_use = "the result of the request is lost unless it is awaited"]
 pub struct Pending<T> {
     state: State<T>,
@@ -33,7 +52,7 @@ struct AnswerCell<T>(Mutex<CellState<T>>);
 
 enum CellState<T> {
     Open(Option<Waker>),
-    Callback(AnswerCallback<T>),
+    Callback(Box<dyn Callback<T>>),
     Done(Option<Result<T, StoreError>>),
 }
 
@@ -47,29 +66,47 @@ impl<T> AnswerSender<T> {
     /// Sends the answer.
     pub(super) fn send(mut self, answer: Result<T, StoreError>) {
         self.complete(answer);
+        self.0 = None;
     }
 
-    fn complete(&mut self, answer: Result<T, StoreError>) {
-        let Some(place) = self.0.take() else { return };
+    /// Sends the answer, unless one was sent before.
+    pub(super) fn complete(&self, answer: Result<T, StoreError>) {
+        let Some(place) = &self.0 else { return };
         let mut stage = place.lock();
         match std::mem::replace(&mut *stage, CellState::Done(None)) {
             CellState::Callback(callback) => {
                 drop(stage);
-                callback(answer);
+                callback.call(answer);
             }
             CellState::Open(waker) => {
                 *stage = CellState::Done(Some(answer));
                 drop(stage);
                 waker.into_iter().for_each(Waker::wake);
             }
-            CellState::Done(_) => {}
+            done @ CellState::Done(_) => *stage = done,
         }
     }
+
+    /// Whether nobody waits for the answer any more.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.0.as_ref().is_some_and(|place| match &*place.lock() {
+            CellState::Open(_) => Arc::strong_count(place) == 1,
+            CellState::Callback(callback) => callback.is_abandoned(),
+            CellState::Done(_) => true,
+        })
+    }
+}
+
+/// The error of a query that was not executed, because nobody waits for it.
+pub(super) fn abandoned() -> StoreError {
+    StoreError::Unavailable("the caller has gone".to_owned())
 }
 
 impl<T> Drop for AnswerSender<T> {
     fn drop(&mut self) {
-        self.complete(Err(StoreError::Unavailable("it was closed".to_owned())));
+        if self.0.is_some() {
+            self.complete(Err(StoreError::Unavailable("it was closed".to_owned())));
+        }
     }
 }
 
@@ -118,12 +155,23 @@ impl<T> Pending<T> {
     where
         T: 'static,
     {
+        self.forward(AnswerSender::<()>(None), |answer, _| callback(answer));
+    }
+
+    /// As [`Pending::then`], for a callback that completes `next`. This answer is abandoned when that one is.
+    pub(super) fn forward<U: Send + 'static>(
+        self,
+        next: AnswerSender<U>,
+        callback: impl FnOnce(Result<T, StoreError>, AnswerSender<U>) + Send + 'static,
+    ) where
+        T: 'static,
+    {
         let watch = self.observer;
-        let callback = move |answer: Result<T, StoreError>| {
+        let callback = move |answer: Result<T, StoreError>, next: AnswerSender<U>| {
             if let Some((since, watch)) = watch {
                 watch(since, &answer);
             }
-            callback(answer);
+            callback(answer, next);
         };
         let answer = match self.state {
             State::Ready(answer) => answer,
@@ -132,14 +180,14 @@ impl<T> Pending<T> {
                 match &mut *stage {
                     CellState::Done(answer) => answer.take(),
                     CellState::Open(_) | CellState::Callback(_) => {
-                        *stage = CellState::Callback(Box::new(callback));
+                        *stage = CellState::Callback(Box::new(Forward(next, callback)));
                         return;
                     }
                 }
             }
         };
         if let Some(answer) = answer {
-            callback(answer);
+            callback(answer, next);
         }
     }
 }
@@ -151,7 +199,7 @@ impl<T: Send + 'static> Pending<T> {
         convert: impl FnOnce(T) -> Result<U, StoreError> + Send + 'static,
     ) -> Pending<U> {
         let (answer, pending) = Pending::channel();
-        self.then(move |result| answer.send(result.and_then(convert)));
+        self.forward(answer, move |result, answer| answer.send(result.and_then(convert)));
         pending
     }
 
@@ -164,7 +212,7 @@ impl<T: Send + 'static> Pending<T> {
 
     fn collect(mut values: Vec<T>, mut rest: std::vec::IntoIter<Self>, answer: AnswerSender<Vec<T>>) {
         let Some(next) = rest.next() else { return answer.send(Ok(values)) };
-        next.then(move |result| match result {
+        next.forward(answer, move |result, answer| match result {
             Ok(value) => {
                 values.push(value);
                 Self::collect(values, rest, answer);

@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use tokio_postgres::{Client, Error};
 
 use super::super::slots::SLOTS;
+use super::connection::Connection;
 use super::server::Server;
 use super::session::{STARTED, run};
 use super::{errors, schema};
@@ -58,7 +59,7 @@ pub(super) struct Shard {
 }
 
 impl Shard {
-    async fn connect(&self, server: &Server, database: &str) -> Result<(i32, Client), String> {
+    async fn connect(&self, server: &Server, database: &str) -> Result<(i32, Connection), String> {
         let (host, port) = &self.address;
         let failed = |error: Error| format!("{host}:{port}: {}", errors::text(&error));
         let client = server.connect_to_worker(host, *port, database).await.map_err(failed)?;
@@ -127,7 +128,7 @@ impl Placement {
         &self,
         server: &Server,
         coordinator: &Client,
-    ) -> Result<BTreeMap<i32, Client>, String> {
+    ) -> Result<BTreeMap<i32, Connection>, String> {
         // A pooler can give the database another name.
         let rows = run(coordinator, "SELECT current_database()::TEXT", &[])
             .await

@@ -8,7 +8,7 @@ use tokio_postgres::error::SqlState;
 /// The reaction to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryAction {
-    /// Retry on the same connection. The transaction conflicted with another one.
+    /// Retry on the same connection. The transaction conflicted with another one, or was cancelled.
     Retry,
     /// Connect again, perhaps to another server, and repeat.
     Reconnect,
@@ -19,7 +19,9 @@ pub(super) enum RetryAction {
 /// The reaction to this error.
 pub(super) fn retry_action(error: &Error) -> RetryAction {
     let Some(code) = error.code() else { return RetryAction::Reconnect };
-    if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
+    if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED]
+        .contains(code)
+    {
         return RetryAction::Retry;
     }
     // A new session creates missing functions. Behind a pooler, a failover does not always end the connection.

@@ -16,6 +16,7 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::{compression, slots};
 use super::citus::{self, Placement};
+use super::connection::Connection;
 use super::schema;
 use super::session::{STARTED, Value, run};
 
@@ -152,7 +153,7 @@ pub(super) struct Function {
     placement: Option<Arc<Placement>>,
     parameters: Vec<&'static Parameter>,
     /// Connections to workers of Citus, by group id. The coordinator delegates the calls for all others.
-    pub(super) workers: BTreeMap<i32, Client>,
+    pub(super) workers: BTreeMap<i32, Connection>,
 }
 
 impl Function {

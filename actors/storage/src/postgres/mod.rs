@@ -4,8 +4,10 @@
 //! always uses the same one. Only messages for archives share one connection, after they were collected for a short time.
 
 mod citus;
+mod connection;
 mod errors;
 mod function;
+mod late;
 mod maintenance;
 mod partitions;
 mod plan;
@@ -26,6 +28,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::Config;
+use super::remote::recent_writes::RecentWrites;
+use super::remote::worker::Workers;
 use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
 pub(super) use scan::scan;
@@ -41,19 +45,19 @@ const CITUS_DELAY_FACTOR: u32 = 3;
 /// # Errors
 /// The settings are invalid, or PostgreSQL refuses them or cannot be reached. The error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
-    let server = Server::new(config)?;
+    let mut server = Server::new(config)?;
     let (connections, has_index) = (config.connections.max(1), config.indexes_archives);
-    let recent = remote::recent_writes::RecentWrites::new(config, connections);
+    let (recent, none) = (RecentWrites::new(config, connections), RecentWrites::new(config, 0));
     let connect = move || async move {
-        let is_distributed = schema::prepare(&server, has_index).await?;
+        server.is_distributed = schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
-        let workers: Vec<_> =
-            (0..connections).map(|_| StoreWorker::new(server.clone(), recent.clone())).collect();
+        let of_slots = (0..connections).map(|_| StoreWorker::new(server.clone(), recent.clone())).collect();
         tokio::spawn(muster_cluster::critical::task(
             "store-maintenance",
             maintenance::repeat(server.clone()),
         ));
-        Ok::<_, StartError>((workers, !is_distributed))
+        let allows_multi_slot = !server.is_distributed;
+        Ok(Workers { of_slots, register: StoreWorker::new(server, none), allows_multi_slot })
     };
     let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
@@ -64,6 +68,6 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
 /// Reads the clock of the primary.
 pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String> {
     let server = Server::new(config).map_err(|error| error.to_string())?;
-    let reading = async { ClockOffset::measure(session::time(&server.connect().await?)).await };
+    let reading = async { ClockOffset::measure(session::time(&*server.connect().await?)).await };
     reading.await.map_err(|error| errors::text(&error))
 }

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use super::super::remote::{Request, RequestBody};
-use super::super::slots;
 
 /// Requests that are sent together, as indices into the group: first all queries, then all writes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,8 +19,8 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
     let mut waiting = Vec::new();
     for (at, request) in group.iter().enumerate() {
         match &request.body {
-            RequestBody::Query(..) => waiting.push((at, false, vec![request.slot])),
-            RequestBody::Write(batch, ..) => waiting.push((at, true, slots::of_batch(batch))),
+            RequestBody::Query(..) => waiting.push((at, false)),
+            RequestBody::Write(..) => waiting.push((at, true)),
             RequestBody::Load(_) | RequestBody::Swap { .. } | RequestBody::Claim { .. } => register.push(at),
             RequestBody::Close(_) => {}
         }
@@ -29,14 +28,14 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
     while !waiting.is_empty() {
         let mut round = Round::default();
         let (mut written, mut postponed) = (HashSet::new(), HashSet::new());
-        waiting.retain(|(at, writes, slots)| {
-            let is_blocked = |slot: &u16| postponed.contains(slot) || written.contains(slot);
-            if slots.iter().any(is_blocked) {
-                postponed.extend(slots.iter().copied());
+        waiting.retain(|(at, writes)| {
+            let is_blocked = |slot: u16| postponed.contains(&slot) || written.contains(&slot);
+            if group[*at].slots().any(is_blocked) {
+                postponed.extend(group[*at].slots());
                 return true;
             }
             if *writes {
-                written.extend(slots.iter().copied());
+                written.extend(group[*at].slots());
                 round.writes.push(*at);
             } else {
                 round.queries.push(*at);

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use openssl::ssl::{SslConnector, SslMethod};
 use parking_lot::{Mutex, RwLock};
 use postgres_openssl::MakeTlsConnector;
-use tokio_postgres::Client;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
 
 use super::super::config::{Config, read_password};
 use super::super::error::StartError;
+use super::connection::Connection;
 use super::errors;
+use super::late::Monitor;
 
 /// A server, or several of which one is the primary.
 pub(super) struct Server {
@@ -23,6 +24,9 @@ pub(super) struct Server {
     pub(super) identity: RwLock<i64>,
     /// When a connection has last begun to check the workers of Citus.
     pub(super) checked_at: Mutex<Instant>,
+    /// Whether Citus has distributed the tables.
+    pub(super) is_distributed: bool,
+    pub(super) monitor: Monitor,
 }
 
 impl Server {
@@ -44,7 +48,6 @@ impl Server {
         // A machine that is lost or hangs does not refuse connections. It must not use up each attempt to find the primary.
         let hosts = u32::try_from(settings.get_hosts().len()).unwrap_or(u32::MAX).max(1);
         settings
-            .application_name("muster")
             .load_balance_hosts(LoadBalanceHosts::Random)
             .connect_timeout(timeout / hosts)
             .tcp_user_timeout(timeout)
@@ -56,16 +59,18 @@ impl Server {
             timeout,
             identity: RwLock::new(0),
             checked_at: Instant::now().into(),
+            is_distributed: false,
+            monitor: Monitor::default(),
         })
     }
 
-    /// How long a request may take.
+    /// The time after which a statement is late.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Connects to the primary. The connection ends when the client is dropped.
-    pub(super) async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
+    /// Connects to the primary.
+    pub(super) async fn connect(&self) -> Result<Connection, tokio_postgres::Error> {
         self.connect_with(self.settings.clone()).await
     }
 
@@ -75,14 +80,9 @@ impl Server {
         host: &str,
         port: u16,
         database: &str,
-    ) -> Result<Client, tokio_postgres::Error> {
+    ) -> Result<Connection, tokio_postgres::Error> {
         let mut settings = tokio_postgres::Config::new();
-        settings
-            .host(host)
-            .port(port)
-            .dbname(database)
-            .application_name("muster")
-            .tcp_user_timeout(self.timeout);
+        settings.host(host).port(port).dbname(database).tcp_user_timeout(self.timeout);
         settings.ssl_mode(self.settings.get_ssl_mode()).channel_binding(self.settings.get_channel_binding());
         if let Some(user) = self.settings.get_user() {
             settings.user(user);
@@ -99,23 +99,17 @@ impl Server {
     async fn connect_with(
         &self,
         mut settings: tokio_postgres::Config,
-    ) -> Result<Client, tokio_postgres::Error> {
+    ) -> Result<Connection, tokio_postgres::Error> {
         if let Ok(Some(password)) = read_password("password_file", self.password_file.as_deref()) {
             settings.password(password);
         }
-        let (client, connection) = loop {
+        loop {
             // `connect_timeout` covers only TCP. After a server that accepts and then hangs, the next attempt has a new order.
-            let attempt = settings.connect(self.tls.clone());
+            let attempt = Connection::open(settings.clone(), self.tls.clone(), self.timeout);
             if let Ok(connected) = tokio::time::timeout(self.timeout * 2, attempt).await {
-                break connected?;
+                return connected;
             }
-        };
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(error = errors::text(&error), "a connection to PostgreSQL ended");
-            }
-        });
-        Ok(client)
+        }
     }
 }
 

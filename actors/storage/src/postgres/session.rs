@@ -8,6 +8,7 @@ use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error, Row};
 
 use super::citus::Placement;
+use super::connection::Connection;
 use super::function::Function;
 use super::{queries, writes};
 
@@ -16,7 +17,7 @@ pub(super) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()
 
 /// A connection to a database that has the tables and the functions.
 pub(super) struct PostgresSession {
-    pub(super) client: Client,
+    pub(super) client: Connection,
     /// See [`STARTED`]. Without Citus, both functions fail on any other server.
     pub(super) started: i64,
     /// Identifies the server together with the workers of Citus.
@@ -31,7 +32,7 @@ pub(super) struct PostgresSession {
 
 impl PostgresSession {
     /// Creates missing functions. A standby that has taken over can lack them.
-    pub(super) async fn new(client: Client) -> Result<Self, Error> {
+    pub(super) async fn new(client: Connection) -> Result<Self, Error> {
         let started = started(&client).await?;
         let placement = Placement::read(&client).await?.map(Arc::new);
         let identity = started ^ placement.as_deref().map_or(0, Placement::identity);

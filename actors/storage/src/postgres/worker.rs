@@ -3,23 +3,24 @@
 //! Several workers write to one slot, so they share their recent writes. When one has found another server, all follow it.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use muster_store::{Query, Reply, StoreError};
-use tokio::time::{self, Instant};
+use tokio::time;
 use tokio_postgres::{Error, Row};
 
 use super::super::StartError;
+use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
-use super::super::remote::worker::{BACKOFF, PROBE_TIME, Worker};
+use super::super::remote::worker::{PROBE_TIME, Worker};
 use super::super::remote::{Request, RequestBody};
 use super::errors::{self, RetryAction};
 use super::server::Server;
 use super::session::{PostgresSession, started};
-use super::{plan, queries, register, search, writes};
+use super::{late, plan, queries, register, search, writes};
 
 /// The time limit for the first connection. Several attempts can go to a silent host.
-const FIRST_CONNECT_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(60);
-const LATE: &str = "PostgreSQL has not answered in time";
+const FIRST_CONNECT_TIME_MAX: Duration = Duration::from_secs(60);
 const REPLACED: &str = "another server has taken over";
 
 /// The result of a request.
@@ -45,24 +46,43 @@ impl Worker for StoreWorker {
 
     /// Each slot uses one connection, so a node must not start with only some of them.
     async fn start(&mut self) -> Result<(), StartError> {
-        let session = self.take_session(Instant::now() + FIRST_CONNECT_TIME_MAX).await;
-        self.session = Some(session.map_err(StartError::PostgresUnreachable)?);
+        self.open_session(FIRST_CONNECT_TIME_MAX).await.map_err(StartError::PostgresUnreachable)
+    }
+
+    async fn connect(&mut self) -> Result<(), String> {
+        if let Some(session) =
+            self.session.as_ref().filter(|it| !it.client.is_closed() && self.is_current(it))
+            && self.has_same_workers(session).await
+        {
+            return Ok(());
+        }
+        self.open_session(self.server.timeout()).await
+    }
+
+    async fn probe(&mut self) -> Result<(), String> {
+        let session = self.session.take().ok_or(REPLACED)?;
+        let found = late::watch(&self.server, &session.client.name, false, started(&session.client)).await?;
+        if found.map_err(|error| errors::text(&error))? != session.started {
+            drop(session);
+            return self.connect().await;
+        }
+        if self.is_current(&session) {
+            self.recent.trim(Instant::now());
+            self.session = Some(session);
+        }
         Ok(())
     }
 
-    async fn execute(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
-        let (mut pause, longest) = BACKOFF;
-        loop {
-            let reason = match self.attempt(group, deadline).await {
-                Ok(outcomes) => return Ok(outcomes),
-                Err(reason) => reason,
-            };
-            if Instant::now() + pause >= deadline {
-                return Err(reason);
-            }
-            time::sleep(pause).await;
-            pause = longest.min(pause * 2);
+    async fn execute(&mut self, group: &[Request]) -> Result<Vec<Outcome>, String> {
+        let session = self.session.take().ok_or(REPLACED)?;
+        let writes = group.iter().any(|request| matches!(request.body, RequestBody::Write(..)));
+        let served = late::watch(&self.server, &session.client.name, writes, serve(&session, group)).await?;
+        self.record(&session, group, served.as_deref().unwrap_or_default())?;
+        // `serve` has already handled errors that a single request caused.
+        if served.as_ref().err().is_none_or(|error| errors::retry_action(error) == RetryAction::Retry) {
+            self.session = Some(session);
         }
+        served.map_err(|error| errors::text(&error))
     }
 
     fn recent_writes(&self) -> Arc<RecentWrites> {
@@ -70,7 +90,7 @@ impl Worker for StoreWorker {
     }
 
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Outcome>) {
-        let now = std::time::Instant::now();
+        let now = Instant::now();
         // Only these requests prove that the server is still the same.
         let is_confirmed = outcomes.iter().any(|it| {
             matches!(it, Outcome::Written(Ok(()))) || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
@@ -97,19 +117,6 @@ impl Worker for StoreWorker {
             self.recent.trim(now);
         }
     }
-
-    async fn probe(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + self.server.timeout();
-        let mut session = self.take_session(deadline).await?;
-        if within(deadline, started(&session.client)).await? != session.started {
-            session = self.take_session(deadline).await?;
-        }
-        if self.is_current(&session) {
-            self.recent.trim(std::time::Instant::now());
-            self.session = Some(session);
-        }
-        Ok(())
-    }
 }
 
 impl StoreWorker {
@@ -120,14 +127,14 @@ impl StoreWorker {
 
     /// Checks once in [`PROBE_TIME`] that each worker of Citus is still the same server.
     /// Otherwise the recent writes of a worker without requests would expire unnoticed after its failover.
-    async fn has_same_workers(&self, session: &PostgresSession, deadline: Instant) -> bool {
+    async fn has_same_workers(&self, session: &PostgresSession) -> bool {
         let Some(placement) = &session.placement else { return true };
         if self.server.checked_at.lock().elapsed() < PROBE_TIME {
             return true;
         }
-        *self.server.checked_at.lock() = std::time::Instant::now();
+        *self.server.checked_at.lock() = Instant::now();
         let keys: Vec<MarkKey> = placement.sample_slots().into_iter().map(|slot| (slot, 0)).collect();
-        let is_same = within(deadline, queries::marks(session, &keys)).await.is_ok();
+        let is_same = within(self.server.timeout(), queries::marks(session, &keys)).await.is_ok();
         if !is_same {
             // All connections stop until they have checked the recent writes.
             *self.server.identity.write() = 0;
@@ -139,25 +146,24 @@ impl StoreWorker {
         session.identity == *self.server.identity.read()
     }
 
-    /// Takes the connection, or opens one. The replay of recent writes may exceed the deadline.
-    async fn take_session(&mut self, deadline: Instant) -> Result<PostgresSession, String> {
-        if let Some(session) = self.session.take().filter(|it| !it.client.is_closed() && self.is_current(it))
-            && self.has_same_workers(&session, deadline).await
-        {
-            return Ok(session);
-        }
-        let client = within(deadline, self.server.connect()).await?;
-        let mut session = within(deadline, PostgresSession::new(client)).await?;
-        if let Some(placement) = &session.placement {
-            let workers = time::timeout_at(deadline, placement.connect(&self.server, &session.client));
-            match workers.await.map_err(|_| LATE)? {
-                Ok(workers) => session.write.workers = workers,
-                Err(reason) => tracing::info!(%reason, "writes pass the coordinator of Citus"),
+    /// Replaces the connection. The server must accept the new one within `time_max`.
+    async fn open_session(&mut self, time_max: Duration) -> Result<(), String> {
+        self.session = None;
+        let client = within(time_max, self.server.connect()).await?;
+        let name = client.name.clone();
+        let prepare = async {
+            let mut session = PostgresSession::new(client).await.map_err(|error| errors::text(&error))?;
+            if let Some(placement) = &session.placement {
+                match placement.connect(&self.server, &session.client).await {
+                    Ok(workers) => session.write.workers = workers,
+                    Err(reason) => tracing::info!(%reason, "writes pass the coordinator of Citus"),
+                }
             }
-        }
-        *self.server.identity.write() = session.identity;
-        self.recent.replay(&mut session, std::time::Instant::now()).await?;
-        Ok(session)
+            *self.server.identity.write() = session.identity;
+            self.recent.replay(&mut session, Instant::now()).await.map(|()| session)
+        };
+        self.session = Some(late::watch(&self.server, &name, true, prepare).await??);
+        Ok(())
     }
 
     /// Adds the written batches to the recent writes. Fails if a replay to another server has begun without them.
@@ -172,7 +178,7 @@ impl StoreWorker {
         if session.identity != *identity {
             return Err(REPLACED.to_owned());
         }
-        let now = std::time::Instant::now();
+        let now = Instant::now();
         for (request, outcome) in group.iter().zip(outcomes) {
             if let (RequestBody::Write(batch, Some(id), _), Outcome::Written(Ok(()))) =
                 (&request.body, outcome)
@@ -181,21 +187,6 @@ impl StoreWorker {
             }
         }
         Ok(())
-    }
-
-    async fn attempt(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
-        let session = self.take_session(deadline).await?;
-        if Instant::now() >= deadline {
-            self.session = Some(session);
-            return Err(LATE.to_owned());
-        }
-        let served = time::timeout_at(deadline, serve(&session, group)).await.map_err(|_| LATE)?;
-        self.record(&session, group, served.as_deref().unwrap_or_default())?;
-        // `serve` has already handled errors that a single request caused.
-        if served.as_ref().err().is_none_or(|error| errors::retry_action(error) == RetryAction::Retry) {
-            self.session = Some(session);
-        }
-        served.map_err(|error| errors::text(&error))
     }
 }
 
@@ -211,8 +202,8 @@ impl Replay for PostgresSession {
     }
 }
 
-async fn within<T>(deadline: Instant, work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-    time::timeout_at(deadline, work).await.map_err(|_| LATE)?.map_err(|error| errors::text(&error))
+async fn within<T>(time_max: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    time::timeout(time_max, work).await.map_err(|_| LATE)?.map_err(|error| errors::text(&error))
 }
 
 async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outcome>, Error> {

@@ -1,7 +1,7 @@
 //! Classifies the errors of Redis.
 
 use muster_store::StoreError;
-use redis::{ErrorKind, RedisError, ServerErrorKind, Value};
+use redis::{ServerErrorKind, Value};
 
 /// The reaction to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,14 +57,4 @@ pub(super) fn store_error(value: &Value) -> StoreError {
 /// The error for a reply of an unexpected type.
 pub(super) fn unexpected() -> StoreError {
     StoreError::Failed("Redis sent a reply of an unexpected type".to_owned())
-}
-
-/// Whether the same command may succeed later, perhaps on another connection.
-pub(super) fn is_temporary(error: &RedisError) -> bool {
-    !matches!(
-        error.kind(),
-        ErrorKind::AuthenticationFailed
-            | ErrorKind::InvalidClientConfig
-            | ErrorKind::Server(ServerErrorKind::NoPerm | ServerErrorKind::CrossSlot)
-    )
 }

@@ -19,7 +19,8 @@ mod worker;
 use std::sync::Arc;
 
 use super::config::Config;
-use super::remote::{self, RemoteStore};
+use super::remote::worker::Workers;
+use super::remote::{self, REGISTER_SLOT, RemoteStore};
 use super::{ClockOffset, StartError};
 pub(super) use scan::scan;
 use server::{Link, Server};
@@ -37,7 +38,7 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     remote::worker::open(config, "store-redis", cluster_slot::worker, move || connect(server)).await
 }
 
-async fn connect(mut server: Server) -> Result<(Vec<StoreWorker>, bool), StartError> {
+async fn connect(mut server: Server) -> Result<Workers<StoreWorker>, StartError> {
     server.start().await?;
     let server = Arc::new(server);
     let watched = Arc::clone(&server);
@@ -45,7 +46,8 @@ async fn connect(mut server: Server) -> Result<(Vec<StoreWorker>, bool), StartEr
     tokio::spawn(muster_cluster::critical::task("sentinels", watch));
     let count = if server.is_cluster() { CLUSTER_WORKERS } else { 1 };
     let worker = |number| StoreWorker::new(Arc::clone(&server), cluster_slot::slot_of_worker(number, count));
-    Ok(((0..count).map(worker).collect(), !server.is_cluster()))
+    let (of_slots, allows_multi_slot) = ((0..count).map(worker).collect(), !server.is_cluster());
+    Ok(Workers { of_slots, register: StoreWorker::new(server, REGISTER_SLOT), allows_multi_slot })
 }
 
 /// Reads the clock of the master, or of one server of a Redis Cluster.

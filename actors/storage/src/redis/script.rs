@@ -11,10 +11,14 @@ use redis::{Cmd, Script, cmd};
 /// command `SWAP expected value`.
 ///
 /// The batch number is recorded last. A failing command ends the script, so the batch does not count as written.
+/// A repeated batch also writes, because `WAIT` covers only the writes of its own connection.
 const BATCH: &str = "
 local epoch, number, marks = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local first = epoch and 2 or 1
-if number and tonumber(redis.call('GET', KEYS[first]) or '0') >= number then return 1 end
+if number and tonumber(redis.call('GET', KEYS[first]) or '0') >= number then
+  redis.call('EXPIRE', KEYS[first], 3600)
+  return 1
+end
 if epoch then
   local seen = tonumber(redis.call('GET', KEYS[1]) or '0')
   if seen > epoch then return 0 end
@@ -37,8 +41,7 @@ return 1";
 /// these values already, because a request is retried after a lost reply.
 const SWAP: &str = "
 local found = redis.call('HGET', KEYS[1], 'epoch') or '0'
-if found == ARGV[2] and redis.call('HGET', KEYS[1], 'view') == ARGV[3] then return 1 end
-if found ~= ARGV[1] then return 0 end
+if found ~= ARGV[1] and (found ~= ARGV[2] or redis.call('HGET', KEYS[1], 'view') ~= ARGV[3]) then return 0 end
 redis.call('HSET', KEYS[1], 'epoch', ARGV[2], 'view', ARGV[3])
 return 1";
 

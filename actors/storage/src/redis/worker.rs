@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use muster_store::StoreError;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, Value, cmd};
-use tokio::time::{self, Instant};
+use tokio::time;
 
+use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
-use super::super::remote::worker::{BACKOFF, Worker};
+use super::super::remote::worker::Worker;
 use super::super::remote::{Request, RequestBody};
 use super::commands;
 use super::errors::{self, RetryAction};
@@ -35,63 +36,50 @@ pub(super) struct StoreWorker {
     /// The view that this worker has read last.
     view: Arc<[u8]>,
     /// In a cluster: the time at which the masters of all expired writes have last answered.
-    confirmed_at: std::time::Instant,
+    confirmed_at: Instant,
 }
 
 impl Worker for StoreWorker {
     type Outcome = Vec<Value>;
     const SERVER: &str = "Redis";
 
-    async fn execute(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Vec<Value>>, String> {
-        let (mut pause, longest) = BACKOFF;
+    async fn connect(&mut self) -> Result<(), String> {
+        let generation = self.server.master_generation().current();
+        if self.master_generation != generation {
+            self.disconnect();
+        }
+        if self.link.is_none() {
+            self.master_generation = generation;
+            self.link = Some(within(self.server.config().timeout(), self.server.connect()).await?);
+        }
+        if self.needs_replay {
+            let replayed = self.recent_writes().replay(self, Instant::now()).await;
+            replayed.inspect_err(|_| self.disconnect())?;
+            self.needs_replay = false;
+        }
+        self.confirm_expired().await
+    }
+
+    async fn probe(&mut self) -> Result<(), String> {
+        self.probe_slots([self.slot]).await
+    }
+
+    async fn execute(&mut self, group: &[Request]) -> Result<Vec<Vec<Value>>, String> {
         let mut by = ScriptReference::Hash;
-        let mut reason = "Redis has not answered in time".to_owned();
         loop {
-            // Writes that the server may have lost go first, and may exceed the deadline.
-            let ready = self.connect().await;
-            if ready.is_ok() && Instant::now() >= deadline {
-                return Err(reason);
-            }
-            let attempt = async {
-                ready?;
-                self.attempt(group, by).await
-            };
-            match time::timeout_at(deadline, attempt).await {
-                Err(_) => {
-                    self.disconnect();
-                    return Err(reason);
+            let values = self.attempt(group, by).await?;
+            let Some(refusal) = refusal(&values) else { return Ok(values) };
+            match errors::retry_action(refusal) {
+                RetryAction::SendScripts if by == ScriptReference::Hash => {
+                    // The whole group is repeated to keep its order. All requests are idempotent.
+                    by = ScriptReference::Text;
+                    continue;
                 }
-                Ok(Err(error)) => {
-                    self.disconnect();
-                    reason = error.to_string();
-                    if !errors::is_temporary(&error) {
-                        return Err(reason);
-                    }
-                }
-                Ok(Ok(values)) => {
-                    let worst = values
-                        .iter()
-                        .flatten()
-                        .find(|value| errors::retry_action(value) != RetryAction::None);
-                    match worst.map_or(RetryAction::None, errors::retry_action) {
-                        RetryAction::None => return Ok(values),
-                        RetryAction::SendScripts if by == ScriptReference::Hash => {
-                            // The whole group is repeated to keep its order. All requests are idempotent.
-                            by = ScriptReference::Text;
-                            continue;
-                        }
-                        RetryAction::Reconnect => self.disconnect(),
-                        RetryAction::Wait => self.needs_replay = true,
-                        RetryAction::SendScripts => {}
-                    }
-                    reason = worst.map_or(reason, |value| errors::store_error(value).to_string());
-                }
+                RetryAction::Reconnect => self.disconnect(),
+                RetryAction::Wait => self.needs_replay = true,
+                RetryAction::SendScripts | RetryAction::None => {}
             }
-            if Instant::now() + pause >= deadline {
-                return Err(reason);
-            }
-            time::sleep(pause).await;
-            pause = longest.min(pause * 2);
+            return Err(errors::store_error(refusal).to_string());
         }
     }
 
@@ -100,7 +88,7 @@ impl Worker for StoreWorker {
     }
 
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Vec<Value>>) {
-        let now = std::time::Instant::now();
+        let now = Instant::now();
         let known_view = Arc::clone(&self.view);
         for (request, values) in group.into_iter().zip(outcomes) {
             let slot = request.slot;
@@ -131,29 +119,6 @@ impl Worker for StoreWorker {
         }
         self.trim();
     }
-
-    async fn probe(&mut self) -> Result<(), String> {
-        let timeout = self.server.config().timeout();
-        let ready = self.connect().await;
-        let ping = async {
-            ready?;
-            let probe = self.probe_of(self.slot);
-            match &mut self.link {
-                Some(Link::Single(connection)) => probe.exec_async(connection).await,
-                Some(Link::Cluster(connection)) => probe.exec_async(connection).await,
-                None => Ok(()),
-            }
-        };
-        let outcome = match time::timeout(timeout, ping).await {
-            Ok(outcome) => outcome.map_err(|error| error.to_string()),
-            Err(_) => Err("Redis has not answered in time".to_owned()),
-        };
-        match outcome {
-            Ok(()) => self.trim(),
-            Err(_) => self.disconnect(),
-        }
-        outcome
-    }
 }
 
 impl Replay for StoreWorker {
@@ -164,7 +129,7 @@ impl Replay for StoreWorker {
             read.arg(commands::mark_key(&self.server.config().prefix, *slot, *writer));
             reads.push((*slot, vec![read]));
         }
-        let values = self.exchange(reads, 0).await.map_err(|error| error.to_string())?;
+        let values = self.exchange(reads, 0).await?;
         let number = |value| {
             let text = commands::optional(value).map_err(|error| error.to_string())?;
             Ok(String::from_utf8_lossy(&text.unwrap_or_default()).parse::<u64>().unwrap_or(0))
@@ -173,10 +138,8 @@ impl Replay for StoreWorker {
     }
 
     async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
-        let values = self.attempt(group, ScriptReference::Text).await.map_err(|error| error.to_string())?;
-        if let Some(refusal) =
-            values.iter().flatten().find(|it| errors::retry_action(it) != RetryAction::None)
-        {
+        let values = self.attempt(group, ScriptReference::Text).await?;
+        if let Some(refusal) = refusal(&values) {
             return Err(errors::store_error(refusal).to_string());
         }
         let outcome = |values| commands::succeeded(values)?.then_some(()).ok_or(StoreError::Stale);
@@ -195,12 +158,12 @@ impl StoreWorker {
             slot,
             link: None,
             master_generation: 0,
-            confirmed_at: std::time::Instant::now(),
+            confirmed_at: Instant::now(),
         }
     }
 
     /// Sends all requests and returns the results of their commands.
-    async fn attempt(&mut self, group: &[Request], by: ScriptReference) -> RedisResult<Vec<Vec<Value>>> {
+    async fn attempt(&mut self, group: &[Request], by: ScriptReference) -> Result<Vec<Vec<Value>>, String> {
         let config = self.server.config();
         let commands = group
             .iter()
@@ -210,35 +173,12 @@ impl StoreWorker {
         self.exchange(commands, replicas).await
     }
 
-    /// Connects if needed, and repeats recent writes that a new master may lack.
-    async fn connect(&mut self) -> RedisResult<()> {
-        let timeout = self.server.config().timeout();
-        let late = |_| RedisError::from((ErrorKind::Io, "no answer in time"));
-        let master_check = self.server.master_generation().current();
-        if self.master_generation != master_check {
-            self.disconnect();
-        }
-        if self.link.is_none() {
-            self.master_generation = master_check;
-            let link = time::timeout(timeout, self.server.connect()).await;
-            self.link = Some(link.map_err(late).flatten()?);
-        }
-        if self.needs_replay {
-            let replayed = self.recent_writes().replay(self, std::time::Instant::now()).await;
-            replayed.map_err(|reason| RedisError::from((ErrorKind::Io, "the replay failed", reason)))?;
-            self.needs_replay = false;
-        }
-        time::timeout(timeout, self.confirm_expired()).await.map_err(late).flatten()
-    }
-
     /// Asks the masters of a cluster for the slots whose recent writes have expired. A worker can serve several masters, so the
     /// answer to another request does not show that these writes are safe.
-    async fn confirm_expired(&mut self) -> RedisResult<()> {
-        let now = std::time::Instant::now();
+    async fn confirm_expired(&mut self) -> Result<(), String> {
+        let now = Instant::now();
         if self.server.is_cluster() && now.duration_since(self.confirmed_at) >= CONFIRM_INTERVAL {
-            let slots = self.recent.expired_slots(now);
-            let probes = slots.into_iter().map(|slot| (slot, vec![self.probe_of(slot)])).collect();
-            self.exchange(probes, 0).await?;
+            self.probe_slots(self.recent.expired_slots(now)).await?;
             self.confirmed_at = now;
         }
         Ok(())
@@ -246,22 +186,35 @@ impl StoreWorker {
 
     /// Removes the recent writes that are safe, after an answer.
     fn trim(&mut self) {
-        self.recent.trim(if self.server.is_cluster() {
-            self.confirmed_at
-        } else {
-            std::time::Instant::now()
-        });
+        self.recent.trim(if self.server.is_cluster() { self.confirmed_at } else { Instant::now() });
     }
 
-    /// A command that only the master of this slot answers.
-    fn probe_of(&self, slot: u16) -> Cmd {
-        let mut probe = cmd("EXISTS");
-        probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
-        probe
+    /// Sends a command for each slot that only its master answers.
+    async fn probe_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), String> {
+        let probe = |slot| {
+            let mut probe = cmd("EXISTS");
+            probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
+            (slot, vec![probe])
+        };
+        let values = self.exchange(slots.into_iter().map(probe).collect(), 0).await?;
+        let Some(error) = values.iter().flatten().find(|it| matches!(it, Value::ServerError(_))) else {
+            return Ok(());
+        };
+        self.disconnect();
+        Err(errors::store_error(error).to_string())
     }
 
-    /// Sends the commands of each request, and returns their results.
+    /// Sends the commands of each request, and returns their results. An error or the timeout ends the connection.
     async fn exchange(
+        &mut self,
+        commands: Vec<(u16, Vec<Cmd>)>,
+        replicas: u32,
+    ) -> Result<Vec<Vec<Value>>, String> {
+        let values = within(self.server.config().timeout(), self.round_trip(commands, replicas)).await;
+        values.inspect_err(|_| self.disconnect())
+    }
+
+    async fn round_trip(
         &mut self,
         commands: Vec<(u16, Vec<Cmd>)>,
         replicas: u32,
@@ -311,6 +264,15 @@ impl StoreWorker {
     }
 }
 
+async fn within<T>(time_max: Duration, work: impl Future<Output = RedisResult<T>>) -> Result<T, String> {
+    time::timeout(time_max, work).await.map_err(|_| LATE)?.map_err(|error| error.to_string())
+}
+
+/// The first answer after which the group must be repeated.
+fn refusal(values: &[Vec<Value>]) -> Option<&Value> {
+    values.iter().flatten().find(|value| errors::retry_action(value) != RetryAction::None)
+}
+
 /// Sends commands as one pipeline, and waits until the given number of replicas have confirmed the writes.
 async fn send(
     connection: &mut impl ConnectionLike,
@@ -322,7 +284,7 @@ async fn send(
         pipeline.add_command(command);
     }
     if replicas > 0 {
-        // The deadline of the group bounds this wait, and drops the connection.
+        // The timeout of the attempt bounds this wait, and drops the connection.
         pipeline.cmd("WAIT").arg(replicas).arg(0);
     }
     let count = pipeline.len();

@@ -2,25 +2,30 @@
 //!
 //! The workers run on dedicated threads, so no arbiter blocks. A worker serves its requests in order. Requests that arrive
 //! during a round trip form the next group. All requests of a slot use the same worker, except collected messages.
+//! The view register has a worker of its own, so it never waits behind messages.
 
 mod multi_slot;
+pub(crate) mod queue;
 pub(crate) mod recent_writes;
 mod register;
+#[cfg(test)]
+mod tests;
 pub(crate) mod worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_store::{Query, Reply, StoreError};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::budget::{self, Budget, Permit};
 use super::pending::AnswerSender;
-use super::{Backend, Batch, BatchId, CommitDelay, Pending, Storage, query_each, slots};
+use super::{Backend, Batch, BatchId, CommitDelay, Pending, Retry, Storage, query_each, slots};
 pub(super) use register::SLOT as REGISTER_SLOT;
 
 /// The longest time for which a node can hold the lease key of the view register.
@@ -33,6 +38,7 @@ pub struct RemoteStore {
     budget: Arc<Budget>,
     closed: AtomicBool,
     workers: WorkerPool,
+    register: WorkerHandle,
     runtime: Handle,
     commit_delay: Option<CommitDelay>,
 }
@@ -40,7 +46,7 @@ pub struct RemoteStore {
 /// The workers of a store.
 #[derive(Clone)]
 struct WorkerPool {
-    /// All workers.
+    /// All workers for queries and writes.
     all: Vec<WorkerHandle>,
     /// Maps a slot and the number of workers to the index of a worker.
     of_slot: fn(u16, usize) -> usize,
@@ -69,6 +75,10 @@ pub(super) struct Request {
     pub(super) body: RequestBody,
     /// The slot that contains its keys.
     pub(super) slot: u16,
+    /// The further slots of a batch.
+    other_slots: Vec<u16>,
+    /// Its share of a group. The first query of a [`Storage::query_all`] stands for all.
+    bytes: usize,
     /// When it was made.
     queued_at: Instant,
     /// The reserved capacity of the queue. Requests to the register have none.
@@ -89,7 +99,7 @@ pub(super) enum RequestBody {
     Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: AnswerSender<bool> },
     /// Takes the lease key.
     Claim { holder: u64, epoch: u64, time: Duration, answer: AnswerSender<bool> },
-    /// Ends the worker after all earlier requests.
+    /// Ends the worker after all earlier requests, or after the timeout. The worker then drops the sender.
     Close(oneshot::Sender<()>),
 }
 
@@ -105,12 +115,17 @@ impl RemoteStore {
         self
     }
 
+    fn all_workers(&self) -> impl Iterator<Item = &WorkerHandle> {
+        self.workers.all.iter().chain([&self.register])
+    }
+
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let touched = slots::of_batch(&batch);
         let Some(slot) = touched.first().copied() else {
             return Pending::ready(Ok(()));
         };
-        let permit = match self.admit(slot, budget::bytes_of(&batch.writes)) {
+        let has_timeout = batch.retry == Retry::UntilTimeout;
+        let permit = match self.admit(slot, budget::bytes_of(&batch.writes), has_timeout) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
@@ -119,19 +134,20 @@ impl RemoteStore {
             let is_collected =
                 self.commit_delay.is_some() && batch_id.is_some() && batch.only_archives_messages();
             let worker = if is_collected { self.workers.for_messages(slot) } else { self.workers.of(slot) };
-            worker.send(RequestBody::Write(batch, batch_id, answer), slot, Some(permit));
+            let request = Request::new(RequestBody::Write(batch, batch_id, answer), slot, Some(permit));
+            worker.submit(Request { other_slots: touched[1..].to_vec(), ..request });
         } else {
             multi_slot::write(&self.runtime, &self.workers, (&batch, batch_id), &touched, answer, permit);
         }
         pending
     }
 
-    fn admit(&self, slot: u16, bytes: usize) -> Result<Permit, StoreError> {
+    fn admit(&self, slot: u16, bytes: usize, has_timeout: bool) -> Result<Permit, StoreError> {
         if self.closed.load(Ordering::SeqCst) {
             return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
-        if !self.workers.of(slot).is_reachable() {
-            // The worker reconnects by itself. Until then requests fail at once.
+        if has_timeout && !self.workers.of(slot).is_reachable() {
+            // The worker reconnects by itself. Until then requests fail at once, unless they can wait without a limit.
             return Err(StoreError::Unavailable("the server has not been reached for a while".to_owned()));
         }
         self.budget.reserve(bytes)
@@ -142,7 +158,7 @@ impl RemoteStore {
 impl Storage for RemoteStore {
     fn query(&self, query: Query) -> Pending<Reply> {
         let slot = slots::of_query(&query);
-        let permit = match self.admit(slot, budget::bytes_of_query(&query)) {
+        let permit = match self.admit(slot, budget::bytes_of_query(&query), true) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
@@ -153,17 +169,21 @@ impl Storage for RemoteStore {
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
         let Some(slot) = slots::of_queries(&queries) else { return query_each(self, queries) };
-        let mut permit = match self.admit(slot, queries.iter().map(budget::bytes_of_query).sum()) {
+        let bytes = queries.iter().map(budget::bytes_of_query).sum();
+        let mut permit = match self.admit(slot, bytes, true) {
             Ok(permit) => Some(permit),
             Err(error) => return Pending::ready(Err(error)),
         };
         let request = |query| {
             let (answer, pending) = Pending::channel();
-            (Request::new(RequestBody::Query(query, answer), slot, permit.take()), pending)
+            (
+                Request { bytes: 0, ..Request::new(RequestBody::Query(query, answer), slot, permit.take()) },
+                pending,
+            )
         };
         let (mut following, replies): (Vec<_>, Vec<_>) = queries.into_iter().map(request).unzip();
         let first = following.remove(0);
-        self.workers.of(slot).submit(Request { following, ..first });
+        self.workers.of(slot).submit(Request { following, bytes, ..first });
         Pending::all(replies)
     }
 
@@ -172,11 +192,11 @@ impl Storage for RemoteStore {
     }
 
     fn register(&self) -> Arc<dyn ViewRegister> {
-        Arc::new(register::Register::new(self.workers.of(REGISTER_SLOT).clone()))
+        Arc::new(register::Register::new(self.register.clone()))
     }
 
     fn is_reachable(&self) -> bool {
-        !self.closed.load(Ordering::SeqCst) && self.workers.all.iter().all(WorkerHandle::is_reachable)
+        !self.closed.load(Ordering::SeqCst) && self.all_workers().all(WorkerHandle::is_reachable)
     }
 
     fn waiting(&self) -> usize {
@@ -193,11 +213,12 @@ impl Storage for RemoteStore {
 
     async fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
-        for worker in &self.workers.all {
+        let close = |worker: &WorkerHandle| {
             let (done, ended) = oneshot::channel();
             worker.send(RequestBody::Close(done), 0, None);
-            let _ = ended.await;
-        }
+            ended
+        };
+        futures_util::future::join_all(Vec::from_iter(self.all_workers().map(close))).await;
     }
 }
 
@@ -247,7 +268,46 @@ impl WorkerHandle {
 
 impl Request {
     fn new(body: RequestBody, slot: u16, permit: Option<Permit>) -> Self {
-        Self { body, slot, queued_at: Instant::now(), _permit: permit, following: Vec::new() }
+        let bytes = match &body {
+            RequestBody::Query(query, _) => budget::bytes_of_query(query),
+            RequestBody::Write(batch, ..) => budget::bytes_of(&batch.writes).max(1),
+            _ => 1,
+        };
+        let (other_slots, following) = (Vec::new(), Vec::new());
+        Self { body, slot, other_slots, bytes, queued_at: Instant::now(), _permit: permit, following }
+    }
+
+    /// All slots that contain its keys.
+    pub(super) fn slots(&self) -> impl Iterator<Item = u16> {
+        std::iter::once(self.slot).chain(self.other_slots.iter().copied())
+    }
+
+    fn has_timeout(&self) -> bool {
+        !matches!(&self.body, RequestBody::Write(batch, ..) if batch.retry != Retry::UntilTimeout)
+    }
+
+    /// Whether its caller has gone. A write does not need one.
+    fn is_abandoned(&self) -> bool {
+        match &self.body {
+            RequestBody::Query(_, answer) => answer.is_abandoned(),
+            RequestBody::Load(answer) => answer.is_abandoned(),
+            RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => answer.is_abandoned(),
+            RequestBody::Write(..) | RequestBody::Close(_) => false,
+        }
+    }
+
+    /// Answers that the store is unavailable. A later answer is ignored.
+    fn fail(&self, reason: &str) {
+        let error = StoreError::Unavailable(reason.to_owned());
+        match &self.body {
+            RequestBody::Query(_, answer) => answer.complete(Err(error)),
+            RequestBody::Write(_, _, answer) => answer.complete(Err(error)),
+            RequestBody::Load(answer) => answer.complete(Err(error)),
+            RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
+                answer.complete(Err(error))
+            }
+            RequestBody::Close(_) => {}
+        }
     }
 
     /// Returns the body, and releases the reserved capacity of the queue.

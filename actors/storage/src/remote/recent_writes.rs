@@ -10,10 +10,9 @@ use std::time::{Duration, Instant};
 
 use muster_store::StoreError;
 use parking_lot::Mutex;
-use tokio::time::timeout;
 
 use super::{Request, RequestBody};
-use crate::{Batch, BatchId, Config, Pending, budget};
+use crate::{Batch, BatchId, Config, Pending, budget, slots};
 
 muster_metrics::declare! {
     pub Counter muster_storage_missing_writes_total(outcome = ["repeated", "lost"]):
@@ -28,13 +27,13 @@ const MARK_AGE_MAX: Duration = Duration::from_secs(55 * 60);
 const REMOVED_MAX: usize = 128;
 /// The maximum number of marks or batches in one call to the server.
 const GROUP_MAX: usize = 512;
-/// A group of repeated batches ends after this number of bytes. It must be written within the timeout of one attempt.
+/// A group of repeated batches ends after this number of bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
 
 /// The slot and the writer of a mark.
 pub(crate) type MarkKey = (u16, u64);
 
-/// A new connection to a server. An error is a text for the log, and ends the connection.
+/// A new connection to a server. An error is a text for the log, and ends the connection. The worker limits the time of its calls.
 pub(crate) trait Replay: Send {
     /// The numbers of these marks, in the same order. A missing mark has 0.
     fn marks(&mut self, keys: &[MarkKey]) -> impl Future<Output = Result<Vec<u64>, String>> + Send;
@@ -50,7 +49,6 @@ pub(crate) trait Replay: Send {
 pub(crate) struct RecentWrites {
     time_max: Duration,
     bytes_max: usize,
-    timeout: Duration,
     kept: Mutex<Kept>,
 }
 
@@ -76,7 +74,6 @@ impl RecentWrites {
         Arc::new(Self {
             time_max: config.recent_writes_time(),
             bytes_max: config.recent_writes_bytes_max.saturating_mul(connections),
-            timeout: config.timeout(),
             kept: Mutex::default(),
         })
     }
@@ -124,7 +121,6 @@ impl RecentWrites {
     /// # Errors
     /// The server has failed. The next call continues the work.
     pub(crate) async fn replay(&self, server: &mut impl Replay, now: Instant) -> Result<(), String> {
-        let late = |_| "the recent writes were not checked in time".to_owned();
         let (mut batches, removed) = {
             let kept = self.kept.lock();
             (kept.batches.clone(), kept.removed.clone())
@@ -132,7 +128,7 @@ impl RecentWrites {
         let keys: BTreeSet<_> = batches.iter().map(|(it, _)| it).chain(&removed).map(|it| it.mark).collect();
         let (keys, mut marks) = (Vec::from_iter(keys), BTreeMap::new());
         for some in keys.chunks(GROUP_MAX) {
-            let numbers = timeout(self.timeout, server.marks(some)).await.map_err(late)??;
+            let numbers = server.marks(some).await?;
             marks.extend(some.iter().copied().zip(numbers));
         }
         let is_missing = |it: &Acknowledgement| match marks.get(&it.mark).copied() {
@@ -159,7 +155,7 @@ impl RecentWrites {
         }
         while !batches.is_empty() {
             let (sent, group) = next_group(&mut batches);
-            let outcomes = timeout(self.timeout, server.repeat(&group)).await.map_err(late)??;
+            let outcomes = server.repeat(&group).await?;
             lost.clear();
             for (acknowledgement, outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
@@ -198,8 +194,11 @@ fn next_group(batches: &mut VecDeque<(Acknowledgement, Arc<Batch>)>) -> (Vec<Ack
     while let Some((it, batch)) = batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES) {
         bytes += budget::bytes_of(&batch.writes);
         let ((slot, writer), (answer, _)) = (it.mark, Pending::channel());
-        let id = BatchId { writer, number: it.number };
-        group.push(Request::new(RequestBody::Write(batch, Some(id), answer), slot, None));
+        let (id, other_slots) = (BatchId { writer, number: it.number }, slots::of_batch(&batch).split_off(1));
+        group.push(Request {
+            other_slots,
+            ..Request::new(RequestBody::Write(batch, Some(id), answer), slot, None)
+        });
         sent.push(it);
     }
     (sent, group)

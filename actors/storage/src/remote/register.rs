@@ -8,7 +8,7 @@ use muster_cluster::{RegisterError, ViewRegister};
 use super::super::Pending;
 use super::{RequestBody, WorkerHandle};
 
-/// The slot whose worker serves the register.
+/// The slot that contains the keys of the register.
 pub(crate) const SLOT: u16 = 0;
 
 /// The view register.

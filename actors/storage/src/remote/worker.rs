@@ -1,22 +1,22 @@
 //! The threads of a store on a database server, and the request loop of its workers.
 
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use muster_cluster::critical;
-use muster_store::StoreError;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{self, Instant};
 
+use super::queue::{Closed, Queue};
 use super::recent_writes::RecentWrites;
-use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool, WorkerState};
+use super::{RemoteStore, Request, WorkerHandle, WorkerPool, WorkerState};
 use crate::budget::Budget;
+use crate::group_limit::GroupLimit;
 use crate::{Config, StartError, outage};
 
-/// A group ends when it has this number of requests.
-const GROUP_MAX: usize = 512;
 /// After this idle time a worker checks whether the server is reachable.
 pub(crate) const PROBE_TIME: Duration = Duration::from_secs(1);
 /// The shortest and the longest pause before another attempt.
@@ -34,11 +34,16 @@ pub(crate) trait Worker: Send + 'static {
         std::future::ready(Ok(()))
     }
 
-    /// Retries until the server has answered all requests or the deadline has passed.
+    /// Connects if needed, and repeats the recent writes that the server lacks. The next two methods need its success.
+    fn connect(&mut self) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Checks whether the server is reachable.
+    fn probe(&mut self) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Makes one attempt. The worker limits its time.
     fn execute(
         &mut self,
         group: &[Request],
-        deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Self::Outcome>, String>> + Send;
 
     /// The writes that this worker checks on each new connection.
@@ -46,16 +51,20 @@ pub(crate) trait Worker: Send + 'static {
 
     /// Sends each outcome to the sender of its request.
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Self::Outcome>);
-
-    /// Checks whether the server is reachable.
-    fn probe(&mut self) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-/// Starts the threads of a store. `connect` runs on the first, and returns the workers and whether a batch may contain several slots.
-pub(crate) async fn open<
-    W: Worker,
-    F: Future<Output = Result<(Vec<W>, bool), StartError>> + Send + 'static,
->(
+/// The workers of a store, before they run.
+pub(crate) struct Workers<W> {
+    /// The workers for queries and writes. There is at least one.
+    pub(crate) of_slots: Vec<W>,
+    /// The worker for the view register.
+    pub(crate) register: W,
+    /// Whether one batch may contain several slots.
+    pub(crate) allows_multi_slot: bool,
+}
+
+/// Starts the threads of a store. `connect` runs on the first.
+pub(crate) async fn open<W: Worker, F: Future<Output = Result<Workers<W>, StartError>> + Send + 'static>(
     config: &Config,
     thread_name: &str,
     of_slot: fn(u16, usize) -> usize,
@@ -63,38 +72,52 @@ pub(crate) async fn open<
 ) -> Result<RemoteStore, StartError> {
     let first = Arc::new(RuntimeThread::start(thread_name).await?);
     let runtime = first.runtime.clone();
-    let (mut workers, allows_multi_slot) = first.run(connect()).await?;
+    let Workers { of_slots, register, allows_multi_slot } = first.run(connect()).await?;
     let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
     let mut threads = vec![Arc::clone(&first)];
-    for _ in 1..workers.len().min(threads_max) {
+    for _ in 1..of_slots.len().min(threads_max) {
         threads.push(Arc::new(RuntimeThread::start(thread_name).await?));
     }
-    let (mut all, timeout) = (Vec::new(), config.timeout());
+    let mut all = Vec::new();
     // The last worker takes the collected messages, so it shares the first thread with the timer of the commit delay.
-    while let Some(mut worker) = workers.pop() {
-        let thread = &threads[all.len() % threads.len()];
+    for (mut worker, thread) in of_slots.into_iter().rev().chain([register]).zip((0..threads.len()).cycle()) {
+        let thread = &threads[thread];
         let worker = thread
             .run(async move {
                 let started = worker.start().await;
                 started.map(|()| worker)
             })
             .await?;
-        let (requests, queue) = mpsc::unbounded_channel();
-        let state = Arc::new(WorkerState {
-            outage: outage::observer(config),
-            unanswered: AtomicUsize::new(0),
-            recent: worker.recent_writes(),
-        });
-        all.insert(0, WorkerHandle { requests, state: Arc::clone(&state) });
+        let (handle, work) = prepare(worker, config);
+        all.insert(0, handle);
         let needed_threads = [Arc::clone(thread), Arc::clone(&first)];
         thread.runtime.spawn(critical::task("store", async move {
-            run(worker, queue, state, timeout).await;
+            work.await;
             drop(needed_threads);
         }));
     }
+    let register = all.remove(0);
     let (workers, budget) =
         (WorkerPool { all, of_slot, allows_multi_slot }, Budget::new(config.queue_bytes_max));
-    Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, runtime, commit_delay: None })
+    Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, register, runtime, commit_delay: None })
+}
+
+/// The sending side of a worker, and its task. The task ends when the worker is closed or its senders are dropped.
+pub(super) fn prepare<W: Worker>(
+    worker: W,
+    config: &Config,
+) -> (WorkerHandle, impl Future<Output = ()> + Send + use<W>) {
+    let ((requests, channel), timeout) = (mpsc::unbounded_channel(), config.timeout());
+    let state = Arc::new(WorkerState {
+        outage: outage::observer(config),
+        unanswered: AtomicUsize::new(0),
+        recent: worker.recent_writes(),
+    });
+    let queue = Queue::new(channel, Arc::clone(&state), W::SERVER, timeout);
+    let work = async move {
+        let Err(Closed) = run(worker, queue, GroupLimit::new(timeout / 2)).await;
+    };
+    (WorkerHandle { requests, state }, work)
 }
 
 /// A thread that runs tasks until this value is dropped.
@@ -126,70 +149,47 @@ impl RuntimeThread {
     }
 }
 
-/// Serves requests until the worker is closed or its sender is dropped.
 async fn run<W: Worker>(
     mut worker: W,
-    mut queue: mpsc::UnboundedReceiver<Request>,
-    state: Arc<WorkerState>,
-    timeout: Duration,
-) {
-    let record = |failure: Option<&String>| match failure {
-        None => outage::record_success(&state.outage),
-        Some(reason) if reason.contains(W::SERVER) => outage::record_failure(&state.outage, reason),
-        Some(reason) => outage::record_failure(&state.outage, format_args!("{}: {reason}", W::SERVER)),
-    };
+    mut queue: Queue,
+    mut limit: GroupLimit,
+) -> Result<Infallible, Closed> {
+    let mut pause = BACKOFF.0;
     loop {
-        let Ok(first) = time::timeout(PROBE_TIME, queue.recv()).await else {
-            record(worker.probe().await.as_ref().err());
-            continue;
+        let is_idle = !queue.wait(PROBE_TIME).await?;
+        let connected = queue.during(&[], worker.connect()).await?;
+        // The group is taken after the connection, so it has no request that has expired meanwhile.
+        let group = if connected.is_ok() { queue.take_group(limit.bytes()) } else { Vec::new() };
+        let (bytes, began) = (group.iter().map(|request| request.bytes).sum(), Instant::now());
+        let outcomes = match connected {
+            Err(error) => Err(error),
+            Ok(()) if group.is_empty() => queue.during(&[], worker.probe()).await?.map(|()| Vec::new()),
+            Ok(()) => {
+                let outcomes = queue.during(&group, worker.execute(&group)).await?;
+                match outcomes {
+                    Ok(_) => limit.record_success(bytes, began.elapsed()),
+                    Err(_) => limit.record_failure(bytes),
+                }
+                outcomes
+            }
         };
-        let Some(first) = first else { return };
-        let deadline = Instant::from_std(first.queued_at) + timeout;
-        let (group, close) = gather(first, &mut queue);
-        if !group.is_empty() {
-            let outcomes = worker.execute(&group, deadline).await;
-            record(outcomes.as_ref().err());
-            state.unanswered.fetch_sub(group.len(), Ordering::SeqCst);
-            match outcomes {
-                Ok(outcomes) => worker.answer(group, outcomes),
-                Err(reason) => group.into_iter().for_each(|request| fail(request, &reason)),
+        match outcomes {
+            Ok(outcomes) => {
+                queue.record_success(group.len());
+                worker.answer(group, outcomes);
+                pause = BACKOFF.0;
+            }
+            Err(error) => {
+                let is_probe = is_idle && group.is_empty();
+                queue.record_failure(group, error);
+                if is_probe {
+                    queue.report_outage();
+                    continue;
+                }
+                // The jitter keeps the workers of all nodes from connecting at the same time.
+                queue.during(&[], time::sleep(pause.mul_f64(rand::random_range(0.5..1.0)))).await?;
+                pause = BACKOFF.1.min(pause * 2);
             }
         }
-        if let Some(done) = close {
-            let _ = done.send(());
-            return;
-        }
-    }
-}
-
-/// Adds waiting requests to the first one. A `Close` request ends the group, and its sender is returned.
-/// Requests after a `Close` are dropped, so they fail as unavailable.
-fn gather(
-    first: Request,
-    queue: &mut mpsc::UnboundedReceiver<Request>,
-) -> (Vec<Request>, Option<oneshot::Sender<()>>) {
-    let mut group = Vec::new();
-    for mut request in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())) {
-        let following = std::mem::take(&mut request.following);
-        match request.body {
-            RequestBody::Close(done) => return (group, Some(done)),
-            _ => group.push(request),
-        }
-        group.extend(following);
-        if group.len() >= GROUP_MAX {
-            break;
-        }
-    }
-    (group, None)
-}
-
-fn fail(request: Request, reason: &str) {
-    let error = StoreError::Unavailable(reason.to_owned());
-    match request.into_body() {
-        RequestBody::Query(_, answer) => answer.send(Err(error)),
-        RequestBody::Write(_, _, answer) => answer.send(Err(error)),
-        RequestBody::Load(answer) => answer.send(Err(error)),
-        RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => answer.send(Err(error)),
-        RequestBody::Close(_) => {}
     }
 }

@@ -187,7 +187,9 @@ impl Shared {
                         }
                     });
                 }
-                SentRequest::Query(pending, answer) => pending.then(move |reply| answer.send(reply)),
+                SentRequest::Query(pending, answer) => {
+                    pending.forward(answer, |reply, answer| answer.send(reply))
+                }
                 SentRequest::Delayed => self.start_delay(),
             }
         }

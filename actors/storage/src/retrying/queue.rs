@@ -9,7 +9,7 @@ use muster_cluster::simulation;
 use muster_store::{Query, QueueState, Reply, StoreError};
 use tokio::time::Instant;
 
-use super::super::pending::AnswerSender;
+use super::super::pending::{AnswerSender, abandoned};
 use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
 use super::delay::Delay;
 use super::report::OutageReporter;
@@ -272,7 +272,12 @@ impl Queue {
 
     fn send_query(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
         match self.remove(id)?.body {
-            RequestBody::Query(query, answer) => Some(SentRequest::Query(store.query(query), answer)),
+            RequestBody::Query(query, answer) if !answer.is_abandoned() => {
+                Some(SentRequest::Query(store.query(query), answer))
+            }
+            RequestBody::Query(_, answer) => {
+                Some(SentRequest::Query(Pending::ready(Err(abandoned())), answer))
+            }
             RequestBody::Write { .. } | RequestBody::Started { .. } => None,
         }
     }

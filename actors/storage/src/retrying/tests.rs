@@ -16,6 +16,7 @@ struct FaultyStore {
     memory: Memory,
     mood: Mutex<FaultMode>,
     calls: AtomicU32,
+    queries: AtomicU32,
     /// The highest number that came; every new batch must be above it.
     number: AtomicU64,
     held: Mutex<Vec<super::super::pending::AnswerSender<()>>>,
@@ -54,6 +55,7 @@ fn away<T>() -> Pending<T> {
 #[async_trait]
 impl Storage for FaultyStore {
     fn query(&self, query: Query) -> Pending<Reply> {
+        self.queries.fetch_add(1, Ordering::SeqCst);
         if self.mood() == FaultMode::Away { away() } else { self.memory.query(query) }
     }
 
@@ -149,6 +151,19 @@ fn writes_during_an_outage_are_stored_in_order_and_then_confirmed() {
         assert_eq!(subject.page("b@x", all()).await.len(), 50);
         assert_eq!(subject.0.waiting(), 0);
     });
+}
+
+#[test]
+fn a_waiting_query_is_not_sent_after_its_caller_has_gone() {
+    let store = Arc::new(FaultyStore::default());
+    let subject = RetryingStorage::without_thread(store.clone(), 100_000, LONG);
+    store.be(FaultMode::Silent);
+    let _written = subject.write(append("a@x", 1));
+    let [gone, asked] = [(); 2].map(|()| subject.query(Query::Count(log("a@x"))));
+    drop(gone);
+    let answer = store.held.lock().remove(0);
+    answer.send(Ok(()));
+    assert_eq!((asked.now_or_never(), store.queries.load(Ordering::SeqCst)), (Some(Ok(Reply::Count(0))), 1));
 }
 
 #[test]

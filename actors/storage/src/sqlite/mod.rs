@@ -84,6 +84,15 @@ enum Request {
 }
 
 impl Request {
+    fn is_for_register(&self) -> bool {
+        matches!(self, Self::Load { .. } | Self::Swap { .. } | Self::Claim { .. })
+    }
+
+    /// Its share of a transaction.
+    fn bytes(&self) -> usize {
+        if let Self::Query { permit, .. } | Self::Write { permit, .. } = self { permit.bytes() } else { 0 }
+    }
+
     /// Whether the request only adds a few accepted messages to archives. Their delivery does not wait for the commit.
     fn can_wait(&self) -> bool {
         let Self::Write { batch, .. } = self else { return false };

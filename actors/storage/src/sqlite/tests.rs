@@ -227,9 +227,8 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
         assert_eq!(store.query(Query::Count(archive())).await, Ok(Reply::Count(1)));
         assert_eq!(waiting.await, Ok(()));
         let waiting = store.write(messages(1));
-        assert_eq!(store.register().load().await.unwrap(), None);
-        assert_eq!(waiting.await, Ok(()));
-        let waiting = store.write(messages(1));
+        assert_eq!(store.register().compare_and_set(0, 1, vec![]).await, Ok(true));
+        assert_eq!(store.waiting(), 1, "the register has passed the message");
         store.close().await;
         assert_eq!(waiting.await, Ok(()));
     };

@@ -1,5 +1,8 @@
 //! The writer's thread: executes waiting requests in one transaction, and answers them after the commit.
+//!
+//! Requests to the view register pass all waiting ones, and have their own transaction.
 
+use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
@@ -7,10 +10,13 @@ use muster_store::{Query, Reply, StoreError};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
+use super::super::group_limit::GroupLimit;
 use super::{Request, Shared, errors, search, statements};
 
-/// The maximum number of requests in one transaction. This bounds the latency of the first one.
+/// The maximum number of requests in one transaction.
 const GROUP_MAX: usize = 2_048;
+/// The target time of a transaction. The view register and other processes wait for its end.
+const GROUP_TIME: Duration = Duration::from_millis(500);
 /// The shortest and the longest commit delay. A sleep cannot be much shorter, and a fast disk needs no delay.
 const COMMIT_DELAY: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(500));
 
@@ -30,10 +36,17 @@ pub(super) fn run(
     shared: &Shared,
     commit_interval: Duration,
 ) {
+    let mut backlog = Backlog { channel: requests, requests: VecDeque::new(), register: Vec::new() };
     let (mut group, mut commit_time, mut commit_at) = (Vec::new(), Duration::ZERO, Instant::now());
-    while let Some(first) = next(requests, commit_time) {
-        group.push(first);
-        gather(requests, &mut group, commit_at);
+    let (mut limit, mut serves_register) = (GroupLimit::new(GROUP_TIME), false);
+    while backlog.wait(commit_time) {
+        backlog.gather(commit_at);
+        // The register and the other requests take turns.
+        serves_register = !backlog.register.is_empty() && (!serves_register || backlog.requests.is_empty());
+        match serves_register {
+            true => group.append(&mut backlog.register),
+            false => backlog.fill(&mut group, limit.bytes()),
+        }
         let writes = group.iter().any(|request| match request {
             Request::Query { queries, .. } => {
                 queries.all().iter().any(|query| matches!(query, Query::Search(..)))
@@ -41,16 +54,19 @@ pub(super) fn run(
             request => !matches!(request, Request::Load { .. } | Request::Close { .. }),
         });
         let begun = begin(connection, writes);
-        if writes && begun.is_ok() {
+        if writes && begun.is_ok() && !serves_register {
             // More requests arrived while the thread waited for the lock. Adding them is cheaper than another
             // transaction.
-            drain(requests, &mut group);
+            backlog.fill(&mut group, limit.bytes());
         }
         let close = take_close(&mut group);
-        let began = Instant::now();
+        let (began, bytes) = (Instant::now(), group.iter().map(Request::bytes).sum());
         serve(connection, &mut group, begun, shared);
         if writes {
             (commit_time, commit_at) = (began.elapsed(), began + commit_interval);
+        }
+        if bytes > 0 {
+            limit.record_success(bytes, began.elapsed());
         }
         if let Some(done) = close {
             let _ = done.send(());
@@ -59,34 +75,61 @@ pub(super) fn run(
     }
 }
 
-/// Waits for the next request. After a write that finds the thread idle, it waits for a quarter of the last commit's time.
-///
-/// One message causes writes to two archives within microseconds. With this commit delay they share one `fsync`.
-fn next(requests: &Receiver<Request>, commit_time: Duration) -> Option<Request> {
-    if let Ok(waiting) = requests.try_recv() {
-        return Some(waiting);
-    }
-    let (request, delay) = (requests.recv().ok()?, commit_time / 4);
-    if matches!(request, Request::Write { .. }) && delay >= COMMIT_DELAY.0 {
-        std::thread::sleep(delay.min(COMMIT_DELAY.1));
-    }
-    Some(request)
+/// The requests that wait for the writer. The budget of the store limits them.
+struct Backlog<'a> {
+    channel: &'a Receiver<Request>,
+    requests: VecDeque<Request>,
+    register: Vec<Request>,
 }
 
-/// Adds requests to the group until `commit_at`, or until it has a request that cannot wait.
-fn gather(requests: &Receiver<Request>, group: &mut Vec<Request>, commit_at: Instant) {
-    loop {
-        drain(requests, group);
-        let rest = commit_at.saturating_duration_since(Instant::now());
-        if rest.is_zero() || group.len() >= GROUP_MAX || !group.iter().all(Request::can_wait) {
-            return;
+impl Backlog<'_> {
+    fn push(&mut self, request: Request) {
+        if request.is_for_register() { self.register.push(request) } else { self.requests.push_back(request) }
+    }
+
+    fn receive(&mut self) {
+        self.channel.try_iter().for_each(|request| self.push(request));
+    }
+
+    /// Waits for a request, and returns false if none can come.
+    /// After a write that finds the thread idle, it waits for a quarter of the last commit's time.
+    ///
+    /// One message causes writes to two archives within microseconds. With this commit delay they share one `fsync`.
+    fn wait(&mut self, commit_time: Duration) -> bool {
+        self.receive();
+        if self.requests.is_empty() && self.register.is_empty() {
+            let (Ok(request), delay) = (self.channel.recv(), commit_time / 4) else { return false };
+            if matches!(request, Request::Write { .. }) && delay >= COMMIT_DELAY.0 {
+                std::thread::sleep(delay.min(COMMIT_DELAY.1));
+            }
+            self.push(request);
         }
-        std::thread::park_timeout(rest);
+        true
     }
-}
 
-fn drain(requests: &Receiver<Request>, group: &mut Vec<Request>) {
-    group.extend(requests.try_iter().take(GROUP_MAX.saturating_sub(group.len())));
+    /// Waits until `commit_at`, or until a request cannot wait.
+    fn gather(&mut self, commit_at: Instant) {
+        loop {
+            self.receive();
+            let rest = commit_at.saturating_duration_since(Instant::now());
+            let can_wait = self.register.is_empty() && self.requests.len() < GROUP_MAX;
+            if rest.is_zero() || !can_wait || !self.requests.iter().all(Request::can_wait) {
+                return;
+            }
+            std::thread::park_timeout(rest);
+        }
+    }
+
+    /// Adds requests to the group until it has `bytes_max`.
+    fn fill(&mut self, group: &mut Vec<Request>, bytes_max: usize) {
+        self.receive();
+        let mut bytes: usize = group.iter().map(Request::bytes).sum();
+        while let Some(request) = self.requests.pop_front_if(|_| group.len() < GROUP_MAX && bytes < bytes_max)
+        {
+            bytes += request.bytes();
+            group.push(request);
+        }
+    }
 }
 
 /// Removes a `Close` request from the group. Later requests are dropped, so they fail as unavailable.

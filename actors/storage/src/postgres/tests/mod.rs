@@ -3,6 +3,7 @@
 pub(crate) mod citus;
 mod concurrency;
 mod failover;
+mod late;
 mod sizes;
 mod tables;
 
@@ -37,7 +38,7 @@ fn config(server: &Postgres) -> Config {
 }
 
 /// A connection for the statements of a test.
-async fn connect(server: &Postgres) -> Client {
+async fn connect(server: &Postgres) -> super::connection::Connection {
     super::Server::new(&config(server)).unwrap().connect().await.unwrap()
 }
 

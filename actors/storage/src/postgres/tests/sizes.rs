@@ -60,7 +60,7 @@ fn a_chat_message_with_receipt_and_marker_stays_small() {
             store.write(Vec::from_iter((0..SENDERS).flat_map(|sender| message(sender, minute)))).await;
         }
         let size = "SELECT pg_relation_size('archives_2020') + pg_indexes_size('archives_2020')";
-        let bytes = number(&connect(&server).await, size).await.unsigned_abs() / (SENDERS * MINUTES);
+        let bytes = number(&*connect(&server).await, size).await.unsigned_abs() / (SENDERS * MINUTES);
         println!("{bytes} bytes are stored for a chat message");
         assert!(bytes <= BYTES_MAX);
     });

@@ -124,6 +124,36 @@ fn a_hanging_server_is_unavailable() {
 }
 
 #[test]
+fn the_register_does_not_wait_behind_a_write() {
+    let server = Fixture::start(&[]);
+    contract::run(async {
+        // The write waits for a replica that does not exist.
+        let store = open(&Config { replicas_min: 1, timeout_ms: 60_000, ..config(&server) }).await;
+        let _written = store.write(put("a@x", "1"));
+        assert_eq!((store.register().load().await, store.waiting()), (Ok(None), 1));
+    });
+}
+
+#[test]
+fn a_repeated_request_writes_so_that_it_waits_for_replicas() {
+    let server = Fixture::start(&[]);
+    let changes = || {
+        let info: String = ::redis::from_redis_value(server.command(&["INFO"]).unwrap()).unwrap();
+        info.lines().find(|line| line.starts_with("rdb_changes_since_last_save")).unwrap().to_owned()
+    };
+    contract::run(async {
+        let store = open(&config(&server)).await;
+        for _ in 0..2 {
+            let (before, id) = (changes(), crate::BatchId { writer: 1, number: 1 });
+            assert_eq!(store.write_once(id, Arc::new(put("a@x", "1"))).await, Ok(()));
+            let between = changes();
+            assert_eq!(store.register().compare_and_set(0, 1, vec![1]).await, Ok(true));
+            assert!(before != between && between != changes());
+        }
+    });
+}
+
+#[test]
 fn scripts_that_redis_has_forgotten_are_sent_again() {
     let server = Fixture::start(&[]);
     contract::run(async {
