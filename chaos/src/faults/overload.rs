@@ -210,9 +210,7 @@ fn settle(injection: &mut Injection<'_>, when: &str) -> anyhow::Result<()> {
 fn recover(injection: &mut Injection<'_>) -> anyhow::Result<Option<Duration>> {
     let outcome = wait_until_normal(injection)?;
     match &outcome {
-        Ok(took) => {
-            injection.step(format!("the service has been normal since {took:.0?} after the last step"))
-        }
+        Ok(took) => injection.step(format!("normal service has returned after {took:.0?}")),
         Err(why) => injection.record_violation(OVERLOAD_ENDS, why.clone()),
     }
     Ok(outcome.ok())

@@ -1,5 +1,6 @@
 //! The record of a run with overload: the state of all clients in each second, and the service that they got.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ pub struct ServiceSecond {
     pub offered: usize,
     /// Chat messages that became both acknowledged and delivered.
     pub goodput: usize,
-    /// The 95th percentile of the latency of those messages.
+    /// The 95th percentile of the latency of those messages whose sender and receiver stayed connected.
     pub p95: Option<Duration>,
 }
 
@@ -81,18 +82,28 @@ impl History {
         };
         let mut seconds: Vec<_> = self.overload.iter().flat_map(|it| &it.seconds).map(of).collect();
         let mut latencies = vec![Vec::new(); seconds.len()];
+        let resumptions: BTreeSet<_> =
+            self.disconnections.iter().map(|it| (self.sessions[it.life].client, it.to)).collect();
         for message in self.chat_messages() {
             if let Some(second) = seconds.get_mut(second_of(message.composed_at)) {
                 second.offered += 1;
             }
-            if let Some(at) = message.completed_at()
-                && let Some(latencies) = latencies.get_mut(second_of(at))
-            {
-                latencies.push(at.saturating_sub(message.composed_at));
+            let Some(at) = message.completed_at().filter(|at| second_of(*at) < seconds.len()) else {
+                continue;
+            };
+            seconds[second_of(at)].goodput += 1;
+            let has_resumed = |client| {
+                resumptions
+                    .range((client, message.composed_at)..)
+                    .next()
+                    .is_some_and(|next| *next <= (client, at))
+            };
+            if !has_resumed(message.from) && !has_resumed(message.to) {
+                latencies[second_of(at)].push(at.saturating_sub(message.composed_at));
             }
         }
         for (second, latencies) in seconds.iter_mut().zip(latencies) {
-            (second.goodput, second.p95) = (latencies.len(), p95(latencies));
+            second.p95 = p95(latencies);
         }
         seconds
     }
@@ -130,7 +141,8 @@ fn p95(mut latencies: Vec<Duration>) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{at, message};
+    use crate::history::Disconnection;
+    use crate::invariants::testing::{at, life, message};
 
     #[test]
     fn a_message_is_complete_when_it_is_both_acknowledged_and_delivered() {
@@ -149,5 +161,18 @@ mod tests {
         assert_eq!(history.latency_p95(at(0)..at(1)), Some(Duration::MAX));
         let rows: Vec<_> = history.service().iter().map(|it| (it.offered, it.goodput, it.p95)).collect();
         assert_eq!(rows, [(4, 0, None), (0, 0, None), (0, 2, Some(at(2)))]);
+        let (why, tried) = (String::new(), Vec::new());
+        history.sessions.push(life(1));
+        history.disconnections.push(Disconnection {
+            life: 0,
+            from: at(0),
+            to: at(1),
+            left: 0,
+            why,
+            tried,
+            found: 1,
+            h: 0,
+        });
+        assert_eq!((history.service()[2].goodput, history.service()[2].p95), (2, None));
     }
 }

@@ -6,7 +6,7 @@ use muster_testbed::chart::{Axis, Band, COLOURS, Mark, Plot, Scale, stacked};
 
 use crate::history::{History, ServiceSecond};
 
-const SIZE: (f64, f64) = (760.0, 170.0);
+const SIZE: (f64, f64) = (760.0, 200.0);
 /// The picture begins this number of seconds before the first fault.
 const SECONDS_BEFORE: f64 = 10.0;
 
@@ -47,6 +47,8 @@ pub(super) fn picture(history: &History) -> String {
         plot("Goodput", "acknowledged and delivered messages a second", 2, |second| {
             Some(second.goodput as f64)
         }),
-        plot("Latency", "seconds, p95", 1, |second| second.p95.map(|p95| p95.as_secs_f64())),
+        plot("Latency of connected users", "seconds, p95", 1, |second| {
+            second.p95.map(|p95| p95.as_secs_f64())
+        }),
     ])
 }
