@@ -18,6 +18,7 @@ fn view(nodes: u64) -> View {
         weight: 100,
         roles: Roles::all(),
         state: State::Up,
+        share_percent: Member::SHARE_FULL,
         voter: true,
         started: None,
         link: None,

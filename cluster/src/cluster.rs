@@ -489,7 +489,7 @@ impl<M: Message> Cluster<M> {
         peers.map(|report| report.load.delay()).max().unwrap_or_default()
     }
 
-    /// Reports what the application has measured. After the first call, a node without a call for three seconds counts as slow.
+    /// Reports what the application has measured. After the first call, a node without a call for three seconds counts as stalled.
     pub fn report_fitness(&self, fitness: Fitness) {
         self.shared.meter.lock().report = Some((fitness, clock::now()));
     }
@@ -497,7 +497,10 @@ impl<M: Message> Cluster<M> {
     /// Whether the application should test the store with a write: this node lacks the store, or a member wants to withdraw.
     pub fn needs_write_probe(&self) -> bool {
         let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
-        let mut members = reports.values().filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
+        // A node without headroom takes no slots from a slow one, so an overload adds no writes.
+        let has_headroom = self.shared.load.lock().has_headroom();
+        let relevant = reports.values().filter(|it| has_headroom || it.fitness != Fitness::Slow);
+        let mut members = relevant.filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
         members.any(|(report, member)| report.alive && report.fitness.next_state(member.state).is_some())
             || self.shared.meter.lock().fitness == Fitness::NoStore
     }

@@ -93,7 +93,7 @@ pub(crate) struct MembershipDriver<'a> {
     lease_outage: muster_metrics::Outage,
     /// Number of ticks so far.
     ticks: u32,
-    /// Number of ticks since the lease last held.
+    /// Number of ticks since the lease last held, or this node was last impaired.
     ticks_without_lease: u32,
 }
 
@@ -111,6 +111,7 @@ impl NodeResources {
             weight: self.config.weight,
             roles: self.config.roles & Roles::all(),
             state: State::Joining,
+            share_percent: Member::SHARE_FULL,
             voter: false,
             link: self
                 .bound
@@ -256,14 +257,21 @@ impl<'a> MembershipDriver<'a> {
         // A single link does not show which of its ends is slow.
         let rtt = rtts().min().filter(|_| rtts().count() > 1).unwrap_or_default();
         let lacks_register = self.membership.view().epoch > 0 && !self.membership.is_register_up();
-        let fitness = shared.meter.lock().tick(lacks_register, rtt, now);
+        let mut load = *shared.load.lock();
+        load.delay_millis = load.delay_millis.max(rtt.as_millis() as u64 / 2);
+        let own = self.membership.view().member_of(self.context.me.incarnation);
+        let is_draining = own.is_some_and(|own| own.state == State::Draining);
+        let fitness = shared.meter.lock().tick(lacks_register, is_draining, load.delay(), now);
         let roles = if config.weight == 0 { Roles::EDGE } else { config.roles };
         let advice = match self.desired_state {
-            DesiredState::Draining => Advice::Serve,
-            _ => shared.health.lock().advise(roles, fitness, || shared.status(), now),
+            DesiredState::Draining => Advice::Serve(shared.health.lock().share()),
+            _ => shared.health.lock().advise(roles, fitness, load, || shared.status(), now),
         };
-        if matches!(advice, Advice::Withdraw(_)) && self.resources.log_throttle.due("withdrawal").is_some() {
-            tracing::error!(cause = ?fitness, "this node withdraws: it is too slow or lacks the store, so other nodes take over its work");
+        if let Advice::Withdraw(state) = advice
+            && self.resources.log_throttle.due("withdrawal").is_some()
+        {
+            let keeps_clients = state == State::Draining;
+            tracing::error!(cause = ?fitness, keeps_clients, "this node withdraws: it is impaired, so other nodes take over its work");
         }
         self.membership.set_advice(advice);
     }

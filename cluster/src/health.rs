@@ -3,9 +3,14 @@
 //! Each node publishes its [`Fitness`] by gossip. While a member is impaired, its peers test the store with writes. The member
 //! withdraws only if at least half of the nodes of each of its roles are up and pass that test. So a fault of all nodes moves nothing.
 //!
-//! A node without descriptors or disk space drains, and keeps its clients. A node that is slow or lacks the store goes down instead.
-//! A handover would wait for its threads and its open queries, and senders would wait for its writes. After a failover, the backup
-//! nodes repeat those writes, and the store fences the old attempts.
+//! A node that is slow, or lacks descriptors or disk space, drains and keeps its clients. A node that stalls or lacks the store goes
+//! down instead. A handover would wait for its threads and its open queries, and senders would wait for its writes. After a failover,
+//! the backup nodes repeat those writes, and the store fences the old attempts.
+//!
+//! Slowness is relative. The peers must have headroom, much shorter delays, and more processor time for each busy thread.
+//! So a node stays if it only has more work, which would overload the next owner too.
+//!
+//! A slow node without work looks healthy. So it returns with a small share of its slots, which doubles while it has headroom.
 
 #[cfg(test)]
 mod tests;
@@ -14,28 +19,32 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{LinkStatus, MemberStatus, Roles, State, Status};
+use crate::{LinkStatus, Load, Member, MemberStatus, Roles, State, Status};
 
 /// A node withdraws when it has been worse off than its peers for this time in one view.
 const WITHDRAW_AFTER: Duration = Duration::from_secs(4);
 /// A node stays for this time after most peers had its impairment, because nodes recover at different times.
 const COMMON_FAULT_GRACE: Duration = Duration::from_secs(20);
-/// A withdrawn node returns after this time without an impairment. Each further withdrawal triples the time.
+/// A withdrawn node returns after this time without an impairment. Each relapse triples the time.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// The limit of that time. After serving for so long, a node begins again with the shortest one.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// A withdrawn node returns for a silent peer only after this time, because the gossip of a new incarnation knows no peer at first.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The time over which the interval of ticks is averaged. No single tick counts for more.
+/// No single tick counts for more than this time. An older report of the application proves nothing.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Ticks are due every 100 ms. From this mean interval on, a node is too busy to take more work.
-const TICK_BUSY: Duration = Duration::from_millis(130);
-/// From this mean interval on, a node is slow. The ticking thread has little work, so its delay comes from the machine.
-const TICK_SLOW: Duration = Duration::from_millis(200);
-/// A node is slow if the round trips to all its peers take this time.
-const RTT_SLOW: Duration = Duration::from_millis(500);
-/// A node is slow if its other threads have reported nothing for this time.
+/// From this delay on, a node is slow. From half of it on, a node is too busy to take more work.
+const DELAY_SLOW: Duration = Duration::from_millis(250);
+/// A slow node withdraws only if its delay is so many times that of its peers.
+const DELAY_RATIO: u32 = 4;
+/// A node that drains cannot serve its own clients if their work waits for this time.
+const DELAY_STALLED: Duration = Duration::from_secs(10);
+/// A node is stalled if its other threads have reported nothing for this time.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
+/// The share of its slots with which a slow node returns, in percent. Three doublings complete it.
+const SHARE_MIN: u8 = 13;
+/// Below this [`Load::level`], a returning node takes more slots even if its peers have less load.
+const LEVEL_LOW: f64 = 0.75;
 
 /// Whether a node can do its work. The order is from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,8 +61,10 @@ pub enum Fitness {
     NoDescriptors,
     /// The node cannot use the store, or a part of it.
     NoStore,
-    /// The threads or the links of the node are late.
+    /// Work waits for the threads or the links of the node.
     Slow,
+    /// A thread of the node hangs, or the node is too slow even for its own clients.
+    Stalled,
 }
 
 impl Fitness {
@@ -61,9 +72,14 @@ impl Fitness {
     fn withdraws_to(self) -> Option<State> {
         match self {
             Self::Proven | Self::Normal => None,
-            Self::NoDisk | Self::NoDescriptors => Some(State::Draining),
-            Self::NoStore | Self::Slow => Some(State::Down),
+            Self::NoDisk | Self::NoDescriptors | Self::Slow => Some(State::Draining),
+            Self::NoStore | Self::Stalled => Some(State::Down),
         }
+    }
+
+    /// The cause of the impairment. A stall is a degree of slowness.
+    fn cause(self) -> Self {
+        self.min(Self::Slow)
     }
 
     /// The state that a member with this fitness wants in place of `state`.
@@ -75,8 +91,8 @@ impl Fitness {
 /// What the membership of a node does about its fitness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
-    /// The node may enter the view and go up.
-    Serve,
+    /// The node may enter the view and go up, with this share of its slots in percent.
+    Serve(u8),
     /// The node keeps its state.
     Wait,
     /// The node proposes this state. The advice holds for one view.
@@ -90,27 +106,27 @@ pub(crate) struct FitnessMeter {
     pub(crate) report: Option<(Fitness, Duration)>,
     /// The result of the last tick.
     pub(crate) fitness: Fitness,
-    window_began: Option<Duration>,
-    ticks: u32,
-    tick_interval: Duration,
 }
 
 impl FitnessMeter {
-    /// Counts a tick. `rtt` is the shortest round trip to a peer. A node whose application never reports is always normal.
-    pub(crate) fn tick(&mut self, lacks_register: bool, rtt: Duration, now: Duration) -> Fitness {
+    /// Judges the node by the delay of its work. A node whose application never reports is always normal.
+    pub(crate) fn tick(
+        &mut self,
+        lacks_register: bool,
+        is_draining: bool,
+        delay: Duration,
+        now: Duration,
+    ) -> Fitness {
         let Some((reported, at)) = self.report else { return self.fitness };
-        self.ticks += 1;
-        let window = now.saturating_sub(*self.window_began.get_or_insert(now));
-        if window >= WINDOW {
-            self.tick_interval = window / std::mem::take(&mut self.ticks);
-            self.window_began = Some(now);
-        }
         let age = now.saturating_sub(at);
-        self.fitness = if self.tick_interval >= TICK_SLOW || rtt >= RTT_SLOW || age >= REPORT_AGE_MAX {
+        self.fitness = if age >= REPORT_AGE_MAX || (is_draining && delay >= DELAY_STALLED) {
+            Fitness::Stalled
+        } else if delay >= DELAY_SLOW {
+            // The answers of the store are late too, so they say nothing about the store.
             Fitness::Slow
         } else if lacks_register {
             Fitness::NoStore
-        } else if self.tick_interval >= TICK_BUSY || rtt >= RTT_SLOW / 2 || age >= WINDOW {
+        } else if delay >= DELAY_SLOW / 2 || age >= WINDOW {
             reported.max(Fitness::Normal)
         } else {
             reported
@@ -126,6 +142,10 @@ pub(crate) struct Health {
     pub(crate) withdrawn_for: Option<Fitness>,
     /// The time for which this node has been worse off in the view of `epoch`. Other time reduces it at half the rate.
     worse_for: Duration,
+    /// The same for the impairments that need a failover.
+    unable_for: Duration,
+    /// Present from a withdrawal for slowness until the node has all its slots again.
+    slow_start: Option<SlowStart>,
     epoch: u64,
     advised_at: Duration,
     impaired_at: Duration,
@@ -134,25 +154,49 @@ pub(crate) struct Health {
     heard_at: Duration,
     /// The time without an impairment after which this node returns.
     hold: Duration,
-    /// The hold of the last withdrawal, and when that withdrawal ended.
+    /// The hold of the last withdrawal, and when that withdrawal or its slow start ended.
     last_return: (Duration, Duration),
 }
 
+/// The gradual return of a slow node.
+#[derive(Debug)]
+struct SlowStart {
+    /// The share of its slots that the node has, or takes when it returns, in percent.
+    share: u8,
+    /// The time for which the node has had headroom with its present slots. Other time reduces it four times as fast.
+    ready_for: Duration,
+}
+
+impl SlowStart {
+    const FIRST: Self = Self { share: SHARE_MIN, ready_for: Duration::ZERO };
+}
+
+/// Counts the time for which a condition holds. Returns whether that time suffices for a withdrawal.
+fn persists(total: &mut Duration, holds: bool, passed: Duration) -> bool {
+    *total = if holds { WITHDRAW_AFTER.min(*total + passed) } else { total.saturating_sub(passed / 2) };
+    *total == WITHDRAW_AFTER
+}
+
 impl Health {
-    /// Decides for a node with these roles and this fitness. A healthy node that serves does not call `status`.
+    /// The share of its slots that this node wants while it is up, in percent.
+    pub(crate) fn share(&self) -> u8 {
+        self.slow_start.as_ref().map_or(Member::SHARE_FULL, |start| start.share)
+    }
+
+    /// Decides for a node with these roles, this fitness and this load. A healthy node with all its slots does not call `status`.
     pub(crate) fn advise(
         &mut self,
         roles: Roles,
         fitness: Fitness,
+        load: Load,
         status: impl FnOnce() -> Status,
         now: Duration,
     ) -> Advice {
         let passed = now.saturating_sub(std::mem::replace(&mut self.advised_at, now)).min(WINDOW);
-        let before = self.worse_for;
-        self.worse_for = before.saturating_sub(passed / 2);
         let is_impaired = fitness > Fitness::Normal;
-        if !is_impaired && self.withdrawn_for.is_none() {
-            return Advice::Serve;
+        if !is_impaired && self.withdrawn_for.is_none() && self.slow_start.is_none() {
+            self.due_state(None, passed);
+            return Advice::Serve(Member::SHARE_FULL);
         }
         let peers = Peers { status: status(), roles };
         if peers.are_heard() {
@@ -160,34 +204,77 @@ impl Health {
         }
         if is_impaired {
             self.impaired_at = now;
-            if !peers.suffice(|seen| seen.gossip.as_ref().is_none_or(|it| it.fitness != fitness)) {
+            let differs = |seen: &MemberStatus| {
+                seen.gossip.as_ref().is_none_or(|it| it.fitness.cause() != fitness.cause())
+            };
+            if !peers.suffice(differs) {
                 self.stays_until = now + COMMON_FAULT_GRACE;
             }
         }
+        if let Some(start) = &mut self.slow_start {
+            start.ready_for = match !is_impaired && load.arriving == 0 && peers.permit_growth(load) {
+                true => start.ready_for + passed,
+                false => start.ready_for.saturating_sub(4 * passed),
+            };
+        }
         let state = peers.own().map_or(State::Down, |own| own.member.state);
         if std::mem::replace(&mut self.epoch, peers.status.epoch) != self.epoch {
-            self.worse_for = Duration::ZERO;
-        } else if let Some(next) = fitness.next_state(state)
-            && now >= self.stays_until
-            && peers.can_take_over()
-        {
-            self.worse_for = WITHDRAW_AFTER.min(before + passed);
-            if self.worse_for == WITHDRAW_AFTER {
-                let (last, ended) = self.last_return;
-                let hold = if now < ended + BACKOFF_MAX { last * 3 } else { Duration::ZERO };
-                self.hold = hold.max(self.hold).clamp(BACKOFF_MIN, BACKOFF_MAX);
-                self.withdrawn_for = Some(fitness);
-                return Advice::Withdraw(next);
-            }
+            (self.worse_for, self.unable_for) = (Duration::ZERO, Duration::ZERO);
+        }
+        let may_withdraw = |_: &State| now >= self.stays_until && peers.can_take_over(fitness, load);
+        let wanted = fitness.next_state(state).filter(may_withdraw);
+        if let Some(next) = self.due_state(wanted, passed) {
+            return self.withdraw(fitness, next, now);
         }
         if (state != State::Up || !self.hold.is_zero()) && self.stays_out(fitness, &peers, now) {
             self.withdrawn_for.get_or_insert(fitness);
             return Advice::Wait;
         }
+        self.serve(state, now)
+    }
+
+    /// The wanted state, if it has been wanted for long enough. Time as a slow node does not count towards a failover.
+    fn due_state(&mut self, wanted: Option<State>, passed: Duration) -> Option<State> {
+        let is_worse = persists(&mut self.worse_for, wanted.is_some(), passed);
+        let is_unable = persists(&mut self.unable_for, wanted == Some(State::Down), passed);
+        wanted.filter(|state| if *state == State::Down { is_unable } else { is_worse })
+    }
+
+    /// A slow node that has coped with the smallest share falls back to it. Each other node withdraws.
+    fn withdraw(&mut self, fitness: Fitness, next: State, now: Duration) -> Advice {
+        let (last, ended) = self.last_return;
+        let hold = if now < ended + BACKOFF_MAX { last * 3 } else { Duration::ZERO };
+        let hold = hold.max(self.hold).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        let has_grown = self.slow_start.as_ref().is_some_and(|start| start.share > SHARE_MIN);
+        if fitness.cause() == Fitness::Slow {
+            self.slow_start = Some(SlowStart::FIRST);
+        }
+        if fitness == Fitness::Slow && has_grown {
+            (self.last_return, self.worse_for) = ((hold, now), Duration::ZERO);
+            return Advice::Serve(SHARE_MIN);
+        }
+        (self.hold, self.withdrawn_for) = (hold, Some(fitness));
+        Advice::Withdraw(next)
+    }
+
+    /// Ends a withdrawal, and doubles the share of a slow start. Each step takes as long as the hold did.
+    fn serve(&mut self, state: State, now: Duration) -> Advice {
         if self.withdrawn_for.take().is_some() && !self.hold.is_zero() {
             self.last_return = (std::mem::take(&mut self.hold), now);
         }
-        Advice::Serve
+        if self.slow_start.is_some() {
+            self.last_return.1 = now;
+        }
+        match &mut self.slow_start {
+            Some(start) if state != State::Up => start.ready_for = Duration::ZERO,
+            Some(start) if start.ready_for >= self.last_return.0 => {
+                let share = start.share * 2;
+                self.slow_start =
+                    (share < Member::SHARE_FULL).then_some(SlowStart { share, ..SlowStart::FIRST });
+            }
+            _ => {}
+        }
+        Advice::Serve(self.share())
     }
 
     /// Whether a node without slots takes none. It takes them early if its peers need it.
@@ -196,10 +283,14 @@ impl Health {
             return true;
         }
         let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
-        match fitness.withdraws_to().filter(|_| !self.hold.is_zero()) {
-            Some(State::Down) => peers.status.members.iter().any(|it| peers.is_up(it) && is_alive(it)),
-            Some(_) => peers.suffice(is_alive),
-            None => {
+        match (fitness.withdraws_to().filter(|_| !self.hold.is_zero()), &self.slow_start) {
+            (Some(State::Down), _) => peers.status.members.iter().any(|it| peers.is_up(it) && is_alive(it)),
+            (Some(_), _) => peers.suffice(is_alive),
+            // The peers may be slow for a moment because they receive the slots of this node.
+            (None, Some(start)) if !self.hold.is_zero() => {
+                start.ready_for < self.hold && peers.suffice(is_alive)
+            }
+            (None, _) => {
                 (fitness > Fitness::Normal || now < self.impaired_at + self.hold)
                     && peers.suffice(|seen| fitness_of(seen).is_some_and(|it| it <= Fitness::Normal))
             }
@@ -211,6 +302,11 @@ impl Health {
 fn fitness_of(seen: &MemberStatus) -> Option<Fitness> {
     let report = seen.gossip.as_ref()?;
     (report.alive && report.incarnation == seen.member.incarnation).then_some(report.fitness)
+}
+
+/// The last load that a member has reported.
+fn load_of(seen: &MemberStatus) -> Load {
+    seen.gossip.as_ref().map(|report| report.load).unwrap_or_default()
 }
 
 /// The other members, as a node with these roles sees them.
@@ -248,9 +344,24 @@ impl Peers {
         })
     }
 
-    /// Whether enough peers are better off, and a failover would be a single fault.
-    fn can_take_over(&self) -> bool {
-        self.suffice(|seen| fitness_of(seen) == Some(Fitness::Proven))
+    /// Whether a node with this load may take more slots: it has much headroom, or some and no less than its peers.
+    fn permit_growth(&self, load: Load) -> bool {
+        load.level() < LEVEL_LOW
+            || (load.has_headroom() && !self.suffice(|seen| load_of(seen).level() < load.level()))
+    }
+
+    /// Whether enough peers are better off than a node with this fitness and this load, and a failover would be a single fault.
+    fn can_take_over(&self, fitness: Fitness, load: Load) -> bool {
+        let is_faster = |peer: Load| {
+            peer.has_headroom()
+                && peer.delay().saturating_mul(DELAY_RATIO) <= load.delay()
+                && 2 * u32::from(peer.thread_millicores) >= 3 * u32::from(load.thread_millicores)
+        };
+        let is_better_off = |seen: &MemberStatus| {
+            fitness_of(seen) == Some(Fitness::Proven)
+                && (fitness != Fitness::Slow || is_faster(load_of(seen)))
+        };
+        self.suffice(is_better_off)
             && self.status.members.iter().all(|seen| !seen.member.voter || seen.link != LinkStatus::Lost)
             && self.own().and_then(|own| own.gossip.as_ref()).is_some_and(|own| own.load.lacking == 0)
     }

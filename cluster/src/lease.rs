@@ -193,6 +193,7 @@ mod tests {
             weight: 100,
             roles: Roles::all(),
             state: State::Up,
+            share_percent: Member::SHARE_FULL,
             voter: true,
             started: None,
             link: None,

@@ -191,7 +191,7 @@ impl Membership {
             is_stand_alone,
             config: None,
             desired_state,
-            advice: Advice::Serve,
+            advice: Advice::Serve(Member::SHARE_FULL),
             view: View::default(),
             view_received_at: Duration::ZERO,
             register_call: None,
@@ -392,7 +392,7 @@ impl Membership {
         self.lease.set_view(&self.view);
         self.voted_against.clear();
         self.resigned = None;
-        if self.advice != Advice::Serve {
+        if !matches!(self.advice, Advice::Serve(_)) {
             // Another node may have withdrawn first.
             self.advice = Advice::Wait;
         }

@@ -8,6 +8,8 @@
 //! The second lowest score would give small members too many backups, because a large member is often the owner already.
 //! Durbin's method of sampling (1967) corrects the scores after the first place, so backups follow the weights too.
 //! A member or zone with half of all weight, or more, has one copy of each slot.
+//!
+//! A member with a partial share comes last in the lists of the slots outside that share. The order of the others stays.
 
 mod update;
 
@@ -198,6 +200,7 @@ struct MemberSeed {
     zone: u16,
     seed: u64,
     weight: f64,
+    share_percent: u8,
     /// 1 / (1 − 2p). p is the share of the member's zone in all weight, or the member's own share if there is one zone.
     correction: f64,
 }
@@ -215,6 +218,7 @@ impl MemberSeed {
                     zone: *zones.entry(&m.zone).or_insert(count),
                     seed: hash64(m.node.as_str().as_bytes()),
                     weight: f64::from(m.weight),
+                    share_percent: m.share_percent,
                     correction: 1.0,
                 }
             })
@@ -233,10 +237,11 @@ impl MemberSeed {
         view.members[usize::from(self.member)].state == State::Up
     }
 
-    /// Whether all members have the same weight and zone. Then the highest hash is the lowest score, and zones do not
-    /// matter.
+    /// Whether all members have the same weight and zone, and their full share. Then the highest hash is the lowest score,
+    /// and zones do not matter.
     fn are_uniform(seeds: &[MemberSeed]) -> bool {
         seeds.windows(2).all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
+            && seeds.iter().all(|seed| seed.share_percent >= Member::SHARE_FULL)
     }
 
     /// The member's score for a slot. It is exponentially distributed with the weight as its rate, so a member wins
@@ -284,6 +289,9 @@ impl PreferenceIter {
             // The excess over the lowest score has the same exponential distribution as the score itself.
             for (entry, seed) in left.iter_mut().zip(seeds) {
                 entry.0 = (entry.0 - lowest) / (first.correction + seed.correction);
+                if slot.0 % u16::from(Member::SHARE_FULL) >= u16::from(seed.share_percent) {
+                    entry.0 = f64::INFINITY;
+                }
             }
         }
         PreferenceIter { left, zone: None }

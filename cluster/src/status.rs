@@ -37,6 +37,12 @@ pub struct Load {
     /// The used share of its processor time, in percent.
     #[serde(default)]
     pub utilization_percent: u8,
+    /// The processor time that its slowest thread gets while it has work, in thousandths of a core.
+    #[serde(default)]
+    pub thread_millicores: u16,
+    /// The number of slots that are moving to it.
+    #[serde(default)]
+    pub arriving: u64,
 }
 
 impl Load {
@@ -49,6 +55,16 @@ impl Load {
     pub fn level(&self) -> f64 {
         let wait = Duration::from_millis(self.delay_millis.max(self.admission_wait_millis));
         f64::from(self.utilization_percent) / 100.0 + wait.as_secs_f64()
+    }
+
+    /// Whether the node can take more work.
+    pub fn has_headroom(&self) -> bool {
+        self.level() < 1.0
+    }
+
+    /// Whether work waits for a second or more at a busy node, which its users notice.
+    pub fn is_overloaded(&self) -> bool {
+        self.level() >= 2.0
     }
 
     /// Whether every entity that the node owns by the view of that epoch has a replica.

@@ -77,6 +77,9 @@ pub struct Member {
     /// Its share of slots in percent of a normal node's. Default 100.
     #[serde(default = "Member::weight_default")]
     pub weight: u16,
+    /// The part of those slots that it takes, in percent. It is below 100 only while a slow node returns.
+    #[serde(default = "Member::share_default", skip_serializing_if = "Member::is_full_share")]
+    pub share_percent: u8,
     /// The roles of the node. Unknown roles of newer versions are ignored.
     #[serde(deserialize_with = "known_roles")]
     pub roles: Roles,
@@ -98,6 +101,17 @@ pub struct Member {
 }
 
 impl Member {
+    /// The usual value of [`Member::share_percent`].
+    pub const SHARE_FULL: u8 = 100;
+
+    fn share_default() -> u8 {
+        Self::SHARE_FULL
+    }
+
+    fn is_full_share(share_percent: &u8) -> bool {
+        *share_percent >= Self::SHARE_FULL
+    }
+
     fn weight_default() -> u16 {
         100
     }
@@ -124,7 +138,7 @@ impl Member {
             State::Down => false,
             State::Joining | State::Draining => self.voter,
         };
-        Member { state, voter, ..self }
+        Member { state, voter, share_percent: Self::SHARE_FULL, ..self }
     }
 
     /// Whether the member is up or draining.

@@ -59,6 +59,7 @@ mod tests {
             weight: 100,
             roles: Roles::all(),
             state: State::Joining,
+            share_percent: Member::SHARE_FULL,
             voter: false,
             started: None,
             link: None,

@@ -81,10 +81,14 @@ edge:
   autoscaling:
     enabled: false
     maxReplicas: 10
+    # The wanted mean of muster_load, such as 0.7. It needs prometheus-adapter, or another adapter for custom metrics. 0: only `metrics`.
+    load: 0
     metrics:
       - {type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}}
-    # The clients of a removed pod must reconnect, so the tier shrinks slowly.
     behavior:
+      # muster_load has no upper limit while clients wait.
+      scaleUp: {policies: [{type: Percent, value: 50, periodSeconds: 60}]}
+      # The clients of a removed pod must reconnect, so the tier shrinks slowly.
       scaleDown: {stabilizationWindowSeconds: 900, policies: [{type: Pods, value: 1, periodSeconds: 300}]}
   resources:
     requests: {cpu: 500m, memory: 256Mi}

@@ -287,12 +287,21 @@ tests:
   - name: MusterNodeOverloaded
     interval: 1m
     input_series:
-      - { series: 'muster_read_waits_total{job="muster", instance="a", reason="node_overload"}', values: 0x9 60+60x60 }
-      - { series: 'muster_read_waits_total{job="muster", instance="b", reason="node_overload"}', values: 0x9 3x60 }
-      - { series: 'muster_read_waits_total{job="muster", instance="b", reason="login"}', values: 0+9x70 }
+      - { series: 'muster_load{job="muster", instance="a"}', values: 0.5x9 6x60 }
+      - { series: 'muster_load{job="muster", instance="b"}', values: 0.5x9 9x1 1.2x60 }
     promql_expr_test:
-      - { eval_time: 19m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeOverloaded", alertstate="firing"})', exp_samples: [] }
-      - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeOverloaded", alertstate="firing"})',
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeOverloaded", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeOverloaded", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterHeadroomLow
+    interval: 1m
+    input_series:
+      - { series: 'muster_load{job="muster", instance="a"}', values: 0.5x9 0.9x60 }
+      - { series: 'muster_load{job="muster", instance="b"}', values: 0.5x9 9x1 0.7x60 }
+    promql_expr_test:
+      - { eval_time: 45m, expr: 'count by (instance) (ALERTS{alertname="MusterHeadroomLow", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 50m, expr: 'count by (instance) (ALERTS{alertname="MusterHeadroomLow", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
   - name: MusterBurstsSlowed

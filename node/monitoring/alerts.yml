@@ -217,12 +217,22 @@ groups:
           description: Find the source of the load, or add nodes. The senders get an error and can try again.
 
       - alert: MusterNodeOverloaded
-        expr: rate(muster_read_waits_total{reason="node_overload"}[5m]) > 0
-        for: 10m
+        expr: avg_over_time(muster_load[2m]) >= 2
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Messages or logins wait for seconds at the node {{ $labels.instance }}.
+          description: >-
+            Run "muster doctor", which says whether online users or new clients wait. Restart no node, because its clients would
+            overload the others. If one node is affected, check its machine. Otherwise find the source of the load, or add nodes.
+
+      - alert: MusterHeadroomLow
+        expr: avg_over_time(muster_load[10m]) > 0.8
+        for: 30m
         labels: { severity: warning }
         annotations:
-          summary: Clients send more than the node {{ $labels.instance }} can handle, so messages are late.
-          description: Find the source of the load, or add nodes.
+          summary: The node {{ $labels.instance }} has little headroom for the clients of a node that fails.
+          description: Add nodes or cores.
 
       - alert: MusterBurstsSlowed
         expr: rate(muster_bursts_slowed_total[5m]) > 0

@@ -11,6 +11,11 @@ pub(super) fn process_time() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
+/// The processor time of this thread.
+pub(super) fn thread_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 /// The cores that the process may use now. Infinite if the system tells no limit.
 pub(super) fn cores() -> f64 {
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();

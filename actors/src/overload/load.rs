@@ -20,6 +20,35 @@ use crate::tasks::{Next, Tasks};
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// The time constant of the moving averages, and the interval at which the CPU quota is read.
 const WINDOW: Duration = Duration::from_secs(1);
+/// Below this utilization, a thread has too little work to show how much processor time it can get.
+const UTILIZATION_MIN: f64 = 0.05;
+
+/// The working time of a thread.
+#[derive(Clone, Copy, Default)]
+struct WorkTime {
+    /// The time in which the thread had work.
+    busy: Duration,
+    /// The time in which it had a processor.
+    running: Duration,
+}
+
+impl WorkTime {
+    /// The totals of this thread. A simulation must not see real time.
+    fn total() -> Self {
+        if simulation::is_active() {
+            return Self::default();
+        }
+        let busy = Handle::current().metrics().worker_total_busy_duration(0);
+        Self { busy, running: cpu_quota::thread_time() }
+    }
+
+    fn since(self, before: Self) -> Self {
+        Self {
+            busy: self.busy.saturating_sub(before.busy),
+            running: self.running.saturating_sub(before.running),
+        }
+    }
+}
 
 /// The moving averages of one thread.
 #[derive(Clone, Copy)]
@@ -27,28 +56,36 @@ struct ThreadLoad {
     sampled_at: Instant,
     delay: Duration,
     utilization: f64,
+    /// The used share of a core.
+    cores: f64,
 }
 
 impl ThreadLoad {
-    fn lateness(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.sampled_at + SAMPLE_EVERY)
+    fn idle() -> Self {
+        Self { sampled_at: Instant::now(), delay: Duration::ZERO, utilization: 0.0, cores: 0.0 }
     }
 
-    /// The averages after a sample. `busy` is the working time since the last sample. A late thread was not idle, either.
-    fn with_sample(self, read_wait: Duration, busy: Duration, now: Instant) -> Self {
-        let (passed, lateness) = (now.saturating_duration_since(self.sampled_at), self.lateness(now));
-        let kept = 1.0 - passed.div_duration_f64(WINDOW).min(1.0);
-        let busy_share = busy.max(lateness).div_duration_f64(passed.max(SAMPLE_EVERY)).min(1.0);
+    /// The averages after a sample. `work` is that since the last sample. A late thread was not idle, either.
+    fn with_sample(self, read_wait: Duration, work: WorkTime, now: Instant) -> Self {
+        let passed = now.saturating_duration_since(self.sampled_at);
+        let (lateness, weight) =
+            (passed.saturating_sub(SAMPLE_EVERY), passed.div_duration_f64(WINDOW).min(1.0));
+        let average = |before: f64, time: Duration| {
+            before * (1.0 - weight) + time.div_duration_f64(passed.max(SAMPLE_EVERY)).min(1.0) * weight
+        };
+        let delay = lateness + read_wait;
         Self {
             sampled_at: now,
-            delay: self.delay.mul_f64(kept) + (lateness + read_wait).mul_f64(1.0 - kept),
-            utilization: self.utilization * kept + busy_share * (1.0 - kept),
+            // The limit lets the average forget a long pause as soon as a short one.
+            delay: self.delay.min(delay + WINDOW).mul_f64(1.0 - weight) + delay.mul_f64(weight),
+            utilization: average(self.utilization, work.busy.max(lateness)),
+            cores: average(self.cores, work.running),
         }
     }
 
     /// The averages at this time. They rise while a sample is overdue, so a thread that hangs is noticed.
     fn at(self, now: Instant) -> Self {
-        let overdue = self.with_sample(Duration::ZERO, Duration::ZERO, now);
+        let overdue = self.with_sample(Duration::ZERO, WorkTime::default(), now);
         Self {
             delay: self.delay.max(overdue.delay),
             utilization: self.utilization.max(overdue.utilization),
@@ -60,7 +97,9 @@ impl ThreadLoad {
 #[derive(Default)]
 struct Readings {
     threads: Vec<ThreadLoad>,
-    /// The used share of the processor time that the process may have.
+    /// The cores that the process may use. Zero in a simulation.
+    quota: f64,
+    /// The used share of that processor time.
     quota_used: f64,
     admission_wait: Duration,
     peer_delay: Duration,
@@ -85,15 +124,15 @@ impl LoadMeter {
     fn sample_thread(self: Arc<Self>, tasks: &Tasks) {
         let index = {
             let threads = &mut self.0.lock().threads;
-            threads.push(ThreadLoad { sampled_at: Instant::now(), delay: Duration::ZERO, utilization: 0.0 });
+            threads.push(ThreadLoad::idle());
             threads.len() - 1
         };
-        let mut busy_before = busy_time();
+        let mut before = WorkTime::total();
         tasks.every("load", SAMPLE_EVERY, async move || {
-            let (busy, now) = (busy_time(), Instant::now());
-            let busy = busy.saturating_sub(std::mem::replace(&mut busy_before, busy));
+            let (total, now) = (WorkTime::total(), Instant::now());
+            let work = total.since(std::mem::replace(&mut before, total));
             let thread = &mut self.0.lock().threads[index];
-            *thread = thread.with_sample(read_wait(now), busy, now);
+            *thread = thread.with_sample(read_wait(now), work, now);
             Ok(Next::Interval)
         });
     }
@@ -105,8 +144,8 @@ impl LoadMeter {
             let (used, now) = (cpu_quota::process_time(), Instant::now());
             let (used_before, since) = std::mem::replace(&mut before, (used, now));
             let cores = used.saturating_sub(used_before).div_duration_f64(WINDOW.max(now - since));
-            let quota_used = (cores / cpu_quota::cores()).min(1.0);
-            self.0.lock().quota_used = quota_used;
+            let (quota, mut readings) = (cpu_quota::cores(), self.0.lock());
+            (readings.quota, readings.quota_used) = (quota, (cores / quota).min(1.0));
             Ok(Next::Interval)
         });
     }
@@ -121,6 +160,13 @@ impl LoadMeter {
     pub fn utilization(&self) -> f64 {
         let (readings, now) = (self.0.lock(), Instant::now());
         readings.threads.iter().map(|thread| thread.at(now).utilization).fold(readings.quota_used, f64::max)
+    }
+
+    /// From 0 to 1: the share of a core that the slowest thread gets while it has work. More work does not reduce it.
+    pub(crate) fn thread_cores(&self) -> f64 {
+        let readings = self.0.lock();
+        let busy = readings.threads.iter().filter(|thread| thread.utilization >= UTILIZATION_MIN);
+        busy.map(|thread| thread.cores / thread.utilization).fold(readings.quota.min(1.0), f64::min)
     }
 
     /// How long new clients wait for their admission.
@@ -144,14 +190,6 @@ impl LoadMeter {
     }
 }
 
-/// The time for which this thread has worked. A simulation must not see real time.
-fn busy_time() -> Duration {
-    match simulation::is_active() {
-        true => Duration::ZERO,
-        false => Handle::current().metrics().worker_total_busy_duration(0),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use muster_proto::hooks::Features;
@@ -170,15 +208,18 @@ mod tests {
             ([400, 0, 0], 20, (400, 80)),
             ([50, 2_000, 150], 80, (2_050, 100)),
             ([100, 0, 0], 1, (20, 10)),
-            ([3_000, 0, 3_100], 1, (3_000, 100)),
+            ([2_900, 0, 3_000], 1, (2_900, 100)),
         ] {
             let [late, read_wait, busy] = millis.map(Duration::from_millis);
-            let mut load = ThreadLoad { sampled_at: Instant::now(), delay: Duration::ZERO, utilization: 0.0 };
+            let (mut load, work) = (ThreadLoad::idle(), WorkTime { busy, running: busy / 4 });
             for _ in 0..samples {
-                load = load.with_sample(read_wait, busy, load.sampled_at + SAMPLE_EVERY + late);
+                load = load.with_sample(read_wait, work, load.sampled_at + SAMPLE_EVERY + late);
             }
             let found = ((load.delay.as_micros() + 500) / 1_000, (load.utilization * 100.0).round() as u8);
             assert_eq!(found, expected, "{millis:?}");
+            let meter =
+                LoadMeter(Mutex::new(Readings { threads: vec![load], quota: 2.0, ..Readings::default() }));
+            assert_eq!((meter.thread_cores() * 100.0).round(), if busy.is_zero() { 0.0 } else { 25.0 });
         }
     }
 
@@ -196,8 +237,8 @@ mod tests {
         assert_eq!(hanging.delay, 5 * WINDOW, "the thread takes no sample while it hangs");
         advance(5 * WINDOW).await;
         assert!(meter.delay() > 4 * WINDOW && meter.utilization() > 0.9);
-        sleep(10 * WINDOW).await;
-        assert!(meter.delay() < Duration::from_millis(5));
+        sleep(2 * WINDOW).await;
+        assert!(meter.delay() < Duration::from_millis(200));
 
         stop_reads();
         let _waiting = context.overload.pacer.pace_read().unwrap();

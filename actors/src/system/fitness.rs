@@ -115,6 +115,7 @@ impl System {
             Fitness::NoDescriptors => Some("withdrawn: this node ran out of file descriptors"),
             Fitness::NoStore => Some("withdrawn: this node could not use the store, and other nodes could"),
             Fitness::Slow => Some("withdrawn: this node was much slower than other nodes"),
+            Fitness::Stalled => Some("withdrawn: this node hung, or was too slow to serve its clients"),
         }
     }
 }

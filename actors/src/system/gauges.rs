@@ -24,6 +24,8 @@ muster_metrics::declare! {
     Gauge muster_slots_arriving(): "Slots that are moving to this node.";
     Gauge muster_slots_leaving(): "Slots that are moving from this node.";
     Gauge muster_epoch(): "Epoch of the view that this node has applied.";
+    Gauge muster_load():
+        "The used share of this node's CPU time, plus the seconds that work waits. Below 1, the rest is headroom.";
     Gauge muster_logins_waiting(): "Connections in the admission queue.";
 }
 
@@ -50,5 +52,6 @@ pub(super) fn set(context: &NodeContext, load: Load) {
     muster_slots_arriving().set(context.handovers.arriving_count() as f64);
     muster_slots_leaving().set(context.handovers.leaving_count() as f64);
     muster_logins_waiting().set(load.waiting_logins as f64);
+    muster_load().set(load.level());
     muster_epoch().set(context.membership.epoch() as f64);
 }

@@ -31,7 +31,7 @@ use actix_rt::Arbiter;
 use actix_rt::task::JoinHandle;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
+    Cluster, Fitness, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
 };
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
@@ -293,6 +293,10 @@ impl System {
         admission: Admission,
         listener: &Arc<ClientListener>,
     ) {
+        // A node that has withdrawn for slowness needs its time for its present clients.
+        if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
+            return;
+        }
         let connection =
             Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
         crate::connection::admission::admit(&self.context, connection);
@@ -567,6 +571,8 @@ impl System {
             delay_millis: millis(meter.delay()),
             admission_wait_millis: millis(meter.admission_wait()),
             utilization_percent: (meter.utilization() * 100.0) as u8,
+            thread_millicores: (meter.thread_cores() * 1_000.0) as u16,
+            arriving: number(self.context.handovers.arriving_count()),
         }
     }
 }

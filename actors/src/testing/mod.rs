@@ -33,6 +33,7 @@ pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> RoutingTable {
         weight: 100,
         roles: Roles::all(),
         state: *state,
+        share_percent: Member::SHARE_FULL,
         voter: true,
         started: None,
         link: None,

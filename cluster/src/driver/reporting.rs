@@ -1,7 +1,7 @@
 //! Metrics and log lines about the view, the lease and the links.
 
 use super::MembershipDriver;
-use crate::{Incarnation, NodeId, Role, RoutingTable, State, View, metrics};
+use crate::{Fitness, Incarnation, NodeId, Role, RoutingTable, State, View, metrics};
 
 /// Metrics of links are updated once in so many ticks.
 const TICKS_PER_REPORT: u32 = 10;
@@ -16,9 +16,7 @@ impl MembershipDriver<'_> {
         if !self.ticks.is_multiple_of(TICKS_PER_REPORT) {
             return;
         }
-        if self.ticks_without_lease >= TICKS_WITHOUT_LEASE
-            && self.resources.shared.health.lock().withdrawn_for.is_none()
-        {
+        if self.ticks_without_lease >= TICKS_WITHOUT_LEASE {
             self.log_missing_majority();
         }
         for remote in self.context.remotes.load().values() {
@@ -32,8 +30,12 @@ impl MembershipDriver<'_> {
 
     /// Logs when the lease is lost or regained.
     fn report_lease(&mut self) {
-        let holds = self.resources.shared.holds_lease();
-        self.ticks_without_lease = if holds { 0 } else { self.ticks_without_lease.saturating_add(1) };
+        let shared = &self.resources.shared;
+        let holds = shared.holds_lease();
+        // A slow or withdrawn node lacks its links by its own fault, so it must not advise a recovery.
+        let is_slow = shared.meter.lock().fitness >= Fitness::Slow;
+        let is_explained = holds || is_slow || shared.health.lock().withdrawn_for.is_some();
+        self.ticks_without_lease = if is_explained { 0 } else { self.ticks_without_lease.saturating_add(1) };
         if std::mem::replace(&mut self.had_lease, holds) && !holds {
             metrics::muster_cluster_fenced_total().increment(1);
             if !self.membership.left() && self.lease_outage.begins() {

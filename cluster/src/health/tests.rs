@@ -1,8 +1,8 @@
 //! The decision of the first node of a cluster, tick by tick.
 
-use super::Fitness::{NoDescriptors, NoDisk, NoStore, Normal, Proven, Slow};
+use super::Fitness::{NoDescriptors, NoDisk, NoStore, Normal, Proven, Slow, Stalled};
 use super::*;
-use crate::{GossipReport, Incarnation, Load, Member, NodeId};
+use crate::{GossipReport, Incarnation, NodeId};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -11,6 +11,14 @@ struct Node {
     members: Vec<MemberStatus>,
     epoch: u64,
     now: Duration,
+    load: Load,
+    /// The share of this node after each change of the view. Zero: it is not up.
+    shares: Vec<u8>,
+}
+
+/// A load with this utilization in percent, this delay in milliseconds, and this processor time of a busy thread in millicores.
+fn load((utilization_percent, delay_millis, thread_millicores): (u8, u64, u16)) -> Load {
+    Load { utilization_percent, delay_millis, thread_millicores, ..Load::default() }
 }
 
 fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
@@ -35,7 +43,12 @@ fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
 impl Node {
     fn with_peers(peers: &[Fitness]) -> Self {
         let members = (0..).zip([Normal].iter().chain(peers)).map(member).collect();
-        Self { health: Health::default(), members, epoch: 1, now: Duration::ZERO }
+        let (health, load) = (Health::default(), Load::default());
+        Self { health, members, epoch: 1, now: Duration::ZERO, load, shares: Vec::new() }
+    }
+
+    fn set_peer_load(&mut self, load: Load) {
+        self.members[1..].iter_mut().for_each(|seen| seen.gossip.as_mut().unwrap().load = load);
     }
 
     fn set_peers(&mut self, fitness: Fitness) {
@@ -53,12 +66,17 @@ impl Node {
                 register: true,
                 members: self.members.clone(),
             };
-            let next = match self.health.advise(Roles::all(), fitness, status, self.now) {
-                Advice::Serve => State::Up,
+            let next = match self.health.advise(Roles::all(), fitness, self.load, status, self.now) {
+                Advice::Serve(share) => (State::Up, share),
                 Advice::Wait => continue,
-                Advice::Withdraw(state) => state,
+                Advice::Withdraw(state) => (state, 0),
             };
-            self.epoch += u64::from(std::mem::replace(&mut self.members[0].member.state, next) != next);
+            let own = &mut self.members[0].member;
+            if (own.state, own.share_percent) != next {
+                (own.state, own.share_percent) = next;
+                self.epoch += 1;
+                self.shares.push(next.1);
+            }
         }
         self.members[0].member.state
     }
@@ -68,7 +86,8 @@ impl Node {
 fn an_impaired_node_withdraws_and_returns_after_its_repair() {
     for (fitness, state) in [
         (NoStore, State::Down),
-        (Slow, State::Down),
+        (Stalled, State::Down),
+        (Slow, State::Draining),
         (NoDisk, State::Draining),
         (NoDescriptors, State::Draining),
     ] {
@@ -88,7 +107,7 @@ fn a_node_stays_unless_half_of_the_nodes_are_better_off() {
         assert_eq!(Node::with_peers(peers).run(Slow, 60), State::Up, "{peers:?}");
     }
     for peers in [&[Proven][..], &[Proven, Proven, Proven, Slow]] {
-        assert_eq!(Node::with_peers(peers).run(Slow, 5), State::Down, "{peers:?}");
+        assert_eq!(Node::with_peers(peers).run(Slow, 5), State::Draining, "{peers:?}");
     }
 }
 
@@ -129,9 +148,9 @@ fn a_recurring_fault_keeps_the_node_out_until_its_peers_need_it() {
 
 #[test]
 fn a_withdrawn_node_stays_out_while_its_gossip_starts_again() {
-    for fitness in [Slow, Normal] {
+    for fitness in [Stalled, Normal] {
         let mut node = Node::with_peers(&[Proven, Proven]);
-        node.run(Slow, 5);
+        node.run(Stalled, 5);
         node.members.iter_mut().for_each(|seen| seen.gossip = None);
         assert_eq!([node.run(fitness, 4), node.run(fitness, 7)], [State::Down, State::Up], "{fitness:?}");
     }
@@ -145,16 +164,82 @@ fn an_impaired_node_takes_no_slots() {
 }
 
 #[test]
-fn late_ticks_late_reports_and_late_pings_make_a_node_slow() {
-    let measure = |millis: [u64; 3]| {
-        let ([tick, age, rtt], mut meter) = (millis.map(Duration::from_millis), FitnessMeter::default());
-        for number in 0..30 {
-            meter.report = Some((Proven, tick * number));
-            meter.tick(false, rtt, tick * number + age);
+fn a_slow_node_drains_only_for_peers_that_are_faster_and_have_headroom() {
+    let storm = Load { admission_wait_millis: 3_000, ..load((60, 20, 1_000)) };
+    for (case, own, peers, state) in [
+        ("a quarter of the quota", (100, 2_000, 25), load((85, 40, 100)), State::Draining),
+        ("pauses", (85, 400, 10), load((1, 0, 1_000)), State::Draining),
+        ("an overload that reaches this node first", (100, 2_000, 50), load((98, 60, 100)), State::Up),
+        ("logins wait at the peers", (100, 2_000, 250), storm, State::Up),
+        ("a busy room, or logins at this node only", (100, 2_000, 950), load((20, 0, 1_000)), State::Up),
+        ("all nodes pause", (40, 300, 100), load((30, 110, 300)), State::Up),
+    ] {
+        let mut node = Node::with_peers(&[Proven, Proven]);
+        node.load = load(own);
+        node.set_peer_load(peers);
+        assert_eq!(node.run(Slow, 60), state, "{case}");
+    }
+}
+
+#[test]
+fn the_share_of_a_slow_node_follows_its_history() {
+    // Each period has a fitness and a length in seconds.
+    let cases: [(&[(Fitness, u32)], &[u8]); 9] = [
+        (&[(Slow, 3), (Normal, 60)], &[]),
+        (&[(Slow, 600)], &[0]),
+        (&[(Slow, 60), (Normal, 21)], &[0, 13, 26, 52, 100]),
+        // A short stall causes no failover. A long one does.
+        (&[(Slow, 3), (Stalled, 3), (Slow, 60), (Stalled, 3)], &[0]),
+        (&[(Slow, 60), (Stalled, 5), (Normal, 6)], &[0, 0, 13]),
+        // After a relapse, the hold and each step take three times as long.
+        (&[(Slow, 5), (Normal, 6), (Slow, 5), (Normal, 14)], &[0, 13, 0]),
+        (&[(Slow, 5), (Normal, 6), (Slow, 5), (Normal, 44)], &[0, 13, 0, 13, 26]),
+        (&[(Slow, 5), (Normal, 16), (Slow, 5), (Normal, 29)], &[0, 13, 26, 52, 13, 26]),
+        (&[(Slow, 5), (Normal, 400), (Slow, 5), (Normal, 6)], &[0, 13, 26, 52, 100, 0, 13]),
+    ];
+    for (periods, shares) in cases {
+        let mut node = Node::with_peers(&[Proven, Proven]);
+        for (fitness, seconds) in periods {
+            node.run(*fitness, *seconds);
         }
-        meter.fitness
-    };
-    assert_eq!(measure([100, 500, 1]), Proven);
-    assert_eq!([[150, 0, 0], [100, 2_000, 0], [100, 0, 300]].map(measure), [Normal; 3]);
-    assert_eq!([[300, 0, 0], [100, 3_000, 0], [100, 0, 600]].map(measure), [Slow; 3]);
+        assert_eq!(node.shares, shares, "{periods:?}");
+    }
+}
+
+#[test]
+fn a_slow_node_takes_slots_only_while_it_has_headroom() {
+    let receiving = Load { arriving: 1, ..Load::default() };
+    for (own, peers, returns) in [
+        (load((70, 0, 0)), (10, 0, 0), true),
+        (load((85, 0, 0)), (100, 5_000, 0), true),
+        (load((85, 0, 0)), (80, 0, 0), false),
+        (load((100, 100, 0)), (100, 5_000, 0), false),
+        (receiving, (10, 0, 0), false),
+    ] {
+        let mut node = Node::with_peers(&[Proven, Proven]);
+        node.run(Slow, 5);
+        node.load = own;
+        node.set_peers(Slow);
+        node.set_peer_load(load(peers));
+        assert_eq!(node.run(Normal, 4), State::Draining, "busy peers do not shorten the hold");
+        assert_eq!(node.run(Normal, 60) == State::Up, returns, "{own:?} {peers:?}");
+    }
+}
+
+#[test]
+fn the_delay_and_the_age_of_the_report_determine_the_fitness() {
+    for (delay, age, is_draining, fitness) in [
+        (100, 500, false, Proven),
+        (150, 0, false, Normal),
+        (0, 2_000, false, Normal),
+        (300, 0, false, Slow),
+        (20_000, 0, false, Slow),
+        (9_000, 0, true, Slow),
+        (10_000, 0, true, Stalled),
+        (0, 3_000, false, Stalled),
+    ] {
+        let mut meter = FitnessMeter { report: Some((Proven, Duration::ZERO)), ..FitnessMeter::default() };
+        let found = meter.tick(false, is_draining, Duration::from_millis(delay), Duration::from_millis(age));
+        assert_eq!(found, fitness, "{delay} {age} {is_draining}");
+    }
 }

@@ -85,17 +85,28 @@ impl Membership {
     /// The next view that this node wants, if it wants a change.
     fn next(&mut self, now: Duration, out: &mut Vec<Effect>) -> Option<View> {
         let me = self.me.incarnation;
-        let may_serve = self.advice == Advice::Serve;
+        let share = if let Advice::Serve(share) = self.advice { Some(share) } else { None };
         let Some(mine) = self.view.member_of(me) else {
             return if self.desired_state == DesiredState::Gone {
                 self.left = true;
                 None
             } else {
-                may_serve.then(|| self.view_with_self())
+                share.map(|_| self.view_with_self())
             };
         };
         if let (DesiredState::Up, Advice::Withdraw(state)) = (self.desired_state, self.advice) {
             return self.view.with_state(me, state);
+        }
+        let takes_slots = |share: &u8| match mine.state {
+            State::Joining => self.may_go_up(),
+            State::Up => *share != mine.share_percent,
+            State::Draining => true,
+            State::Down => false,
+        };
+        if self.desired_state == DesiredState::Up
+            && let Some(share_percent) = share.filter(takes_slots)
+        {
+            return Some(self.view.with(Member { share_percent, ..mine.clone().in_state(State::Up) }));
         }
         match (self.desired_state, mine.state) {
             (DesiredState::Gone, State::Joining | State::Up | State::Draining) => {
@@ -103,10 +114,6 @@ impl Membership {
             }
             (DesiredState::Draining, State::Joining | State::Up) => {
                 return self.view.with_state(me, State::Draining);
-            }
-            (DesiredState::Up, State::Draining) if may_serve => return self.view.with_state(me, State::Up),
-            (DesiredState::Up, State::Joining) if may_serve && self.may_go_up() => {
-                return self.view.with_state(me, State::Up);
             }
             (DesiredState::Up | DesiredState::Draining, State::Up | State::Draining)
                 if self.should_leave(mine.state, now) =>

@@ -13,6 +13,7 @@ fn member(name: &str, incarnation: u64, zone: &str, weight: u16) -> Member {
         weight,
         roles: Roles::all(),
         state: State::Up,
+        share_percent: Member::SHARE_FULL,
         voter: true,
         started: None,
         link: None,
@@ -41,6 +42,26 @@ fn owner(table: &RoutingTable, slot: Slot) -> Option<Incarnation> {
 
 fn backup(table: &RoutingTable, slot: Slot) -> Option<Incarnation> {
     table.backup(Role::Sessions, slot).map(|m| m.incarnation)
+}
+
+#[test]
+fn a_member_with_a_partial_share_takes_that_part_of_its_slots_and_moves_no_other() {
+    for count in [2, 4] {
+        let full = RoutingTable::new(named(count, 0));
+        let first = full.view().members[0].clone();
+        let (me, drained) = (first.incarnation, full.view().with(first.clone().in_state(State::Draining)));
+        let drained = full.next(drained);
+        let partial = drained.next(drained.view().with(Member { share_percent: 25, ..first }));
+        let owned = |table: &RoutingTable| f64::from(table.share(Role::Sessions, me).owned);
+        assert!((0.22..0.28).contains(&(owned(&partial) / owned(&full))));
+        for slot in Slot::all() {
+            let like = if owner(&partial, slot) == Some(me) { &full } else { &drained };
+            assert_eq!(owner(&partial, slot), owner(like, slot));
+            assert!(backup(&partial, slot).is_some(), "it is the backup of last resort");
+        }
+        let grown = partial.next(full.view().clone());
+        assert!(Slot::all().all(|slot| owner(&grown, slot) == owner(&full, slot)));
+    }
 }
 
 #[test]

@@ -30,6 +30,7 @@ fn view() -> View {
         weight: 100,
         roles: Roles::EDGE | Roles::ROOMS,
         state: State::Up,
+        share_percent: Member::SHARE_FULL,
         voter: true,
         started: None,
         link: Some("127.0.0.1:5269".parse().unwrap()),

@@ -148,7 +148,12 @@ metadata:
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ $name }}{{ $suffix }}}
   minReplicas: {{ $tier.replicas }}
-  {{- omit $tier.autoscaling "enabled" | toYaml | nindent 2 }}
+  {{- omit $tier.autoscaling "enabled" "load" "metrics" | toYaml | nindent 2 }}
+  metrics:
+    {{- with $tier.autoscaling.load }}
+    - {type: Pods, pods: {metric: {name: muster_load}, target: {type: AverageValue, averageValue: {{ quote . }}}}}
+    {{- end }}
+    {{- with $tier.autoscaling.metrics }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
 {{- if $.Values.disruptionBudget.enabled }}
 ---

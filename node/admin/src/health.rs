@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_actors::tasks::TaskStatus;
 use muster_actors::{FailingAppServer, Status, System};
-use muster_cluster::State;
+use muster_cluster::{Load, Member, State};
 use muster_proto::push::PushFailure;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -245,6 +245,48 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
     }
 }
 
+/// The load of each running node.
+fn loads(status: &Status) -> impl Iterator<Item = (&Member, Load)> {
+    status.nodes.iter().filter_map(|node| {
+        let report = node.seen.gossip.as_ref().filter(|it| it.alive).map(|it| it.load);
+        let is_own = node.seen.member.node.as_str() == status.me;
+        Some((&node.seen.member, if is_own { status.load } else { report? }))
+    })
+}
+
+/// A finding that states the load of a node.
+fn load_finding(node: &str, load: Load) -> Finding {
+    let what = format!(
+        "The load of {node} is {:.2}: {} % of its CPU time is in use, online users wait {} ms, and new clients {} ms.",
+        load.level(),
+        load.utilization_percent,
+        load.delay_millis,
+        load.admission_wait_millis
+    );
+    let fix = "After a failover, wait. Otherwise find the source of the load, or add nodes: see docs/operations.md#load.";
+    if load.is_overloaded() { warning(Severity::Warning, what, fix) } else { warning(Severity::Ok, what, "") }
+}
+
+/// The load of the busiest node, unless [`warnings`] has it.
+pub(crate) fn highest_load(status: &Status) -> Option<Finding> {
+    let (member, load) = loads(status).max_by(|a, b| a.1.level().total_cmp(&b.1.level()))?;
+    (!load.is_overloaded()).then(|| load_finding(member.node.as_str(), load))
+}
+
+/// Warnings about nodes that are overloaded, or have not yet returned completely.
+fn load_warnings(status: &Status) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    for (member, load) in loads(status) {
+        warnings.extend(load.is_overloaded().then(|| load_finding(member.node.as_str(), load)));
+        if member.share_percent < Member::SHARE_FULL {
+            let what = format!("{} was slow, and has {} % of its slots.", member.node, member.share_percent);
+            let fix = "Its share grows while it has headroom. If it does not grow, check the machine.";
+            warnings.push(warning(Severity::Warning, what, fix));
+        }
+    }
+    warnings
+}
+
 /// Warnings about the cluster, and those of its nodes.
 pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
     let mut warnings = Vec::new();
@@ -278,6 +320,7 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
             warnings.push(warning(Severity::Warning, what, fix));
         }
     }
+    warnings.extend(load_warnings(status));
     let up = status.nodes.iter().filter(|seen| seen.seen.member.state == State::Up).count();
     if up == 1 && status.nodes.len() > 1 {
         let fix = "Start another node: if this one dies now, its sessions end.";
@@ -311,6 +354,15 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_overload_makes_the_load_a_warning() {
+        let load = Load { utilization_percent: 90, delay_millis: 100, ..Load::default() };
+        assert_eq!(load_finding("a", load).level, Severity::Ok);
+        let finding = load_finding("a", Load { admission_wait_millis: 3_000, ..load });
+        assert_eq!(finding.level, Severity::Warning);
+        assert!(finding.what.starts_with("The load of a is 3.90: 90 %"), "{}", finding.what);
+    }
 
     #[test]
     fn nodes_of_one_version_should_agree() {

@@ -27,7 +27,7 @@ enum SeriesKind {
 }
 
 /// The series: name, metric with label, and kind.
-const SERIES: [(&str, &str, SeriesKind); 13] = [
+const SERIES: [(&str, &str, SeriesKind); 14] = [
     ("messages", "muster_stanzas_total{kind=\"message\"", SeriesKind::Rate),
     ("presences", "muster_stanzas_total{kind=\"presence\"", SeriesKind::Rate),
     ("requests", "muster_stanzas_total{kind=\"iq\"", SeriesKind::Rate),
@@ -39,6 +39,7 @@ const SERIES: [(&str, &str, SeriesKind); 13] = [
     ("store_errors", "muster_storage_errors_total", SeriesKind::Rate),
     ("link_bytes", "muster_link_bytes_total", SeriesKind::Rate),
     ("cpu", "process_cpu_seconds_total", SeriesKind::Rate),
+    ("load", "muster_load", SeriesKind::Gauge),
     ("memory", "process_resident_memory_bytes", SeriesKind::Gauge),
     ("connections", "muster_connections", SeriesKind::Gauge),
 ];

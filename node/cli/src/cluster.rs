@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use clap::{Args, Subcommand};
-use muster_cluster::admission;
+use muster_cluster::{Load, admission};
 use muster_dev::shell;
 use muster_proto::uri;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::first_node::{self, LinkOptions};
@@ -212,7 +213,7 @@ fn restart_hint(own_config: &Path, node: &str) -> String {
     }
 }
 
-const COLUMNS: [&str; 11] = [
+const COLUMNS: [&str; 12] = [
     "NODE",
     "INCARNATION",
     "ZONE",
@@ -224,6 +225,7 @@ const COLUMNS: [&str; 11] = [
     "CONNECTIONS",
     "SESSIONS",
     "ROOMS",
+    "LOAD",
 ];
 
 /// Formats the status as a table.
@@ -249,6 +251,7 @@ fn table(status: &Value) -> String {
             text(&load["connections"]),
             text(&load["sessions"]),
             text(&load["rooms"]),
+            Load::deserialize(load).map_or_else(|_| text(load), |load| format!("{:.2}", load.level())),
         ]);
     }
     let register =
@@ -257,6 +260,6 @@ fn table(status: &Value) -> String {
     format!(
         "epoch {epoch}, seen by {me}{register}\n{table}\n\
          CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\
-         OWNED, BACKED: slots of sessions + slots of rooms."
+         OWNED, BACKED: slots of sessions + slots of rooms. LOAD: below 1 the rest is headroom, above 1 work waits."
     )
 }

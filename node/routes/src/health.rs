@@ -3,6 +3,7 @@
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
+use muster_cluster::Load;
 
 use crate::state::Shared;
 use muster_runtime::metrics;
@@ -39,15 +40,35 @@ pub(super) fn liveness(shared: &Shared) -> (u16, String) {
     }
 }
 
-/// The status and text of `/ready`.
+/// The status and text of `/ready`. An overloaded node stays ready, because its clients would overload the other nodes.
 pub(super) fn readiness(shared: &Shared) -> (u16, String) {
     match shared.is_ready() {
-        Ok(()) => (200, "ready\n".to_owned()),
+        Ok(()) => (200, ready_text(shared.system().map(|system| system.load()).unwrap_or_default())),
         Err(why) => (503, format!("not ready: {why}\n")),
+    }
+}
+
+fn ready_text(load: Load) -> String {
+    match load.is_overloaded() {
+        true => format!("ready, but overloaded: the load is {:.1}\n", load.level()),
+        false => "ready\n".to_owned(),
     }
 }
 
 fn respond((status, body): (u16, String)) -> HttpResponse {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     HttpResponse::build(status).body(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_answer_of_a_ready_node_names_an_overload() {
+        let busy = Load { utilization_percent: 100, delay_millis: 200, ..Load::default() };
+        assert_eq!(ready_text(busy), "ready\n");
+        let storm = Load { admission_wait_millis: 2_500, ..busy };
+        assert_eq!(ready_text(storm), "ready, but overloaded: the load is 3.5\n");
+    }
 }

@@ -20,6 +20,7 @@ const byteUnit = (per) => (most) => {
 
 /** Title, how the figures of one node become one value, how the nodes are joined, and the unit. */
 const CHARTS = [
+  ["Load", (at) => at("load"), (all) => Math.max(...all), unit("busiest node; above 1, work waits", "")],
   ["Messages", (at) => at("messages"), sum, unit("messages/s", "/s")],
   ["Connections", (at) => at("connections"), sum, unit("connections", "")],
   ["Logins", (at) => at("logins"), sum, unit("logins/s", "/s")],

@@ -4,7 +4,7 @@ domainSettings:
   accounts:
     ldap: {urls: ["ldaps://ldap.example.org"], base: "dc=example,dc=org", bind_dn: cn=muster, password_file: /etc/muster/extra/ldap/password}
 extraDomains: [{name: example.net, conference: rooms.example.net}]
-edge: {replicas: 2, autoscaling: {enabled: true}, nodeSelector: {tier: edge}, tolerations: [{key: edge, operator: Exists}]}
+edge: {replicas: 2, autoscaling: {enabled: true, load: 0.7}, nodeSelector: {tier: edge}, tolerations: [{key: edge, operator: Exists}]}
 pod: {labels: {team: chat}, annotations: {owner: chat}, env: [{name: MUSTER_LOG__LEVEL, value: debug}], priorityClassName: high,
       extraVolumes: [{name: scratch, emptyDir: {}}], extraVolumeMounts: [{name: scratch, mountPath: /scratch}]}
 commonLabels: {unit: sales}

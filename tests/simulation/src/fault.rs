@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_cluster::Fitness;
+use muster_cluster::{Fitness, Member, State};
 use muster_proto::store::StoreError;
 use tokio::time::sleep;
 
@@ -247,6 +247,17 @@ async fn starve(nodes: &Nodes, place: HostId, lasts: Duration) {
         for _ in 0..10 {
             sleep(Duration::from_millis(10)).await;
         }
+    }
+    // The fault includes the slow start, so clients send while the slots return.
+    for _ in 0..60 {
+        let members = nodes.ask(place, |system| system.members()).unwrap_or_default();
+        if members
+            .iter()
+            .all(|it| it.member.state == State::Up && it.member.share_percent == Member::SHARE_FULL)
+        {
+            return;
+        }
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

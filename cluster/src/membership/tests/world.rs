@@ -56,6 +56,7 @@ pub(super) fn member(name: &str, incarnation: u64) -> Member {
         weight: 100,
         roles: Roles::all(),
         state: State::Joining,
+        share_percent: Member::SHARE_FULL,
         voter: false,
         started: None,
         link: None,

@@ -148,6 +148,7 @@ pub async fn run(
     let is_public = config.options.domains.configured().any(|domain| is_public_name(&domain.name));
     let is_local = config.admin.cluster_directory.is_some() || !is_public;
     let run = &Run { config, certificates, system, network, is_local, findings: RefCell::default() };
+    report.extend(system.and_then(|system| super::health::highest_load(&system.status())));
     certificates::check(run);
     let checks = [
         (Check::Ports, async { ports::check(run, dns::endpoints(run).await).await }.boxed_local()),

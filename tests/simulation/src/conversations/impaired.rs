@@ -27,7 +27,6 @@ fn an_impaired_node_withdraws_in_ten_seconds_and_its_peers_serve_all_accounts() 
     for (place, fault, state) in [
         (1, Fault::StoreCut(1), State::Down),
         (2, Fault::StoreCut(2), State::Down),
-        (1, Fault::Starve(1), State::Down),
         (2, Fault::Exhaust(2, Fitness::NoDisk), State::Draining),
         (1, Fault::Exhaust(1, Fitness::NoDescriptors), State::Draining),
     ] {
@@ -57,6 +56,38 @@ fn an_impaired_node_withdraws_in_ten_seconds_and_its_peers_serve_all_accounts() 
             }
         });
     }
+}
+
+#[test]
+fn a_slow_node_drains_once_keeps_its_clients_and_returns_in_steps() {
+    on_three_nodes(0, 8, 0, async move |scene, mut clients| {
+        let mut own = Connection::open(&scene.network, 1, "u0").await.unwrap();
+        ask(&mut own, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>s</resource></bind>")
+            .await;
+        let (epoch, _) = view(&scene, 1);
+        let began = tokio::time::Instant::now();
+        begin_for_a_minute(&scene, Fault::Starve(1));
+        sleep(WITHDRAWAL_TIME_MAX).await;
+        assert_eq!(view(&scene, 1), (epoch + 1, State::Draining));
+        let why = scene.nodes.ask(1, |system| system.is_ready()).unwrap().unwrap_err();
+        assert!(why.starts_with("withdrawn"), "{why}");
+        assert!(Connection::open(&scene.network, 1, "u1").await.is_err(), "new clients go to other nodes");
+        own.send(&burst(&format!("u1@{DOMAIN}/r"), "chat", 1)).await.unwrap();
+        wait_for(&mut clients[1], "<body").await;
+
+        tokio::time::sleep_until(began + MINUTE).await;
+        assert_eq!(view(&scene, 1), (epoch + 1, State::Draining));
+        let mut shares = Vec::new();
+        for _ in 0..30 {
+            sleep(Duration::from_secs(1)).await;
+            let member = scene.nodes.ask(0, |system| system.members().remove(1).member).unwrap();
+            shares.extend((member.state == State::Up).then_some(member.share_percent));
+        }
+        shares.dedup();
+        assert_eq!((shares, view(&scene, 1).0), (vec![13, 26, 52, 100], epoch + 5));
+        clients[1].send(&burst(&format!("u0@{DOMAIN}/s"), "chat", 1)).await.unwrap();
+        wait_for(&mut own, "<body").await;
+    });
 }
 
 #[test]

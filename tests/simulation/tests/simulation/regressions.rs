@@ -367,7 +367,7 @@ fn a_node_that_is_impaired_for_a_long_time_withdraws_once_and_loses_nothing() {
     for (seed, nodes) in (0..).zip([2, 3, 3, 5]) {
         let calm = play(seed, nodes, &[]);
         for (fault, views) in
-            [(Fault::StoreCut(1), 3), (Fault::Starve(1), 3), (Fault::Exhaust(1, Fitness::NoDisk), 2)]
+            [(Fault::StoreCut(1), 3), (Fault::Starve(1), 5), (Fault::Exhaust(1, Fitness::NoDisk), 2)]
         {
             assert_eq!(play(seed, nodes, &[(1_000, 45_000, fault.clone())]) - calm, views, "{fault:?}");
         }
