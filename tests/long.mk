@@ -224,6 +224,10 @@ long-bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions w
 long-bench-sites: generator needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
 	@$(BENCH) sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
 
+.PHONY: long-bench-resumptions
+long-bench-resumptions: generator needs-postgres $(if $(MUSTER),,build) ## The CPU time of a resumption at another node, with P-256 and RSA-3072, without and with TLS session tickets
+	@$(BENCH) resumptions --muster $(or $(MUSTER),$(RELEASE))
+
 LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES) --out var/bench-results/$(@:long-%=%)
 PHONE_USERS := --phones --postgres --security starttls
 

@@ -35,6 +35,7 @@ pub use connection::admission::closed_by_peer;
 pub use connection::certificate_selection::select_certificates;
 pub use connection::dialer::Federation;
 pub use connection::listener::{ClientListener, ListenerTls};
+pub use connection::tls_info::server_end_point;
 pub use diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use diagnostics::push_failures::FailingAppServer;
 pub use diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use openssl::error::ErrorStack;
 use openssl::ex_data::Index;
-use openssl::ssl::{NameType, SniError, SslContext, SslContextBuilder, SslRef};
+use openssl::ssl::{ClientHelloResponse, SslContext, SslContextBuilder, SslRef};
 
 /// Gives a connection the certificate for a name in ASCII. `None`: the peer has named no host.
 type Selector = Arc<dyn Fn(&mut SslRef, Option<&str>) -> Result<(), ErrorStack> + Send + Sync>;
@@ -26,14 +26,16 @@ pub fn select_certificates(
 ) -> Result<(), ErrorStack> {
     let selector: Selector = Arc::new(selector);
     builder.set_ex_data(INDEX.clone()?, selector.clone());
-    // OpenSSL also calls this without SNI, and a second time after a HelloRetryRequest.
-    builder.set_servername_callback(move |ssl, _| {
-        if ssl.certificate().is_some() {
-            return Ok(());
+    // OpenSSL calls this before it reads a session ticket, and a second time after a HelloRetryRequest.
+    builder.set_client_hello_callback(move |ssl, _| {
+        if ssl.certificate().is_none() {
+            let name = muster_openssl::client_hello_name(ssl).map(str::to_ascii_lowercase);
+            selector(ssl, name.as_deref())?;
         }
-        let name = ssl.servername(NameType::HOST_NAME).map(str::to_ascii_lowercase);
-        selector(ssl, name.as_deref()).map_err(|_| SniError::ALERT_FATAL)
+        Ok(ClientHelloResponse::SUCCESS)
     });
+    // Without this callback, OpenSSL would not acknowledge the name.
+    builder.set_servername_callback(|_, _| Ok(()));
     Ok(())
 }
 

@@ -24,7 +24,7 @@ pub mod registry;
 pub(crate) mod relay;
 mod session_messages;
 mod timeouts;
-mod tls_info;
+pub(crate) mod tls_info;
 mod tokens;
 mod unacked_events;
 mod verifiers;

@@ -16,11 +16,17 @@ const EXPORTER_BYTES: usize = 32;
 /// `id-on-xmppAddr` (RFC 6120 §13.7.1.4).
 const XMPP_ADDR: &str = "1.3.6.1.5.5.7.8.5";
 
+muster_metrics::declare! {
+    Counter muster_tls_handshakes_total(kind = ["full", "resumed"]):
+        "Completed TLS handshakes of XMPP streams and WebSockets. A resumed one has used a session ticket.";
+}
+
 /// Reads the facts after the handshake.
 pub fn of(ssl: &SslRef) -> TlsInfo {
+    muster_tls_handshakes_total(if ssl.session_reused() { "resumed" } else { "full" }).increment(1);
     let facts = TlsInfo {
         exporter: exporter(ssl),
-        server_end_point: ssl.certificate().and_then(end_point),
+        server_end_point: server_end_point(ssl),
         client_identities: client_identities(ssl),
         server_names: server_names(ssl),
     };
@@ -39,6 +45,12 @@ fn exporter(ssl: &SslRef) -> Option<Vec<u8>> {
     let mut bytes = vec![0; EXPORTER_BYTES];
     ssl.export_keying_material(&mut bytes, EXPORTER_LABEL, Some(&[])).ok()?;
     Some(bytes)
+}
+
+/// The channel binding `tls-server-end-point`. A client that resumes a session knows only the certificate of its full
+/// handshake, which may have been replaced since. So each ticket carries the binding.
+pub fn server_end_point(ssl: &SslRef) -> Option<Vec<u8>> {
+    muster_openssl::ticket_data(ssl).or_else(|| end_point(ssl.certificate()?))
 }
 
 /// The hash of the server's certificate. The hash function is that of its signature, but SHA-256 instead of MD5 and

@@ -6,9 +6,10 @@ use std::time::SystemTime;
 
 use muster_actors::select_certificates;
 use openssl::error::ErrorStack;
+use openssl::sha::sha256;
 use openssl::ssl::{
-    AlpnError, SslAcceptor, SslAcceptorBuilder, SslContext, SslMethod, SslMode, SslVerifyMode, SslVersion,
-    select_next_proto,
+    AlpnError, SslAcceptor, SslAcceptorBuilder, SslContext, SslMethod, SslMode, SslOptions,
+    SslSessionCacheMode, SslVerifyMode, SslVersion, select_next_proto,
 };
 use openssl::stack::Stack;
 use openssl::x509::store::X509StoreBuilder;
@@ -94,10 +95,21 @@ fn acceptor(
     builder.set_mode(SslMode::RELEASE_BUFFERS | SslMode::ACCEPT_MOVING_WRITE_BUFFER);
     // One read takes all received bytes, instead of one read for the head and one for the body of each record.
     builder.set_read_ahead(true);
-    builder.set_session_id_context(b"muster")?;
-    builder.set_num_tickets(1)?;
+    // Without intermediate certificates, OpenSSL would try to build a chain in each handshake.
+    builder.set_mode(SslMode::NO_AUTO_CHAIN);
+    builder.set_session_cache_mode(SslSessionCacheMode::OFF);
+    if protocol == ALPN_SERVER {
+        // The certificate of another server is checked for each connection.
+        builder.set_options(SslOptions::NO_TICKET);
+        builder.set_num_tickets(0)?;
+    } else {
+        certificates.tickets.install(&mut builder)?;
+    }
     let certificates = certificates.clone();
     select_certificates(&mut builder, move |ssl, name| {
+        // A ticket is valid only for the protocol and the name of its first connection.
+        let scope = sha256(&[protocol, name.unwrap_or_default().as_bytes()].concat());
+        muster_openssl::set_session_id_context(ssl, &scope)?;
         certificates.select(name).map_or(Ok(()), |certificate| certificate.present(ssl))
     })?;
     // A client that offers only other protocols gets an alert (RFC 7301 §3.2). This also stops cross-protocol attacks.

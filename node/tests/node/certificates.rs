@@ -25,13 +25,13 @@ use crate::{make_private, start_node};
 /// `id-on-xmppAddr` (RFC 6120 §13.7.1.4).
 const XMPP_ADDR: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 8, 5];
 
-struct Authority {
-    pem: String,
+pub(crate) struct Authority {
+    pub(crate) pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
@@ -50,7 +50,7 @@ impl Authority {
         (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
     }
 
-    fn server(&self, folder: &Path) -> String {
+    pub(crate) fn server(&self, folder: &Path) -> String {
         let name = SanType::DnsName(Ia5String::try_from("capulet.lit").unwrap());
         let (certificate, key) = self.sign(name, ExtendedKeyUsagePurpose::ServerAuth);
         write(folder, "tls.crt", &certificate);
@@ -58,13 +58,13 @@ impl Authority {
         certificate
     }
 
-    fn client(&self, account: &str) -> (String, String) {
+    pub(crate) fn client(&self, account: &str) -> (String, String) {
         let name = OtherNameValue::Utf8String(account.to_owned());
         self.sign(SanType::OtherName((XMPP_ADDR.to_vec(), name)), ExtendedKeyUsagePurpose::ClientAuth)
     }
 }
 
-fn write(folder: &Path, name: &str, text: &str) {
+pub(crate) fn write(folder: &Path, name: &str, text: &str) {
     std::fs::write(folder.join(name), text).unwrap();
     make_private(folder.join(name));
 }

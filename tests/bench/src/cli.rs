@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use muster_bench::load::{
     Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Register, Report, Rooms,
 };
-use muster_bench::{baseline, compare, million, site_bench};
+use muster_bench::{baseline, compare, million, resumptions, site_bench};
 use muster_testbed::client::{
     Accounts, ClientSettings, Engine, Load, Mechanism, PairPlacement, Purpose, Security, SourceAddresses,
     Targets, scram_keys,
@@ -131,6 +131,8 @@ enum Command {
     Part,
     /// Start Muster, the floor and, if asked for, other servers, and measure them side by side
     Compare(compare::Options),
+    /// Start three nodes, and measure the CPU time of a resumption at another node
+    Resumptions(resumptions::Options),
     /// Start two sites with a delay between them, and measure latency, throughput and memory beside their aims
     Sites(site_bench::Options),
 }
@@ -263,6 +265,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         Command::Run(options) => million::run(&options),
         Command::Part => million::Generator::serve(),
         Command::Compare(options) => compare::run(&options),
+        Command::Resumptions(options) => resumptions::run(&options),
         Command::Sites(options) => site_bench::run(&options),
     }
 }

@@ -149,6 +149,7 @@ async fn start_tasks(
     config: &Config,
     shared: &Shared,
 ) -> Result<directories::Thread, StartError> {
+    shared.certificates.tickets.clone().share(system);
     muster_runtime::filters::start(system, shared.settings.clone());
     // Only members are told of a change. After a failure, the next poll reads the changes.
     let _ = shared.stored_domains.refresh().await;

@@ -8,6 +8,7 @@ mod names;
 mod problems;
 mod status;
 mod stored;
+mod tickets;
 mod upload;
 
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ use muster_config::{CertificateFiles, Config};
 pub(crate) use names::Names;
 pub use problems::Problem;
 pub(crate) use status::RenewalStatus;
+pub use tickets::TicketKeys;
 
 /// The seconds of a day.
 const DAY: u64 = 86_400;
@@ -37,6 +39,8 @@ const LOG_AGAIN_AFTER: u64 = 6 * 3_600;
 pub struct Certificates {
     /// One entry for each domain, in the order of the configuration.
     pub domains: Vec<DomainCertificate>,
+    /// The keys of session tickets. They outlast a reload of the certificates.
+    pub tickets: Arc<TicketKeys>,
     /// The entries of the domains that were added at run time.
     stored: RwLock<stored::ByName>,
     default_files: Option<CertificateFiles>,
@@ -103,6 +107,7 @@ impl Certificates {
         let default_files = config.tls.certificate.clone().zip(config.tls.key.clone());
         let certificates = Self {
             domains: domains.collect(),
+            tickets: Arc::default(),
             stored: RwLock::default(),
             default_files: default_files.map(|(certificate, key)| CertificateFiles { certificate, key }),
             default: ArcSwapOption::empty(),

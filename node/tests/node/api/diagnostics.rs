@@ -11,7 +11,7 @@ const ROMEO: &str = "romeo@montague.lit";
 const ADMIN: &str = "admin@capulet.lit";
 const HALL: &str = "hall@conference.capulet.lit";
 const COMPONENT: &str = "bot.capulet.lit";
-const PASSWORD: &str = "correct horse";
+pub(super) const PASSWORD: &str = "correct horse";
 /// The content of stanzas. No trace may contain it.
 const SECRET: &str = "nightingale";
 
@@ -58,6 +58,11 @@ impl Cluster {
     }
 
     pub(super) fn start(&self, number: usize) -> Api {
+        self.start_with(number, "")
+    }
+
+    /// Starts a node with further sections in its configuration.
+    pub(super) fn start_with(&self, number: usize, more: &str) -> Api {
         let (at, node) = (self.0.path().display(), format!("node-{number}"));
         let sections = format!(
             "[[listener]]\nkind = \"link\"\naddress = \"127.0.0.1:{}\"\n\
@@ -65,7 +70,7 @@ impl Cluster {
              [[listener]]\nkind = \"component\"\naddress = \"127.0.0.1:{}\"\n\
              [[component]]\nname = \"{COMPONENT}\"\npartitions = 8\nsecret_file = \"{at}/secret\"\n\
              [cluster]\nkey_file = \"{at}/secret\"\nca = \"{at}/ca.pem\"\ncertificate = \"{at}/{node}.crt\"\n\
-             key = \"{at}/{node}.key\"\nseeds = {:?}\n{}",
+             key = \"{at}/{node}.key\"\nseeds = {:?}\n{}{more}",
             free_port(),
             self.1[number],
             free_port(),
@@ -117,7 +122,7 @@ pub(super) fn message(to: &str, id: &str) -> String {
 }
 
 impl Api {
-    fn add_users(&self) {
+    pub(super) fn add_users(&self) {
         for jid in [JULIET, ROMEO, ADMIN] {
             self.does("POST", "/accounts", "/accounts", json!({ "jid": jid, "password": PASSWORD }));
         }

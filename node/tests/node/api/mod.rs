@@ -16,6 +16,7 @@ mod rules;
 mod settings;
 mod tasks;
 mod tenants;
+mod tickets;
 
 use std::net::{SocketAddr, TcpListener};
 

@@ -2,7 +2,6 @@
 //! cores.
 
 mod case;
-mod certificate;
 mod charts;
 mod goals;
 mod machine;

@@ -85,7 +85,7 @@ impl<'a> Cluster<'a> {
     pub(super) fn targets(&self) -> &[SocketAddr] {
         match self.options.users.security {
             Security::Plain => &self.nodes.plain,
-            Security::Starttls => &self.nodes.starttls,
+            Security::Starttls | Security::StarttlsTickets => &self.nodes.starttls,
             Security::Direct | Security::Tickets => &self.nodes.direct,
             Security::WebSocket => &self.nodes.websockets,
         }

@@ -331,7 +331,7 @@ impl Clients {
                     connection.out.extend_from_slice(hello.as_bytes());
                 }
                 (_, Security::Direct | Security::Tickets | Security::WebSocket) => drop(self.secure(id)),
-                (_, Security::Plain | Security::Starttls) => self.begin(id),
+                (_, Security::Plain | Security::Starttls | Security::StarttlsTickets) => self.begin(id),
             }
         }
         self.mark_dirty(id);
@@ -351,7 +351,9 @@ impl Clients {
         let connection = &mut self.connections[id];
         let domain = &self.settings.accounts.domain;
         let secured = match self.settings.security {
-            Security::Tickets => connection.transport.resume(&self.tickets, domain),
+            Security::Tickets | Security::StarttlsTickets => {
+                connection.transport.resume(&mut self.tickets, id, domain)
+            }
             Security::WebSocket => connection.transport.upgrade(domain),
             _ => connection.transport.secure(&self.tls, domain),
         };

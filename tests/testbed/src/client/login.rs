@@ -138,7 +138,7 @@ impl Login {
     pub(super) fn open(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
         header(settings, &self.account, out);
         self.step = Step::Features;
-        let is_clear = settings.security == Security::Starttls && !self.secure;
+        let is_clear = settings.security.is_starttls() && !self.secure;
         if settings.pipelines && !self.is_authenticated && !is_clear {
             self.authenticate(settings, out)?;
         }
@@ -229,7 +229,7 @@ impl Login {
         out: &mut Vec<u8>,
     ) -> anyhow::Result<NextStep> {
         let name = &self.account.name;
-        if settings.security == Security::Starttls && !self.secure {
+        if settings.security.is_starttls() && !self.secure {
             write_text(out, "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
             self.step = Step::Proceed;
         } else if self.is_authenticated {

@@ -1,24 +1,27 @@
 //! TLS connections that resume earlier sessions (RFC 8446 §4.6.1). OpenSSL offers this only through unsafe functions,
 //! so these connections use rustls.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mio::net::TcpStream;
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, HandshakeKind, NamedGroup, SignatureScheme,
-};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, HandshakeKind, SignatureScheme};
 
-/// Tickets that are kept, for all clients together.
-const TICKETS_MAX: usize = 10_000;
+use super::ClientId;
 
-/// The configuration for TLS connections.
-pub(super) struct ResumptionConfig(Arc<ClientConfig>);
+/// The size of a client's store of tickets. rustls keeps none in a smaller one.
+const TICKETS_MAX: usize = 16;
+
+/// The configuration for TLS connections. Each client keeps its own tickets.
+pub(super) struct ResumptionConfig {
+    common: ClientConfig,
+    of_clients: HashMap<ClientId, Arc<ClientConfig>>,
+}
 
 /// A connection.
 pub(super) struct ResumingStream {
@@ -31,17 +34,26 @@ impl ResumptionConfig {
         let provider = Arc::new(ring::default_provider());
         let config =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let mut config = config
+        let common = config
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
             .with_no_client_auth();
-        config.resumption = Resumption::store(Arc::new(TicketPool::default()));
-        Ok(Self(Arc::new(config)))
+        Ok(Self { common, of_clients: HashMap::new() })
     }
 
-    pub(super) fn begin(&self, domain: &str, socket: TcpStream) -> io::Result<ResumingStream> {
+    pub(super) fn begin(
+        &mut self,
+        id: ClientId,
+        domain: &str,
+        socket: TcpStream,
+    ) -> io::Result<ResumingStream> {
+        let config = self.of_clients.entry(id).or_insert_with(|| {
+            let mut config = self.common.clone();
+            config.resumption = Resumption::in_memory_sessions(TICKETS_MAX);
+            Arc::new(config)
+        });
         let name = ServerName::try_from(domain.to_owned()).map_err(io::Error::other)?;
-        let tls = ClientConnection::new(self.0.clone(), name).map_err(io::Error::other)?;
+        let tls = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         Ok(ResumingStream { tls, socket })
     }
 }
@@ -78,43 +90,6 @@ impl ResumingStream {
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         rustls::Stream::new(&mut self.tls, &mut self.socket).write(bytes)
-    }
-}
-
-/// TLS session tickets. The next connection uses each ticket once, whichever client and node it belongs to.
-#[derive(Debug, Default)]
-struct TicketPool(Mutex<VecDeque<Tls13ClientSessionValue>>);
-
-impl TicketPool {
-    fn tickets(&self) -> MutexGuard<'_, VecDeque<Tls13ClientSessionValue>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl ClientSessionStore for TicketPool {
-    fn set_kx_hint(&self, _: ServerName<'static>, _: NamedGroup) {}
-
-    fn kx_hint(&self, _: &ServerName<'_>) -> Option<NamedGroup> {
-        None
-    }
-
-    fn set_tls12_session(&self, _: ServerName<'static>, _: Tls12ClientSessionValue) {}
-
-    fn tls12_session(&self, _: &ServerName<'_>) -> Option<Tls12ClientSessionValue> {
-        None
-    }
-
-    fn remove_tls12_session(&self, _: &ServerName<'static>) {}
-
-    fn insert_tls13_ticket(&self, _: ServerName<'static>, ticket: Tls13ClientSessionValue) {
-        let mut tickets = self.tickets();
-        if tickets.len() < TICKETS_MAX {
-            tickets.push_back(ticket);
-        }
-    }
-
-    fn take_tls13_ticket(&self, _: &ServerName<'static>) -> Option<Tls13ClientSessionValue> {
-        self.tickets().pop_front()
     }
 }
 

@@ -9,6 +9,7 @@ use openssl::ssl::{
 };
 use openssl::x509::store::X509StoreBuilder;
 
+use super::ClientId;
 use super::tls_resumption::{ResumingStream, ResumptionConfig};
 use super::websocket::WebSocket;
 
@@ -19,6 +20,8 @@ pub enum Security {
     Plain,
     /// STARTTLS (RFC 6120 §5).
     Starttls,
+    /// STARTTLS, with session resumption.
+    StarttlsTickets,
     /// TLS from the first byte (XEP-0368), each with a full handshake.
     Direct,
     /// TLS from the first byte, with session resumption.
@@ -33,6 +36,11 @@ impl Security {
     #[must_use]
     pub fn is_direct(self) -> bool {
         matches!(self, Self::Direct | Self::Tickets)
+    }
+
+    /// Whether connections are encrypted with STARTTLS.
+    pub(super) fn is_starttls(self) -> bool {
+        matches!(self, Self::Starttls | Self::StarttlsTickets)
     }
 }
 
@@ -59,6 +67,8 @@ pub(super) enum ReadResult {
 pub(super) fn connector() -> anyhow::Result<SslConnector> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     builder.set_verify(SslVerifyMode::NONE);
+    // Common clients send a key share of X25519. The system's default can be P-384, which costs a server several milliseconds.
+    builder.set_groups_list("X25519:P-256:P-384")?;
     // With the default store, OpenSSL would still read the system's certificate directory for each connection.
     builder.set_cert_store(X509StoreBuilder::new()?.build());
     Ok(builder.build())
@@ -113,9 +123,14 @@ impl Transport {
     }
 
     /// Begins TLS with a ticket, if there is one, on a clear connection.
-    pub(super) fn resume(&mut self, tickets: &ResumptionConfig, domain: &str) -> io::Result<bool> {
+    pub(super) fn resume(
+        &mut self,
+        tickets: &mut ResumptionConfig,
+        id: ClientId,
+        domain: &str,
+    ) -> io::Result<bool> {
         match std::mem::replace(self, Self::Closed) {
-            Self::Clear(stream) => *self = Self::Resuming(Box::new(tickets.begin(domain, stream)?)),
+            Self::Clear(stream) => *self = Self::Resuming(Box::new(tickets.begin(id, domain, stream)?)),
             other => *self = other,
         }
         let Self::Resuming(resuming) = self else { return Ok(true) };

@@ -12,11 +12,12 @@ use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
 use rusqlite::Connection;
 
-use super::super::{DOMAIN, certificate};
+use super::super::DOMAIN;
 use super::{
     ChildProcess, Kind, READY_TIME_MAX, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports,
     spawn, version, write,
 };
+use crate::certificate::{self, KeyKind};
 
 /// Debian's tables for SQLite and for PostgreSQL.
 const SQLITE_SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
@@ -46,7 +47,7 @@ pub(super) fn start(
     database: Option<&Postgres>,
     fresh: bool,
 ) -> anyhow::Result<Server> {
-    let (public, key) = certificate::make(DOMAIN)?;
+    let (public, key) = certificate::make(DOMAIN, KeyKind::P256)?;
     let pem = directory.join("both.pem");
     write(&pem, &format!("{public}{key}"))?;
     let more = match database {

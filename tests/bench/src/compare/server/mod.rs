@@ -252,7 +252,7 @@ impl Server {
     pub(super) fn targets(&self, security: Security) -> &[SocketAddr] {
         match security {
             Security::Plain => &self.plain,
-            Security::Starttls => &self.starttls,
+            Security::Starttls | Security::StarttlsTickets => &self.starttls,
             Security::Direct | Security::Tickets => &self.direct,
             Security::WebSocket => &self.websockets,
         }

@@ -6,8 +6,9 @@ use std::process::Command;
 
 use muster_testbed::measure::Processes;
 
-use super::super::{DOMAIN, certificate};
+use super::super::DOMAIN;
 use super::{Kind, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports, spawn, version, write};
+use crate::certificate::{self, KeyKind};
 
 /// The further modules for real use. Archives are on by default.
 const REAL_USE_MODULES: &str =
@@ -17,7 +18,7 @@ const REAL_USE_SETTINGS: &str = r#"gc = { mode = "generational" }"#;
 
 pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
     let [plain, direct, component] = free_ports()?;
-    let (public, key) = certificate::make(DOMAIN)?;
+    let (public, key) = certificate::make(DOMAIN, KeyKind::P256)?;
     write(&directory.join("server.crt"), &public)?;
     write(&directory.join("server.key"), &key)?;
     let data = directory.join("data");

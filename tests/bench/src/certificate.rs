@@ -1,4 +1,4 @@
-//! The certificate for the other servers. It is ECDSA on P-256, like those of `muster up`.
+//! Certificates for the measured servers.
 
 use openssl::asn1::Asn1Time;
 use openssl::bn::{BigNum, MsbOption};
@@ -6,15 +6,28 @@ use openssl::ec::{EcGroup, EcKey};
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
 use openssl::pkey::PKey;
+use openssl::rsa::Rsa;
 use openssl::x509::extension::SubjectAlternativeName;
 use openssl::x509::{X509, X509NameBuilder};
 
 const DAYS: u32 = 30;
 
+/// The key of a certificate.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum KeyKind {
+    /// ECDSA on P-256, as `muster up` uses it
+    P256,
+    /// RSA with 3,072 bits
+    Rsa3072,
+}
+
 /// A certificate for a domain, signed by itself, and its key, both in PEM.
-pub(super) fn make(domain: &str) -> anyhow::Result<(String, String)> {
+pub(crate) fn make(domain: &str, kind: KeyKind) -> anyhow::Result<(String, String)> {
     let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?;
-    let key = PKey::from_ec_key(EcKey::generate(&group)?)?;
+    let key = match kind {
+        KeyKind::P256 => PKey::from_ec_key(EcKey::generate(&group)?)?,
+        KeyKind::Rsa3072 => PKey::from_rsa(Rsa::generate(3072)?)?,
+    };
     let mut name = X509NameBuilder::new()?;
     name.append_entry_by_text("CN", domain)?;
     let name = name.build();
