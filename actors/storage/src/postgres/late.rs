@@ -15,17 +15,18 @@ use super::errors::{self, RetryAction};
 use super::server::Server;
 use super::session::{Value, run, signed};
 
-/// Work that must be repeated after a cancellation gets so many timeouts.
+/// Work that must be repeated after a cancellation gets so many timeouts. The connection for checks lasts as long.
 const TIMEOUTS_MAX: u32 = 6;
 const LOST: &str = "the primary of PostgreSQL does not serve the connection";
 
 /// Finds the connection `$1`, unless it has waited for its client for `$2` milliseconds. Cancels its statement if `$3` is 1.
-const FIND: &str =
-    "SELECT CASE WHEN $3 = 1 AND wait_event IS DISTINCT FROM 'SyncRep' THEN pg_cancel_backend(pid) END
+/// The first column tells whether it waits for a standby.
+const FIND: &str = "SELECT wait_event IS NOT DISTINCT FROM 'SyncRep',
+    CASE WHEN $3 = 1 AND wait_event IS DISTINCT FROM 'SyncRep' THEN pg_cancel_backend(pid) END
     FROM pg_stat_activity WHERE application_name = $1
     AND (wait_event_type IS DISTINCT FROM 'Client' OR state_change > now() - $2 * interval '1 millisecond')";
 
-/// The connection for the checks of all workers, and the time at which it was opened. The first late statement opens it.
+/// The connection for the checks of all workers, and the time until which they use it. The first late statement opens it.
 pub(super) type Monitor = tokio::sync::Mutex<Option<(Instant, Connection)>>;
 
 /// Awaits the work of the connection with this name. `is_needed_late`: its result is still useful after the timeout.
@@ -63,12 +64,11 @@ pub(super) async fn watch<T>(
 /// Whether the primary works for this connection. `None`: no primary has answered.
 async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bool> {
     let mut monitor = server.monitor.lock().await;
-    // Only a new connection finds a server that has taken over.
-    let (opened_at, client) = match monitor.take().filter(|(at, _)| at.elapsed() < server.timeout()) {
+    let (mut until, client) = match monitor.take().filter(|(until, _)| Instant::now() < *until) {
         Some(open) => open,
         None => {
             let client = time::timeout(server.timeout(), server.connect()).await.ok()?.ok()?;
-            (Instant::now(), client)
+            (Instant::now() + TIMEOUTS_MAX * server.timeout(), client)
         }
     };
     let values = [
@@ -79,11 +79,17 @@ async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bo
     let rows = time::timeout(server.timeout(), run(&client, FIND, &values)).await.ok()?;
     let is_refused = |error: &Error| errors::retry_action(error) == RetryAction::None;
     let is_served = match rows {
-        Ok(rows) => !rows.is_empty(),
+        Ok(rows) => {
+            // The missing standby may have taken over, which only a new connection shows.
+            if rows.iter().any(|row| row.get::<_, bool>(0)) {
+                until = until.min(Instant::now() + server.timeout() / 2);
+            }
+            !rows.is_empty()
+        }
         // A compatible engine can lack the view.
         Err(error) if is_refused(&error) => false,
         Err(_) => return None,
     };
-    *monitor = Some((opened_at, client));
+    *monitor = Some((until, client));
     Some(is_served)
 }
