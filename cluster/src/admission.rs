@@ -10,6 +10,8 @@ use crate::{
     View, ViewRegister,
 };
 
+// queue: Reads of the view by a starting node | one | – | every {RETRY_AFTER} | –
+
 /// The pause before the next attempt while the register is unavailable.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Recovery raises the epoch by this number. Paused members and a separate store for archives may know epochs that are

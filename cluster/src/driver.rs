@@ -31,6 +31,8 @@ use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
 use reporting::report;
 
+// queue: Returns of a node that has withdrawn | one | – | triples from 5 s to 5 min, without jitter | –
+
 /// Interval at which timeouts are checked.
 const TICK: Duration = Duration::from_millis(100);
 /// The same interval for a node without a network.

@@ -124,8 +124,3 @@ pub fn wall_clock() -> Duration {
 pub fn random() -> u64 {
     node(Environment::random).unwrap_or_else(rand::random)
 }
-
-/// An unpredictable number from 0 to 1. A simulation can repeat it.
-pub fn random_fraction() -> f64 {
-    f64::from((random() >> 32) as u32) / f64::from(u32::MAX)
-}

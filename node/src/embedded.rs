@@ -78,6 +78,7 @@ const PAGES: &[Page] = pages![
     Reference "api-reference" "API reference" "docs/api-reference.md",
     Reference "metrics" "Metrics" "docs/metrics.md",
     Reference "alerts" "Alert rules" "node/monitoring/alerts.yml",
+    Reference "queues" "Queues and retries" "docs/queues.md",
     Reference "messages" "Messages and blocking" "docs/messages.md",
     Reference "addresses" "Addresses" "docs/addresses.md",
     Reference "pubsub" "Publish-subscribe" "docs/pubsub.md",

@@ -11,6 +11,8 @@ use crate::options::Limits;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
+// queue: Stanzas that a client has not acknowledged | `limits.resume_queue_max`; {ATTACHED_FACTOR} times as many while connected | FIFO | once after each resumption | The session ends, as after `limits.resume_seconds_max`.
+
 /// The value of [`UnackedStanza::copy_group`] after another client has acknowledged the message.
 pub(crate) const DELIVERED_ELSEWHERE: u64 = u64::MAX;
 

@@ -8,7 +8,8 @@ const ARCHITECTURE_WORDS_MAX: usize = 2_500;
 /// The handwritten words of `docs/` and of the documents at the root.
 const ALL_WORDS_MAX: usize = 50_000;
 /// Tests write these pages from the code.
-const GENERATED: [&str; 3] = ["docs/api-reference.md", "docs/commands.md", "docs/metrics.md"];
+const GENERATED: [&str; 4] =
+    ["docs/api-reference.md", "docs/commands.md", "docs/metrics.md", "docs/queues.md"];
 
 /// The handwritten words of a Markdown file, or of all such files below a directory, as `wc -w` counts them.
 fn words(path: &Path) -> usize {

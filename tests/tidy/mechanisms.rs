@@ -100,6 +100,9 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
     ("from_millis(env.date", &["proto/src/session/daily_quota.rs"], "`Env::now` for a rate limit"),
     ("from_millis(step.date", &["proto/src/session/daily_quota.rs"], "`Env::now` for a rate limit"),
+    // Retries.
+    ("pause * 2", &["actors/storage/"], "`Backoff`"),
+    ("backoff * 2", &["actors/storage/"], "`Backoff`"),
     // Small tools.
     ("counter!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
     ("gauge!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
@@ -131,7 +134,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
-    ("actors/src/", 18),
+    ("actors/src/", 19),
     ("actors/storage/", 2),
     ("node/import/", 1),
     ("node/admin/src/", 2),

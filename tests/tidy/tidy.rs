@@ -7,6 +7,7 @@ mod core_names;
 mod documents;
 mod layers;
 mod mechanisms;
+mod queues;
 mod test_kit;
 
 use std::path::{Path, PathBuf};
@@ -158,6 +159,7 @@ const BACK_ENDS: &[&str] = &["chitchat", "bincode", "redis", "rusqlite", "tokio-
 /// The crates that each crate may import, and those that it must not.
 const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto/jid", &[], &["tokio", "minidom", "rxml"]),
+    ("proto/backoff", &[], IO),
     ("proto/wire", &[], IO),
     ("proto/xml", &["muster-wire"], IO),
     ("proto/store", &["muster-wire"], IO),
@@ -320,7 +322,8 @@ fn crates_import_only_what_the_arrows_allow() {
             continue;
         };
         for dependency in dependencies.keys().map(String::as_str) {
-            let is_ours = dependency.starts_with("muster");
+            // Each crate may import the backoff, which imports nothing.
+            let is_ours = dependency.starts_with("muster") && dependency != "muster-backoff";
             if (is_ours && !ours.contains(&dependency)) || never.contains(&dependency) {
                 faults
                     .push(format!("{name}/Cargo.toml: {dependency} is against the arrows (ARCHITECTURE.md)"));

@@ -52,6 +52,7 @@ pub(crate) struct CountOnlineUsers {
 impl Request for CountOnlineUsers {
     const NAME: &'static str = "online-users";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    const IS_READ: bool = true;
     type State = LocalSite;
     type Response = OnlineUsers;
 
@@ -69,6 +70,7 @@ pub(crate) struct IsNamedHome {
 impl Request for IsNamedHome {
     const NAME: &'static str = "is-named-home";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    const IS_READ: bool = true;
     type State = LocalSite;
     type Response = bool;
 

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::task::Poll;
 use std::thread::available_parallelism;
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::simulation;
@@ -13,11 +14,16 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use crate::overload::FairSemaphore;
 
+// queue: Password hashes of logins | half of the cores; {LOGIN_WAIT_MAX} of waiting | FIFO, domains in turn | – | The login gets `temporary-auth-failure`. A client that leaves causes no hash.
+
 /// Derivations that run at once. One domain can use half of the cores, and one more permit is left for the others.
 static PERMITS: LazyLock<FairSemaphore> = LazyLock::new(|| {
     let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
     FairSemaphore::new(half + 1, half)
 });
+
+/// The time for which a login waits for its derivation. In a longer queue, each client would leave before its answer.
+const LOGIN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Derives credentials for both hashes, with new salts.
 ///
@@ -30,7 +36,7 @@ pub fn derive(password: &str, iterations: u32) -> Result<Credentials, PasswordEr
 /// Runs [`sasl::is_password`] on a blocking thread.
 ///
 /// # Errors
-/// The runtime ends.
+/// Too many logins wait, or the runtime ends.
 pub async fn is_password(
     account: &BareJid,
     password: &str,
@@ -38,10 +44,22 @@ pub async fn is_password(
     iterations: u32,
 ) -> Result<bool, StoreError> {
     let password = password.to_owned();
-    let compared =
-        offload(account.domain().as_str(), move || sasl::is_password(&password, found.as_ref(), iterations))
-            .await;
-    compared.map_err(|error| StoreError::Failed(error.to_string()))
+    offload_login(account.domain().as_str(), move || sasl::is_password(&password, found.as_ref(), iterations))
+        .await
+}
+
+/// As [`offload`], for a login. The login fails if it gets no turn in time.
+pub(crate) async fn offload_login<T: Send + 'static>(
+    domain: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    let permit = match simulation::is_active() {
+        true => Ok(None),
+        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(domain)).await.map(Some),
+    };
+    let permit =
+        permit.map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;
+    offload_with(async { permit }, work).await.map_err(|error| StoreError::Failed(error.to_string()))
 }
 
 /// Runs the work of a login, unless its domain is suspended meanwhile. A derivation that waits then gives up its turn.
@@ -108,4 +126,13 @@ fn a_login_that_waits_does_no_work_after_a_suspension() {
     options.domains.update("capulet.lit", |it| it.state = muster_proto::domains::DomainState::Suspended);
     give_turn.send(()).unwrap();
     assert!(login.now_or_never().unwrap().is_err());
+}
+
+#[cfg(test)]
+#[tokio::test(start_paused = true)]
+async fn a_login_that_gets_no_turn_in_time_fails_without_work() {
+    let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
+    let _permits = futures_util::future::join_all((0..half).map(|_| PERMITS.acquire("busy.lit"))).await;
+    let derived = offload_login::<()>("busy.lit", || unreachable!()).await;
+    assert!(matches!(derived, Err(StoreError::Unavailable(_))));
 }

@@ -16,6 +16,8 @@ use muster_proto::stream::{Input, Timeout};
 use super::unacked_events::SessionEvent;
 use super::{Socket, State};
 
+// queue: Output for a slow client | {OVERSHOOT_FACTOR_MAX} times `limits.unsent_bytes_max`; {NODE_BYTES_MAX} for each node | FIFO | – | The connection closes, and the client can resume.
+
 /// The number of bytes that are written ahead of the client. Further data waits as stanzas.
 const AHEAD_BYTES: usize = 64 * 1024;
 /// If more than `limits.unsent_bytes_max` waits for a client, it must read something within this time.

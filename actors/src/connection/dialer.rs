@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_resolver::ResponseCache;
+use muster_backoff::Backoff;
 use muster_cluster::simulation::Environment;
 use muster_proto::external::partition;
 use muster_proto::federation::parent_domain;
@@ -29,8 +30,10 @@ use crate::federation::peer_metrics;
 use crate::federation::resolver::{self, LookupFailed, Resolver};
 use crate::overload::{KeyedSemaphore, Permit};
 
+// queue: Connections to other servers, with their DNS lookups | {ATTEMPTS_MAX} at once; {ATTEMPTS_PER_PARENT_MAX} for each parent domain | no queue | {RECONNECT} after a lost connection | The attempt fails.
+
 /// The delay before a lost connection is opened again.
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+const RECONNECT: Backoff = Backoff::millis(1_500, 1_500);
 /// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
 const ATTEMPTS_MAX: usize = 256;
 /// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
@@ -109,7 +112,11 @@ impl Dialer {
 /// Connects to another server for the entity of its domain.
 pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
     let outgoing = Outgoing { from: connect.from, to: connect.to.to_domain(), claim: None };
-    let pause = if connect.is_reconnect { RECONNECT_DELAY } else { Duration::ZERO };
+    let pause = if connect.is_reconnect {
+        RECONNECT.pause(0, muster_cluster::simulation::random())
+    } else {
+        Duration::ZERO
+    };
     start_attempt(context, outgoing, ResultReceiver::Domain(partition::number(&connect.to)), pause);
 }
 
@@ -270,8 +277,12 @@ impl Attempt {
 
     /// Whether another target is tried if the present connection ends without a result.
     pub(crate) fn has_fallback(&self) -> bool {
-        !matches!(self.receiver, ResultReceiver::Nobody)
-            && self.fallback.as_ref().is_some_and(Targets::has_next)
+        let is_awaited = match &self.receiver {
+            ResultReceiver::Domain(_) => true,
+            ResultReceiver::Claim(sender) => !sender.is_closed(),
+            ResultReceiver::Nobody => false,
+        };
+        is_awaited && self.fallback.as_ref().is_some_and(Targets::has_next)
     }
 
     /// Whether a TLSA record matches the certificate of the other server. `None`: there are no records.

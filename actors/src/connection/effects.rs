@@ -17,7 +17,8 @@ use muster_proto::stream::{
 
 use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
-use crate::account_providers::key_derivation;
+use crate::account_providers::key_derivation::{offload_login, while_active};
+
 use crate::federation::dane::PeerCertificates;
 use crate::overload::admission::LoginPermit;
 
@@ -171,23 +172,22 @@ impl Socket {
         self.count_failure(account, mechanism, refusal);
     }
 
-    /// Derives the keys of a password on another thread.
+    /// Derives the keys of a password on another thread. A client that leaves the queue learns nothing, so its attempt does not count.
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
         self.with_permit(LoginPermit::begin_request);
         let (options, domain) =
             (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
-        let derived = key_derivation::offload(&domain, move || derivation.run());
-        let derived = async move { key_derivation::while_active(&options, &domain, derived).await };
-        ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
+        let derived = async move {
+            Ok(while_active(&options, &domain, offload_login(&domain, move || derivation.run())).await??)
+        };
+        self.await_for_client(derived, Self::refund_attempt, ctx, |derived, socket, ctx| {
             socket.with_permit(LoginPermit::end_request);
             match derived {
-                Ok(Ok(derived)) => socket.feed(Input::Derived(derived), ctx),
-                Ok(Err(_)) => return,
+                Ok(derived) => socket.feed(Input::Derived(derived), ctx),
                 Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
             }
-            socket.wake();
-        }));
+        });
     }
 
     /// Looks up the keys of the account.

@@ -16,6 +16,8 @@ use crate::diagnostics::RATE_LIMITED;
 use crate::overload::Permit;
 use crate::overload::rate_limits::{LoginSource, TooManyFailures};
 
+// queue: Parallel logins to one account at the limit of failures | the login timeout | none | every {RETRY_PAUSE} | The connection closes.
+
 /// The pause of a login that waits for the results of parallel ones. The login timeout ends the wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -125,7 +127,7 @@ impl Socket {
     }
 
     /// The refund goes to the account that was charged. The client can name another account in the failed attempt.
-    fn refund_attempt(&mut self) {
+    pub(super) fn refund_attempt(&mut self) {
         if let Some(attempt) = self.take_counted_attempt() {
             self.context.overload.rate_limits.refund(self.login_source(), Some(&attempt.account));
         }

@@ -3,6 +3,8 @@
 //! A change of password ends the sessions of an account. A client that has authenticated and not yet bound a resource has no
 //! session. Therefore its credentials are checked again when it asks for one.
 
+use std::time::Duration;
+
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
 use muster_proto::machine::SessionRequest;
@@ -11,6 +13,9 @@ use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
+
+/// The interval at which a socket checks whether its client still waits for slow work.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A login in progress.
 #[derive(Default)]
@@ -65,6 +70,29 @@ impl Socket {
         }
     }
 
+    /// Gives the result of slow work to the stream. If the client leaves first, `on_leave` runs and the work is cancelled.
+    ///
+    /// The socket reads nothing meanwhile, so only a timer notices that the client has left.
+    pub(super) fn await_for_client<T>(
+        &self,
+        work: impl Future<Output = T> + 'static,
+        on_leave: fn(&mut Self),
+        ctx: &mut Context<Self>,
+        then: impl FnOnce(T, &mut Self, &mut Context<Self>) + 'static,
+    ) {
+        let checks = ctx.run_interval(CLIENT_CHECK_INTERVAL, move |socket, ctx| {
+            if socket.io.is_closed_by_peer() {
+                on_leave(socket);
+                socket.on_io_error(ctx);
+            }
+        });
+        ctx.spawn(work.into_actor(self).map(move |result, socket, ctx| {
+            ctx.cancel_future(checks);
+            then(result, socket, ctx);
+            socket.wake();
+        }));
+    }
+
     /// Lets the provider of the account check a password.
     pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
         self.note_password_test();
@@ -89,34 +117,43 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) {
         let revision = self.context.providers.cache.revision();
-        ctx.spawn(detached(verdict).into_actor(self).map(move |verdict, socket, ctx| {
-            if let Ok(found) = &verdict {
-                socket.note_credentials(revision, account, found);
-            }
-            socket.feed(Input::PasswordVerified(verdict.map(Box::new)), ctx);
-            socket.wake();
-        }));
+        // The attempt of a client that leaves still counts, because the delay of a source can reveal its verdict.
+        self.await_for_client(
+            verdict,
+            |_| (),
+            ctx,
+            move |verdict, socket, ctx| {
+                if let Ok(found) = &verdict {
+                    socket.note_credentials(revision, account, found);
+                }
+                socket.feed(Input::PasswordVerified(verdict.map(Box::new)), ctx);
+            },
+        );
     }
 
     /// Asks the source of the account for its SCRAM keys.
     pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
         let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
         let address = account.clone();
-        let found = detached(async move { host.with_source_keys(&address).await });
-        ctx.spawn(found.into_actor(self).map(move |found, socket, ctx| {
-            if let Ok((Some(found), None)) = &found {
-                socket.note_credentials(revision, account, found);
-            }
-            let (input, new_user) = match found {
-                Ok((found, new_user)) => (Input::Credentials(Ok(found)), new_user),
-                Err(refusal) => (Input::PasswordVerified(Err(refusal)), None),
-            };
-            if let Some(login) = &mut socket.login {
-                login.new_user = new_user.map(Box::new);
-            }
-            socket.feed(input, ctx);
-            socket.wake();
-        }));
+        let found = async move { host.with_source_keys(&address).await };
+        self.await_for_client(
+            found,
+            |_| (),
+            ctx,
+            move |found, socket, ctx| {
+                if let Ok((Some(found), None)) = &found {
+                    socket.note_credentials(revision, account, found);
+                }
+                let (input, new_user) = match found {
+                    Ok((found, new_user)) => (Input::Credentials(Ok(found)), new_user),
+                    Err(refusal) => (Input::PasswordVerified(Err(refusal)), None),
+                };
+                if let Some(login) = &mut socket.login {
+                    login.new_user = new_user.map(Box::new);
+                }
+                socket.feed(input, ctx);
+            },
+        );
     }
 
     /// Requests a session, unless the password, the token, the account or the domain was revoked since the lookup.
@@ -166,13 +203,4 @@ impl Socket {
             socket.wake();
         }));
     }
-}
-
-/// Runs a check to its end even if the client disconnects. A cancelled one would leave the account locked while it is mirrored.
-async fn detached<T: 'static>(
-    check: impl Future<Output = Result<T, Refusal>> + 'static,
-) -> Result<T, Refusal> {
-    actix_rt::spawn(check)
-        .await
-        .unwrap_or_else(|error| Err(Failure::TemporaryAuthFailure.because(error.to_string())))
 }

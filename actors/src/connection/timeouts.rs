@@ -8,6 +8,8 @@ use muster_proto::stream::{Input, Timeout};
 
 use super::{Socket, State};
 
+// queue: Stanzas of a client that its session has not confirmed | {WINDOW}, or {WINDOW_BYTES} | FIFO | once after each failover | The socket stops reading.
+
 /// The number of a client's stanzas that may be in flight to its session. At this limit the socket stops reading.
 const WINDOW: u64 = 64;
 /// The same for their bytes. All small stanzas that the session has not reported yet are less than half of this.

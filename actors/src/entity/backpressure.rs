@@ -19,6 +19,8 @@ use crate::context::NodeContext;
 use crate::overload::fair_queue::FairQueue;
 use crate::runtime::mailbox::Envelope;
 
+// queue: Inputs of a busy room | the mailbox | senders in turn | every {CONGESTION_CHECK_INTERVAL} | A message is refused after {POSTPONED_TIME_MAX}.
+
 /// Interval at which a room checks the load of the links again.
 const CONGESTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A room asks the pacer after it has sent this number of stanzas.

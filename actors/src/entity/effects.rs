@@ -15,7 +15,7 @@ use muster_proto::store::{Reply, StoreError};
 use tokio::time::Instant;
 
 use super::client_requests::has_continuation;
-use super::socket_copies::{REQUEST_RETRY, REQUEST_RETRY_MAX};
+use super::socket_copies::REQUEST_RETRY;
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
@@ -140,6 +140,7 @@ impl<M: EntityKind> EntityActor<M> {
             if !self.may_release(&held, ctx) {
                 return self.held.push_front(held);
             }
+            self.blocked_checks = 0;
             self.perform_all(held, ctx);
         }
         self.held = VecDeque::new();
@@ -255,7 +256,9 @@ impl<M: EntityKind> EntityActor<M> {
     /// Checks again soon whether effects can be performed, and whether the entity can move.
     pub(super) fn release_later(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.is_blocked, true) {
-            ctx.run_later(RELEASE_RETRY, |owner, ctx| {
+            let pause = RELEASE_RETRY.pause(self.blocked_checks.into(), simulation::random());
+            self.blocked_checks = self.blocked_checks.saturating_add(1);
+            ctx.run_later(pause, |owner, ctx| {
                 owner.is_blocked = false;
                 owner.release(ctx);
                 owner.after_step(ctx);
@@ -357,9 +360,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let is_requested = !self.context.is_fenced() && self.request_copies();
         // At a fixed interval, the attempts of many entities would delay the answers more and more.
-        let (min, max) =
-            if is_requested { (REQUEST_RETRY, REQUEST_RETRY_MAX) } else { (RELEASE_RETRY, REQUEST_RETRY) };
-        later(ctx, (since.elapsed() / 2).clamp(min, max), move |owner: &mut Self, ctx| {
+        let retry = if is_requested { REQUEST_RETRY } else { RELEASE_RETRY };
+        later(ctx, retry.pause_after(since.elapsed(), simulation::random()), move |owner: &mut Self, ctx| {
             owner.take_over(since, ctx);
             owner.after_step(ctx);
         });

@@ -1,15 +1,19 @@
 //! Moves an entity's machine to the new owner of its slot. Older replicas stay until the new backup has one.
 
-use actix::{AsyncContext, Context};
+use actix::Context;
 use muster_proto::stanza::Condition;
 
-use super::{Call, EntityActor, EntityKind, EntitySnapshot, HANDOVER_RETRY, State};
+use super::{Call, EntityActor, EntityKind, EntitySnapshot, State};
 use crate::message::NodeMessage;
 use crate::message::body::DecodedBody;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot.
     pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
+        // Each attempt encodes the machine. So only the timer repeats it while the link is full.
+        if self.is_blocked && self.context.is_full(to) {
+            return;
+        }
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
@@ -40,7 +44,7 @@ impl<M: EntityKind> EntityActor<M> {
         replicas.forget(to, &self.address);
         self.state = State::Ready(machine);
         if condition == Condition::ResourceConstraint {
-            ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.after_step(ctx));
+            self.release_later(ctx);
         } else {
             // The new owner is gone. The next table names another one.
             self.leaving = None;

@@ -8,20 +8,24 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::try_join_all;
+use muster_backoff::Backoff;
+use muster_cluster::simulation;
 use muster_proto::machine::{Effect, Input, Step};
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use muster_proto::store::StoreError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects, input};
+use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, input};
 use crate::other_sites::{Lookup, Residence};
 use crate::runtime::mailbox::Envelope;
 
+// queue: Loads of an account for which room messages wait | {LOAD_TIME_MAX} | FIFO | {LOAD_RETRY} | The messages are refused. Other inputs are refused at the first failure.
+
 /// The time for which messages of rooms wait for the load of their account.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(300);
-/// The pause between two attempts of that load.
-const LOAD_RETRY: Duration = Duration::from_secs(2);
+/// The pauses between the attempts of that load.
+const LOAD_RETRY: Backoff = Backoff::millis(2_000, 8_000);
 
 impl<M: EntityKind> EntityActor<M> {
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
@@ -43,10 +47,10 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn load(&mut self, ctx: &mut Context<Self>) {
-        self.load_until(Instant::now() + LOAD_TIME_MAX, ctx);
+        self.load_since(Instant::now(), ctx);
     }
 
-    fn load_until(&mut self, deadline: Instant, ctx: &mut Context<Self>) {
+    fn load_since(&mut self, since: Instant, ctx: &mut Context<Self>) {
         let (providers, address) = (self.context.providers.clone(), self.address.clone());
         let replies = async move {
             let queries = M::load(&address);
@@ -58,9 +62,11 @@ impl<M: EntityKind> EntityActor<M> {
             Ok(parts.await?.into_iter().flatten().collect())
         };
         ctx.spawn(replies.into_actor(self).map(move |replies, owner, ctx| {
-            let may_retry = matches!(replies, Err(StoreError::Unavailable(_))) && Instant::now() < deadline;
+            let may_retry =
+                matches!(replies, Err(StoreError::Unavailable(_))) && since.elapsed() < LOAD_TIME_MAX;
             if M::IS_ACCOUNT && may_retry && owner.keep_room_messages() {
-                ctx.run_later(LOAD_RETRY, move |owner, ctx| owner.load_until(deadline, ctx));
+                let pause = LOAD_RETRY.pause_after(since.elapsed(), simulation::random());
+                ctx.run_later(pause, move |owner, ctx| owner.load_since(since, ctx));
             } else {
                 owner.loaded(replies, ctx);
             }
@@ -180,7 +186,7 @@ impl<M: EntityKind> EntityActor<M> {
         if asked > 0 {
             self.locate(Lookup::Registrar { creates }, asked, ctx);
         } else if self.writes.is_some() {
-            ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.answer_as_missing(0, ctx));
+            ctx.run_later(RELEASE_RETRY.first, |owner, ctx| owner.answer_as_missing(0, ctx));
         } else {
             self.retire(ctx);
         }

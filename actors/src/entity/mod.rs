@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
+use muster_backoff::Backoff;
 use muster_cluster::{Lsn, hash64, reached};
 use muster_proto::machine::{ClusterTime, Effect, Env, Input, Out, Step};
 use muster_proto::stanza::Condition;
@@ -56,14 +57,13 @@ use crate::runtime::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::state::registry::{InitialState, MUST_DELIVER_MAX, SessionCount};
 use backpressure::PostponedInputs;
 
-/// Interval between attempts to send a machine over a full link.
-const HANDOVER_RETRY: Duration = Duration::from_millis(20);
+// queue: Effects and handovers that wait for a lease or a link | {BLOCKED_STEPS_MAX} steps for each entity | FIFO | {RELEASE_RETRY} | Inputs get `resource-constraint`.
 
 /// How long a moving entity waits for its pending effects. After that its clients repeat what is not safe.
 const LEAVE_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Interval between checks for a lease or for room on a link.
-const RELEASE_RETRY: Duration = Duration::from_millis(50);
+/// The pauses between checks for a lease or for room on a link.
+const RELEASE_RETRY: Backoff = Backoff::millis(50, 400);
 /// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with `resource-constraint`.
 const BLOCKED_STEPS_MAX: usize = 1_024;
 
@@ -116,6 +116,8 @@ pub struct EntityActor<M: EntityKind> {
     is_report_timer_set: bool,
     /// Whether the timer that checks for a lease or a link runs.
     is_blocked: bool,
+    /// The number of these checks since effects were last released.
+    blocked_checks: u8,
     /// The running timer of the machine.
     timer: Option<(ClusterTime, SpawnHandle)>,
     /// The clients that the registry counts for this entity.
@@ -205,6 +207,7 @@ impl<M: EntityKind> EntityActor<M> {
             needs_keys: false,
             is_report_timer_set: false,
             is_blocked: false,
+            blocked_checks: 0,
             timer: None,
             sessions: SessionCount::default(),
         }

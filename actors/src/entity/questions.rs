@@ -16,6 +16,8 @@ use super::{Call, EntityActor, EntityKind, State, input};
 use crate::delivery::completion::DeliveryContext;
 use crate::runtime::mailbox::Envelope;
 
+// queue: Messages of an entity that wait for a filter | {OPEN_MAX} | FIFO for each sender | none | The message is refused.
+
 /// The number of open questions of one entity. Further messages that need an answer are refused.
 const OPEN_MAX: usize = 1_024;
 /// The time for which a question waits until a starting node has its client for filters.

@@ -4,9 +4,8 @@
 //! The next replicated step carries the net change. After a failover the new owner reads all copies before any input.
 //! A step can have reached only some sockets. Its input is then repeated, and skips the clients whose keys are known.
 
-use std::time::Duration;
-
 use actix::Context;
+use muster_backoff::Backoff;
 use muster_cluster::{Incarnation, reached};
 use muster_proto::machine::{Effect, Out, SocketCopy, SocketId, Then, ToSocket, UnreplicatedOutput};
 use muster_proto::session::unreplicated::Client;
@@ -20,10 +19,10 @@ use crate::replication::unsent::DEFERRED_BYTES_MAX;
 use crate::runtime::metrics::count_dropped;
 use crate::runtime::sabotage;
 
-/// After this time a new owner requests a missing copy again, unless its node has died.
-pub(super) const REQUEST_RETRY: Duration = Duration::from_millis(500);
-/// That time grows up to this limit.
-pub(super) const REQUEST_RETRY_MAX: Duration = Duration::from_secs(5);
+// queue: Requests of a new owner for the copies of sockets | one for each socket | – | {REQUEST_RETRY} | They end when the node of the socket dies.
+
+/// The pauses after which a new owner requests a missing copy again, unless its node has died.
+pub(super) const REQUEST_RETRY: Backoff = Backoff::millis(500, 5_000);
 
 /// The key that records the delivery of an input to one session.
 fn key_for_session(input: IdempotencyKey, sid: u64) -> IdempotencyKey {

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{self, Poll, ready};
-use std::time::Duration;
 
 use actix::{AsyncContext, Context};
+use muster_backoff::Backoff;
 use muster_cluster::reached;
+use muster_cluster::simulation;
 use muster_proto::machine::{Effect, OnPersisted, OnReply};
 use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
@@ -22,8 +23,10 @@ use crate::delivery::tracker::DeliveryTracker;
 use crate::runtime::executor::PollFn;
 use crate::storage::{Batch, Pending, Retry};
 
-/// The shortest and the longest pause before a failed write is repeated.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+// queue: Writes that the store has rejected | the entity takes no further stanzas | FIFO | {RETRY} | Senders get errors.
+
+/// The pauses before a failed write is repeated.
+const RETRY: Backoff = Backoff::millis(250, 10_000);
 
 /// The writes of an entity that the store has not confirmed, in order.
 pub(super) struct AcceptedWrites<M: EntityKind> {
@@ -184,7 +187,8 @@ impl<M: EntityKind> EntityActor<M> {
             if let Some(pause) = &mut accepted.pause {
                 ready!(pause.as_mut().poll(task));
                 // A node without a lease may have lost the slot. Then its successor repeats the writes.
-                accepted.pause = self.context.is_fenced().then(|| Box::pin(sleep(PAUSE.0)));
+                accepted.pause =
+                    self.context.is_fenced().then(|| Box::pin(sleep(RETRY.pause(0, simulation::random()))));
                 if accepted.pause.is_none() {
                     self.repeat_writes();
                 }
@@ -193,8 +197,7 @@ impl<M: EntityKind> EntityActor<M> {
             let Some(first) = accepted.queue.front_mut() else { break };
             if let Err(error) = ready!(Pin::new(&mut first.answer).poll(task)) {
                 first.answer = Pending::ready(Err(error.clone()));
-                accepted.pause =
-                    Some(Box::pin(sleep(PAUSE.1.min(PAUSE.0 * (1 << accepted.failures.min(8))))));
+                accepted.pause = Some(Box::pin(sleep(RETRY.pause(accepted.failures, simulation::random()))));
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
                 if accepted.failures == 1 && accepted.is_rejected && !crate::storage::has_outage() {

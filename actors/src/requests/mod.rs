@@ -20,10 +20,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
 
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
 pub(crate) use exchange::{NodeLinks, RequestMessage};
+
+// queue: Requests of other nodes | {ANSWERS_MAX} at once | concurrent | none | The caller gets an error. A costly read is cancelled at its deadline.
 
 /// The number of requests of nodes that this node answers at once. Further ones get [`RequestError::Busy`].
 const ANSWERS_MAX: usize = 16_384;
@@ -39,6 +42,8 @@ pub trait Request: Serialize + DeserializeOwned + Send + 'static {
     const TIME_MAX: Duration = Duration::from_secs(10);
     /// The other sites that may send this request. By default no site may, not even the primary site.
     const SENDERS: SiteSenders<Self> = None;
+    /// Whether the answer changes nothing. Such an answer is cancelled [`Request::TIME_MAX`] after its arrival, because its caller has left.
+    const IS_READ: bool = false;
     /// The state that the answer needs.
     type State: Send + Sync + 'static;
     /// The response.
@@ -98,10 +103,27 @@ impl<R: Request> Received for (R, Arc<R::State>, fn(&R) -> Senders<'_>) {
     fn answer(self: Box<Self>, from: SiteId) -> LocalBoxFuture<'static, Result<Value, String>> {
         let (request, state, _) = *self;
         request.on_arrival(&state);
+        let arrival = Instant::now();
         Box::pin(async move {
-            serde_json::to_value(request.answer(state, from).await?).map_err(|error| error.to_string())
+            serde_json::to_value(answer_in_time(request, state, from, arrival).await?)
+                .map_err(|error| error.to_string())
         })
     }
+}
+
+/// Answers a request. A read neither begins nor continues after its deadline.
+async fn answer_in_time<R: Request>(
+    request: R,
+    state: Arc<R::State>,
+    from: SiteId,
+    arrival: Instant,
+) -> Result<R::Response, String> {
+    let (deadline, late) = (arrival + R::TIME_MAX, || Err(RequestError::Timeout.to_string()));
+    if R::IS_READ && deadline <= Instant::now() {
+        return late();
+    }
+    let answer = request.answer(state, from);
+    if R::IS_READ { timeout_at(deadline, answer).await.unwrap_or_else(|_| late()) } else { answer.await }
 }
 
 /// Starts the answer to a node, which gives JSON. The future cannot change its thread, but this function can.
@@ -197,9 +219,11 @@ impl Requests {
     fn arrive<R: Request>(&self, json: &str) -> Result<Answer, RequestError> {
         let (request, state) = (serde_json::from_str::<R>(json)?, self.state::<R>()?);
         request.on_arrival(&state);
+        let arrival = Instant::now();
         Ok(Box::new(move |site| {
             Box::pin(async move {
-                Ok(serde_json::to_string(&request.answer(state, site).await.map_err(RequestError::Failed)?)?)
+                let response = answer_in_time(request, state, site, arrival).await;
+                Ok(serde_json::to_string(&response.map_err(RequestError::Failed)?)?)
             })
         }))
     }

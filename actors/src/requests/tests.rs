@@ -101,3 +101,43 @@ fn a_request_without_senders_is_unknown_to_other_sites() {
         assert_eq!(sum.load(Ordering::Relaxed), 0);
     });
 }
+
+/// Counts its beginning, and its end a minute later.
+#[derive(Serialize, Deserialize)]
+struct Slow<const IS_READ: bool>;
+
+impl<const IS_READ: bool> Request for Slow<IS_READ> {
+    const NAME: &'static str = if IS_READ { "slow-read" } else { "slow-change" };
+    const IS_READ: bool = IS_READ;
+    type State = AtomicU32;
+    type Response = ();
+
+    async fn answer(self, count: Arc<AtomicU32>, _: SiteId) -> Result<(), String> {
+        count.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        count.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[test]
+fn only_a_change_is_answered_after_its_caller_has_left() {
+    async fn progress<R: Request<State = AtomicU32>>(
+        requests: &Requests,
+        count: &AtomicU32,
+        queued: u64,
+    ) -> u32 {
+        let answer = requests.arrive::<R>("null").unwrap();
+        tokio::time::advance(Duration::from_secs(queued)).await;
+        assert_eq!(answer(SiteId::PRIMARY).await.is_err(), R::IS_READ);
+        count.swap(0, Ordering::Relaxed)
+    }
+    with_node(async |requests, _, count| {
+        tokio::time::pause();
+        requests.register::<Slow<true>>(&count);
+        requests.register::<Slow<false>>(&count);
+        assert_eq!(progress::<Slow<true>>(requests, &count, 11).await, 0);
+        assert_eq!(progress::<Slow<true>>(requests, &count, 1).await, 1);
+        assert_eq!(progress::<Slow<false>>(requests, &count, 11).await, 2);
+    });
+}

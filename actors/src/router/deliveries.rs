@@ -2,7 +2,6 @@
 //! confirms it. When a node dies, its unconfirmed messages go to the new owners.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_cluster::map::HashSet;
 use muster_cluster::{Incarnation, RoutingTable, Slot};
@@ -20,10 +19,7 @@ use crate::poison::Reason;
 use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::view_acks::MessageOrigin;
 use crate::state::registry::Kinds;
-use crate::state::unconfirmed::{InFlight, UNCONFIRMED_MAX, UnconfirmedMessages};
-
-/// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
-const RESEND_AFTER: Duration = Duration::from_secs(30);
+use crate::state::unconfirmed::{InFlight, RESEND_AFTER, UNCONFIRMED_MAX, UnconfirmedMessages};
 
 /// Why a message was not sent.
 enum DeliveryError {
@@ -196,7 +192,8 @@ impl NodeContext {
             let Some(unconfirmed) = nodes.get(&by) else { return };
             let mut unconfirmed = unconfirmed.lock();
             self.send_unsent(by, &mut unconfirmed);
-            numbers.filter_map(|number| unconfirmed.take(number)).collect()
+            let now = Instant::now();
+            numbers.filter_map(|number| unconfirmed.confirm(number, now)).collect()
         };
         messages.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
     }
@@ -280,23 +277,8 @@ impl NodeContext {
         if last_outage.is_some_and(|at| at.elapsed() <= RESEND_AFTER) {
             return;
         }
-        let late: Vec<InFlight> = {
-            let nodes = self.deliveries.unconfirmed.read();
-            let mut late = Vec::new();
-            // A repeated message would wait behind the unsent ones, which are newer.
-            for mut unconfirmed in nodes.values().map(|it| it.lock()).filter(|it| it.unsent.is_empty()) {
-                let is_late = |in_flight: &Option<InFlight>| {
-                    in_flight.as_ref().is_some_and(|in_flight| in_flight.since.elapsed() > RESEND_AFTER)
-                };
-                let indexes = 0..unconfirmed.messages.len();
-                let numbers: Vec<u64> = indexes
-                    .filter(|index| is_late(&unconfirmed.messages[*index]))
-                    .map(|index| unconfirmed.first + index as u64)
-                    .collect();
-                late.extend(numbers.into_iter().filter_map(|number| unconfirmed.take(number)));
-            }
-            late
-        };
+        let late: Vec<InFlight> =
+            self.deliveries.unconfirmed.read().values().flat_map(|it| it.lock().take_late()).collect();
         if !late.is_empty() {
             tracing::warn!(
                 count = late.len(),

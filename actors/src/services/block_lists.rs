@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jid::Jid;
+use muster_backoff::Backoff;
 use muster_cluster::simulation;
 use muster_proto::rules::block_lists::{
     BLOCK_LIST, BLOCK_LIST_REVISIONS, BlockList, ENTRIES_MAX, Hashes, ListChange, ListEvent,
@@ -26,14 +27,16 @@ use crate::context::NodeContext;
 use crate::requests::{Request, SiteSenders};
 use crate::tasks::{Next, OnOwner, Outcome, Singleton};
 
+// queue: Fetches of a shared block list | one | – | {RETRY} | –
+
 /// The interval at which notifications are stored, and at which nodes compare their copies.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the subscription is renewed and all items are fetched.
 const FETCH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The time between a change of the view and the fetch that it causes.
 const VIEW_DELAY: Duration = Duration::from_secs(10);
-/// The longest pause after a failed fetch.
-const RETRY_MAX: Duration = Duration::from_secs(300);
+/// The pauses after failed fetches.
+const RETRY: Backoff = Backoff::millis(1_000, 300_000);
 /// The number of hashes in one request to the store.
 const BATCH_MAX: usize = 1_000;
 /// The number of pages in one fetch.
@@ -106,7 +109,7 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let (state, source) = (state.clone(), assignment.work.clone());
         let mut subscriber =
-            Subscriber { state, source, due: Instant::now(), pause: INTERVAL, failure: None, epoch: 0 };
+            Subscriber { state, source, due: Instant::now(), failures: 0, failure: None, epoch: 0 };
         async move || subscriber.step().await
     });
     let (node, mut copies) = (context.clone(), Copies::new());
@@ -162,8 +165,8 @@ struct Subscriber {
     source: String,
     /// The time of the next fetch.
     due: Instant,
-    /// The pause after the next failure.
-    pause: Duration,
+    /// The number of failures since the last fetch.
+    failures: u32,
     /// The reason why the stored list can differ from that of the service.
     failure: Option<String>,
     /// The epoch of the last step.
@@ -182,7 +185,8 @@ impl Subscriber {
         }
         if let Err(error) = self.update(list).await {
             self.failure = Some(format!("the block list {} is not up to date: {error}", list.name));
-            (self.due, self.pause) = (Instant::now() + self.pause, RETRY_MAX.min(self.pause * 2));
+            self.due = Instant::now() + RETRY.pause(self.failures, simulation::random());
+            self.failures += 1;
         }
         self.failure.clone().map_or(Ok(Next::Interval), |failure| Err(failure.into()))
     }
@@ -206,7 +210,7 @@ impl Subscriber {
             let fetched = self.fetch(list).await?;
             write(store, &self.source, |hashes| *hashes = fetched).await?;
             subscribed?;
-            (self.due, self.pause, self.failure) = (Instant::now() + FETCH_INTERVAL, INTERVAL, None);
+            (self.due, self.failures, self.failure) = (Instant::now() + FETCH_INTERVAL, 0, None);
         }
         Ok(())
     }

@@ -91,6 +91,7 @@ pub(crate) struct CountSessions(Box<str>);
 impl Request for CountSessions {
     const NAME: &'static str = "count-sessions";
     const TIME_MAX: Duration = ONLINE_USERS_TIME_MAX;
+    const IS_READ: bool = true;
     type State = NodeContext;
     type Response = OnlineUsers;
 

@@ -32,6 +32,8 @@ use crate::runtime::executor::Executor;
 use crate::runtime::mailbox::{Mailbox, Recipient};
 use crate::state::replicas::Replicas;
 
+// queue: Mailbox of an account or a room | {MAILBOX_MAX}; {GROUPCHAT_MAILBOX_MAX} for messages to occupants | FIFO | – | The sender gets `resource-constraint`, or must resume.
+
 /// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. The limit exceeds the
 /// full windows of several clients, and the presence of all contacts of an account.
 const MAILBOX_MAX: usize = 32_768;

@@ -19,6 +19,9 @@ use crate::message::body::EntitySnapshot;
 use crate::poison::panic_guard::PanicGuard;
 use crate::runtime::executor::Executor;
 
+// queue: Changes for replicas | {QUEUED_MAX} for each shard | FIFO | – | The link reads more slowly.
+// queue: Snapshots for new replicas | {IN_FLIGHT_MAX} at once | FIFO | 50 times the duration of a failed snapshot | The entity waits. A change sends its snapshot at once.
+
 /// With so many queued changes in a shard, the thread of the link applies them itself. The link then reads more slowly.
 const QUEUED_MAX: usize = 1_024;
 

@@ -1,6 +1,7 @@
 //! The messages that other nodes have not confirmed yet. The router sends and repeats them.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use jid::Jid;
 use muster_cluster::map::HashMap;
@@ -16,8 +17,16 @@ use crate::message::RoutedMessage;
 use crate::poison::INPUT_DEATHS_MAX;
 use crate::runtime::membership::Membership;
 
+// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER}; {SLOW_RESEND_AFTER} while the node confirms late | The sender gets `resource-constraint`.
+
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
+/// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
+pub(crate) const RESEND_AFTER: Duration = Duration::from_secs(30);
+/// The same for a node that confirms late. The receiver must still know the key: see [`crate::delivery::tracker::SILENT_SECONDS`].
+const SLOW_RESEND_AFTER: Duration = Duration::from_secs(300);
+/// A node counts as slow for this time after a late confirmation.
+const SLOW_TIME: Duration = Duration::from_secs(60);
 
 /// Unconfirmed messages to other nodes.
 #[derive(Default)]
@@ -37,6 +46,8 @@ pub(crate) struct UnconfirmedMessages {
     pub(crate) count: usize,
     /// The numbers of messages that wait for room on the link, in order.
     pub(crate) unsent: VecDeque<u64>,
+    /// When the node last confirmed a message after more than [`RESEND_AFTER`].
+    confirmed_late_at: Option<Instant>,
 }
 
 pub(crate) struct InFlight {
@@ -68,6 +79,33 @@ impl UnconfirmedMessages {
             self.first += 1;
         }
         Some(in_flight)
+    }
+
+    /// Removes a message that the node has confirmed.
+    pub(crate) fn confirm(&mut self, number: u64, now: Instant) -> Option<InFlight> {
+        let in_flight = self.take(number);
+        if in_flight.as_ref().is_none_or(|it| now > it.since + RESEND_AFTER) {
+            self.confirmed_late_at = Some(now);
+        }
+        in_flight
+    }
+
+    /// Removes the messages that must be repeated, the oldest first.
+    ///
+    /// A repetition gets a new number, so the confirmation of the original settles nothing. But it shows that the node is slow, and has lost nothing.
+    /// Such a node gets more time. Otherwise it would get each message again and again, and could confirm none.
+    pub(crate) fn take_late(&mut self) -> Vec<InFlight> {
+        let is_slow = self.confirmed_late_at.is_some_and(|at| at.elapsed() <= SLOW_TIME);
+        let wait = if is_slow { SLOW_RESEND_AFTER } else { RESEND_AFTER };
+        let mut late = Vec::new();
+        // A repeated message would wait behind the unsent ones, which are newer.
+        while self.unsent.is_empty()
+            && let Some(Some(oldest)) = self.messages.front()
+            && oldest.since.elapsed() > wait
+        {
+            late.extend(self.take(self.first));
+        }
+        late
     }
 
     /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
@@ -157,5 +195,46 @@ impl InFlight {
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::stanza::MessageType;
+
+    use super::*;
+
+    /// Sends a message in each of 100 seconds. The receiver confirms after `delay`, and loses the first message.
+    /// Returns the number of repetitions, and of the messages that stay unconfirmed.
+    async fn exchange(delay: u32) -> (usize, usize) {
+        let (mut link, mut confirmations, mut repeated) =
+            (UnconfirmedMessages::default(), VecDeque::new(), 0);
+        for second in 0..1_000 {
+            while let Some((_, number)) = confirmations.pop_front_if(|(at, _)| *at <= second) {
+                link.confirm(number, Instant::now());
+            }
+            let late = link.take_late().len();
+            repeated += late;
+            for _ in 0..late + usize::from(second < 100) {
+                let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
+                let number = link.push(InFlight {
+                    routed,
+                    delivery: DeliveryContext::default(),
+                    since: Instant::now(),
+                });
+                confirmations.extend((second > 0).then_some((second + delay, number)));
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        (repeated, link.count)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_node_confirms_all_messages_and_gets_few_repetitions() {
+        assert_eq!(exchange(1).await, (1, 0));
+        for (delay, repeated_max) in [(35, 20), (45, 50), (120, 300)] {
+            let (repeated, unconfirmed) = exchange(delay).await;
+            assert!(repeated <= repeated_max && unconfirmed == 0, "{delay} s: {repeated}, {unconfirmed}");
+        }
     }
 }

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use muster_backoff::Backoff;
+use muster_cluster::simulation;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::{sleep, timeout};
@@ -23,10 +25,10 @@ pub use singleton::{Assignment, Assignments, OnOwner, Singleton};
 pub use status::TaskStatus;
 use status::{Instance, Record};
 
-/// The pause after a first failure. Each further failure doubles it.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// The longest pause after a panic. After an error, the limit is the interval of the task.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+// queue: Background tasks | one step each | – | {RESTART}; after an error at most the interval | –
+
+/// The pauses after a panic. After an error, the longest pause is the interval of the task.
+const RESTART: Backoff = Backoff::millis(1_000, 60_000);
 
 /// The time of a task's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,10 +88,10 @@ impl Tasks {
     fn serve_boxed(&self, name: &'static str, mut work: Box<dyn Work<()>>) {
         let mut instance = self.register(name, false);
         actix_rt::spawn(async move {
-            let mut backoff = BACKOFF_MIN;
+            let mut panics = 0;
             while instance.catch_panic(work.run()).await.is_none() {
-                sleep(backoff).await;
-                backoff = BACKOFF_MAX.min(backoff * 2);
+                sleep(RESTART.pause(panics, simulation::random())).await;
+                panics += 1;
                 instance.clear_failures();
             }
             instance.record_success();
@@ -161,13 +163,13 @@ impl Tasks {
                     }
                     if tasks.is_stopped() { Ok(Next::End) } else { step.run().await }
                 };
-                let backoff = BACKOFF_MIN * 2_u32.saturating_pow(instance.failures);
+                let failures = instance.failures;
                 pause = Some(match instance.catch_panic(pause_and_step).await {
-                    None => backoff.min(BACKOFF_MAX),
+                    None => RESTART.pause(failures, simulation::random()),
                     Some(Err(error)) => {
                         instance.log_error(&error.to_string());
                         instance.record_error(error.to_string());
-                        backoff.min(interval)
+                        Backoff { max: interval, ..RESTART }.pause(failures, simulation::random())
                     }
                     Some(Ok(next)) => {
                         match &next {

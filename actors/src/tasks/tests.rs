@@ -21,26 +21,50 @@ fn run<T>(test: impl AsyncFnOnce(Tasks, Rc<RefCell<Vec<T>>>, &RefCell<Vec<T>>)) 
 #[test]
 fn errors_and_panics_are_repeated_with_backoff() {
     run(async |tasks, log, seen| {
-        let start = Instant::now();
         tasks.every("a", 3 * SECOND, async move || {
-            log.borrow_mut().push(start.elapsed().as_secs());
+            log.borrow_mut().push(Instant::now());
             match log.borrow().len() {
                 1..=3 | 6 => Err("no store".into()),
                 4 => panic!("a bug"),
                 _ => Ok(Next::Interval),
             }
         });
-        sleep(7 * SECOND).await;
+        let steps = async |count| {
+            while seen.borrow().len() < count {
+                sleep(SECOND / 10).await;
+            }
+        };
+        steps(4).await;
         let TaskStatus { failing, panics, last_error, last_success_at, .. } = &tasks.status()[0];
         assert_eq!(
             (*failing, *panics, last_error.as_deref(), *last_success_at),
             (1, 1, Some("panic: a bug"), None)
         );
-        sleep(12 * SECOND).await;
+        steps(7).await;
         assert_eq!(tasks.status()[0].failing_since, None);
         tasks.stop();
         sleep(60 * SECOND).await;
-        assert_eq!((seen.take(), tasks.status()[0].running), (vec![0, 1, 3, 6, 14, 17, 18], 0));
+        assert_eq!((seen.borrow().len(), tasks.status()[0].running), (7, 0));
+        for (steps, limit) in seen.take().windows(2).zip([1, 2, 3, 8, 3, 1]) {
+            assert!((limit * SECOND / 2..=limit * SECOND).contains(&(steps[1] - steps[0])), "{steps:?}");
+        }
+    });
+}
+
+#[test]
+fn tasks_that_fail_together_are_not_repeated_together() {
+    run(async |tasks, log, seen| {
+        for _ in 0..100 {
+            let log = log.clone();
+            tasks.every("a", 60 * SECOND, async move || {
+                log.borrow_mut().push(Instant::now());
+                Err("no store".into())
+            });
+        }
+        sleep(2 * SECOND).await;
+        let mut times = seen.take();
+        times.dedup();
+        assert!(times.len() > 20, "{times:?}");
     });
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use muster_backoff::Backoff;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -17,14 +18,14 @@ use super::{Event, LinkContext, LinkError, Remote, handshake};
 use crate::simulation::{self, Pipe};
 use crate::wire::{Control, Hello, Refusal, VERSION_MAX, VERSION_MIN, Welcome};
 
+// queue: Connections to other nodes | {HANDSHAKES_AT_ONCE} handshakes | FIFO | {REDIAL} | An attempt waits {PERMIT_WAIT_MAX}, and is repeated.
+
 /// Time limit for opening a connection.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// The first pause after an attempt that failed; doubled each time.
-const PAUSE_MIN: Duration = Duration::from_millis(40);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Shortest pause after a peer refused this node because it does not know it yet.
-const NON_MEMBER_PAUSE: Duration = Duration::from_millis(160);
+/// The pauses between attempts.
+const REDIAL: Backoff = Backoff::millis(40, 1_000);
+/// A refusal by a peer that does not know this node yet counts as this number of failures at least.
+const NON_MEMBER_FAILURES: u32 = 2;
 /// How long the other node waits before its first probe. Each attempt costs a TLS handshake; if fifty nodes start
 /// together, useless attempts would dominate.
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ pub(super) const HANDSHAKE_BYTES_MAX: usize = 4096;
 /// Dials or probes until the task ends.
 pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
     let dials = handshake::dials(&context.me.node, &remote.peer.node);
-    let mut pause = PAUSE_MIN;
+    let mut failures = 0_u32;
     if !dials {
         let _ = timeout(FIRST_PROBE_AFTER, remote.up.subscribe().wait_for(|up| *up)).await;
     }
@@ -51,14 +52,14 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
             let _ = up.wait_for(|up| !up).await;
         }
         match attempt(&context, &remote, dials).await {
-            Ok(()) => pause = PAUSE_MIN,
+            Ok(()) => failures = 0,
             Err(LinkError::Closed | LinkError::RefusedByPeer(Refusal::Incarnation)) => {
                 context.report(Event::Gone(remote.peer.incarnation));
             }
             Err(LinkError::RefusedByPeer(Refusal::WrongDirection)) => {}
             Err(LinkError::RefusedByPeer(Refusal::NotMember)) => {
                 context.report(Event::UnknownNode);
-                pause = pause.max(NON_MEMBER_PAUSE);
+                failures = failures.max(NON_MEMBER_FAILURES);
             }
             Err(
                 error @ (LinkError::Tls(_) | LinkError::Name | LinkError::Frame(_) | LinkError::Codec(_)),
@@ -67,11 +68,11 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
             }
             Err(error) => tracing::debug!(peer = %remote.peer.node, %error, "no link"),
         }
-        let jittered = pause.mul_f64(0.5 + simulation::random_fraction() / 2.0);
+        let pause = REDIAL.pause(failures, simulation::random());
         tokio::select! {
             biased;
-            () = tokio::time::sleep(jittered) => pause = (pause * 2).min(PAUSE_MAX),
-            () = remote.dial_now.notified() => pause = PAUSE_MIN,
+            () = tokio::time::sleep(pause) => failures = failures.saturating_add(1),
+            () = remote.dial_now.notified() => failures = 0,
         }
     }
 }

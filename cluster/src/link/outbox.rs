@@ -11,6 +11,8 @@ use tokio::sync::Notify;
 use crate::wire::frame;
 use crate::{Limits, simulation};
 
+// queue: Frames for another node | `Limits::outbox_bytes_max` and `outbox_messages_max` | FIFO | sent again on the next connection | Rooms wait from one half on. New work is refused from three quarters on.
+
 /// A bounded queue of frames to one incarnation of one node.
 #[derive(Debug)]
 pub(crate) struct Outbox {

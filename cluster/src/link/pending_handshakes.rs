@@ -10,6 +10,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+// queue: Handshakes of other nodes | {NON_MEMBER_HANDSHAKES_MAX} for each address without a member | no queue | – | The connection is refused.
+
 /// The limit for each address that belongs to no member.
 const NON_MEMBER_HANDSHAKES_MAX: usize = 4;
 /// A handshake can be displaced after this time. Between members a handshake takes some milliseconds.

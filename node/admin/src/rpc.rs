@@ -35,9 +35,12 @@ pub struct AnsweringNode {
     pub domains: Arc<StoredDomains>,
 }
 
+/// Marks a costly request as a read: see [`Request::IS_READ`].
+const READ: bool = true;
+
 /// Declares and registers each [`Request`]: its name, its type with the fields, the type of its response, and its answer.
 macro_rules! requests {
-    ($($(#[$doc:meta])* $name:literal: $request:ident $(($($field:ident: $type:ty),+))? -> $response:ty
+    ($($(#[$doc:meta])* $name:literal $($is_read:ident)?: $request:ident $(($($field:ident: $type:ty),+))? -> $response:ty
         = |$node:pat_param| $answer:expr;)*) => {
         $(
             $(#[$doc])*
@@ -47,6 +50,7 @@ macro_rules! requests {
 
             impl Request for $request {
                 const NAME: &'static str = $name;
+                $(const IS_READ: bool = $is_read;)?
                 type State = AnsweringNode;
                 type Response = $response;
 
@@ -69,7 +73,7 @@ macro_rules! requests {
 requests! {
     "events": Events -> Vec<member_events::Event> = |node| Ok(node.admin.events.all());
     "traffic": Traffic -> traffic::NodeTraffic = |node| Ok(node.admin.traffic.last_hour());
-    "health": Health -> health::NodeHealth =
+    "health" READ: Health -> health::NodeHealth =
         |node| Ok(health::of_node(&node.system, &node.config, &node.certificates, &node.domains));
     "settings": Settings -> settings::NodeSettings = |node| Ok(settings::of_node(&node.config));
     /// The node reads the settings of the cluster, and answers why it does not use some of them.
@@ -89,11 +93,11 @@ requests! {
     "longest-queues": LongestQueues -> Vec<QueuedMessages> =
         |node| Ok(node.admin.queued_messages.read(&node.system).await);
     /// The number of online accounts, and a page of them.
-    "online": Online(range: PageRange) -> (usize, BTreeMap<String, OnlineAccount>) =
+    "online" READ: Online(range: PageRange) -> (usize, BTreeMap<String, OnlineAccount>) =
         |node| Ok(node.system.online_accounts(&range).await);
-    "servers": Servers(range: PageRange) -> BTreeMap<String, PeerStatus> =
+    "servers" READ: Servers(range: PageRange) -> BTreeMap<String, PeerStatus> =
         |node| Ok(node.system.servers(&range).await);
-    "components": Components(range: PageRange) -> BTreeMap<String, PeerStatus> =
+    "components" READ: Components(range: PageRange) -> BTreeMap<String, PeerStatus> =
         |node| Ok(node.system.components(&range).await);
     /// The node reads the changes of the domains, and answers whether it could.
     "domains": ReadDomains -> bool = |node| {
@@ -122,7 +126,7 @@ requests! {
     };
     "logins": Logins(account: String) -> Vec<LoginRecord> = |node| Ok(node.system.logins().of(&account));
     /// The last login of each account that the node knows of, in seconds since 1970.
-    "last-logins": LastLogins(accounts: Vec<String>) -> Vec<Option<u64>> =
+    "last-logins" READ: LastLogins(accounts: Vec<String>) -> Vec<Option<u64>> =
         |node| Ok(super::logins::last_on_node(&node.system, &accounts).await);
     /// The events of a trace after the reader's position in each buffer.
     "trace": ReadTrace(id: String, positions: HashMap<u32, u64>) -> Option<TracePage> =

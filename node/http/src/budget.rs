@@ -12,6 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::clients::Refusal;
 
+// queue: HTTP requests of one address, also uploads | {WAIT_MAX} of waiting; {BODY_BYTES_MAX} of bodies for all | FIFO | – | The client gets status 429. A client that leaves cancels its wait.
+
 const MIB: usize = 1024 * 1024;
 /// The input of one address: 4 MiB in a second, and 16 MiB at once.
 const RATE: Rate = Rate { tokens: 16 * MIB as u64, period: Duration::from_secs(4) };

@@ -4,6 +4,8 @@ use muster_actors::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 
 use muster_admin::site_calls::{Call, HttpCall};
 
+// queue: HTTP calls of other sites | {API_CALLS_MAX} of the API and {LOGINS_MAX} logins at once; as many wait | FIFO, domains in turn | none | The caller gets an error.
+
 /// The number of calls of authenticated callers that this node handles at once.
 const API_CALLS_MAX: usize = 256;
 /// The same for logins and pages. With as many waiting ones, they take a quarter of a calling node's open requests.

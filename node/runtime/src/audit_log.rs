@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+// queue: Audit entries that wait for the store | {QUEUED_MAX} | FIFO | by its task | Further entries are only in the log of the node, and one entry says so.
+
 table! {
     /// The entries of each of the [`PARTITIONS`], by id.
     AUDIT_LOG: Map<str, AuditEntry> = "audit-log", Codec::JSON,

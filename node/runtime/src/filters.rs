@@ -24,6 +24,8 @@ use super::http_client::{HttpClient, Limits, signed_post};
 use super::settings::StoredSettings;
 use muster_config::{Filter, OnFailure, signing_key};
 
+// queue: Requests to a filter | {REQUESTS_MAX} at once; {QUEUE_TIME_MAX} of waiting | senders in turn | a probe every {PROBE_INTERVAL} after {SLOW_FAILURES_MAX} slow failures | The message is refused.
+
 /// The number of open requests from one node to one filter. Each needs a thread.
 const REQUESTS_MAX: usize = 128;
 /// The share of one account or one other server.

@@ -32,6 +32,15 @@ export async function call(method, path, body) {
 /** A key or an address at the start keeps its case. */
 const sentence = (text) => text.replace(/^[a-z](?=[a-z]*[ :,])/, (first) => first.toUpperCase()) + (/[.!?]$/.test(text) ? "" : ".");
 
+/** The limit of the first pause after a failed request. Each further failure doubles it. */
+const PAUSE_MS_FIRST = 1_000;
+/** The limit of all such pauses. */
+const PAUSE_MS_MAX = 30_000;
+
+/** The pause after this number of failures, in milliseconds: exponential backoff with full jitter. */
+export const pauseAfter = (failures) => Math.random() * Math.min(PAUSE_MS_FIRST * 2 ** (failures - 1), PAUSE_MS_MAX);
+
+// queue: Dashboard: refreshes of a page | one request | – | {PAUSE_MS_FIRST} to {PAUSE_MS_MAX}, with full jitter: from zero to the limit | The page moves to a node that answers.
 export const get = (path) => call("GET", path);
 
 export async function whoAmI() {

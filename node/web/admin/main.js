@@ -1,6 +1,6 @@
 // Login, navigation, and the page that is shown.
 
-import { logIn, logOut, may, moveOn, session, whoAmI } from "./api.js";
+import { logIn, logOut, may, moveOn, pauseAfter, session, whoAmI } from "./api.js";
 import { cluster } from "./cluster.js";
 import { directory } from "./directory.js";
 import { h, update } from "./dom.js";
@@ -103,7 +103,7 @@ function show() {
         if (error.status === 404) return;
       }
     }
-    if (mine === shown) timer = setTimeout(again, missed ? Math.min(1_000 * missed, 5_000) : every);
+    if (mine === shown) timer = setTimeout(again, missed ? pauseAfter(missed) : every);
   }
   again();
 }

@@ -11,16 +11,36 @@ const STANZA_ERRORS = "urn:ietf:params:xml:ns:xmpp-stanzas";
 const CHECK_MS = 15_000;
 /** How long a node may stay silent after a request. Then it counts as dead. */
 const SILENCE_MS_MAX = 15_000;
-/** The longest pause between two attempts to resume. */
-const PAUSE_MS_MAX = 5_000;
+/** The limit of the first pause before a new connection. Each failure doubles it. */
+const PAUSE_MS_FIRST = 1_000;
+/** The limit of all such pauses. */
+const PAUSE_MS_MAX = 30_000;
 /** Errors after which the session still exists. */
 const TEMPORARY = "connection-timeout, internal-server-error, reset, resource-constraint, see-other-host, system-shutdown";
+
+// queue: Web chat: reconnects | one connection | the nodes in turn | {PAUSE_MS_FIRST} to {PAUSE_MS_MAX}, with full jitter: from zero to the limit | An attempt ends after {SILENCE_MS_MAX} of silence.
 
 const BrowserWebSocket = WebSocket;
 const parse = (xml) => new DOMParser().parseFromString(xml, "text/xml").documentElement;
 // One frame is one element (RFC 7395 §3.3.3).
 const nameOf = (xml) => /^<([\w:]+)/.exec(xml)?.[1];
 const isStanza = (xml) => ["iq", "message", "presence"].includes(nameOf(xml));
+
+/** The connections that have failed since the last session began or resumed. The number outlasts a socket, because Converse.js replaces those. */
+let failures = 0;
+
+/** Waits with exponential backoff and full jitter, so that the users of a dead node do not return together. A new network ends the wait. */
+function backOff() {
+  const limit = Math.min(PAUSE_MS_FIRST * 2 ** (failures - 1), PAUSE_MS_MAX);
+  return new Promise((resolve) => {
+    const end = () => {
+      removeEventListener("online", end);
+      resolve();
+    };
+    addEventListener("online", end);
+    setTimeout(end, Math.random() * limit);
+  });
+}
 
 /**
  * Makes Converse.js use this socket. `others` are the WebSockets of other nodes. `inbound` and `outbound` rewrite the text of stanzas.
@@ -60,12 +80,12 @@ class ResumingSocket {
   #received = 0;
   #acknowledged = 0;
   #unacknowledged = [];
-  #attempts = 0;
   #watchdog;
 
   constructor(nodes, connection, hooks) {
     [this.#nodes, this.#connection, this.#hooks] = [nodes, connection, hooks];
-    this.#open(nodes.length);
+    if (!failures) this.#open(nodes.length);
+    else backOff().then(() => this.readyState === BrowserWebSocket.CLOSED || this.#open(nodes.length));
   }
 
   get hasUnsentMessages() {
@@ -109,6 +129,7 @@ class ResumingSocket {
     socket.onclose = (event) => {
       this.#nodes.push(this.#nodes.shift());
       if (count > 1) return this.#open(count - 1);
+      failures += 1;
       this.onerror?.(event);
       this.close();
     };
@@ -159,6 +180,7 @@ class ResumingSocket {
       if (element.namespaceURI === SM) return this.#manage(element);
       const isError = element.localName === "error";
       if (isError && this.#resumptionId && element.querySelector(TEMPORARY)) return this.#lost();
+      if (isError && element.querySelector(TEMPORARY)) failures += 1;
       if (isError || element.localName === "close") this.#abandon();
     }
     this.onmessage?.({ data: this.#hooks.inbound(xml) });
@@ -175,9 +197,9 @@ class ResumingSocket {
     if (name === "r") {
       this.#acknowledge();
     } else if (name === "enabled") {
-      [this.#resumptionId, this.#received] = [element.getAttribute("id"), 0];
+      [this.#resumptionId, this.#received, failures] = [element.getAttribute("id"), 0, 0];
     } else if (name === "resumed") {
-      [this.#isInterrupted, this.#attempts] = [false, 0];
+      [this.#isInterrupted, failures] = [false, 0];
       this.#unacknowledged.forEach((xml) => this.#write(xml));
       this.check();
       this.#hooks.onInterrupted(false);
@@ -190,13 +212,14 @@ class ResumingSocket {
   /** Resumes the session at the next node. If that is impossible, Converse.js starts a new session. */
   async #lost() {
     this.#drop();
+    failures += 1;
     if (!this.#resumptionId) {
       this.#abandon();
       return this.close();
     }
     this.#isInterrupted = true;
     this.#hooks.onInterrupted(true);
-    await new Promise((resolve) => setTimeout(resolve, Math.min(this.#attempts++ * 500, PAUSE_MS_MAX) * (0.5 + Math.random() / 2)));
+    await backOff();
     if (this.readyState === BrowserWebSocket.CLOSED) return;
     this.#nodes.push(this.#nodes.shift());
     const { socket, isRefused } = await logIn(this.#nodes[0], this.#connection);

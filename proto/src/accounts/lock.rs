@@ -2,9 +2,15 @@
 //!
 //! A lock holds while either clock says so. The cluster time excludes nodes with a wrong date. The date excludes the command line.
 
-use super::{AccountEnvironment, AccountError, RETRY_DELAY};
+use std::time::Duration;
+
+use muster_backoff::Backoff;
+
+use super::{AccountEnvironment, AccountError};
 use crate::machine::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 use crate::store::{Key, Write, table};
+
+// queue: Operations that wait for a lock in the store | {WAIT_MAX} | none | {RETRY} | The operation fails.
 
 table! {
     /// The lock of a name: its expiry by both clocks, and a random number.
@@ -14,8 +20,10 @@ table! {
 
 /// A lock expires after this time, because its holder may have died. In milliseconds.
 const LIFETIME: u64 = 60_000;
-/// The number of attempts to take a lock: about five seconds.
-const ATTEMPTS_MAX: usize = 100;
+/// The time for which an operation waits for a lock.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The pauses between its attempts.
+const RETRY: Backoff = Backoff::millis(50, 200);
 
 /// A held lock.
 pub(crate) struct Lock {
@@ -26,9 +34,14 @@ pub(crate) struct Lock {
 impl Lock {
     /// Takes the lock of this name. Waits for another holder, and then fails with [`AccountError::Busy`].
     pub(crate) async fn take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
-        for _ in 0..ATTEMPTS_MAX {
+        let mut waited = Duration::ZERO;
+        while waited < WAIT_MAX {
             match Self::try_take(host, name).await {
-                Err(AccountError::Busy) => host.sleep(RETRY_DELAY).await,
+                Err(AccountError::Busy) => {
+                    let pause = RETRY.pause_after(waited, host.random());
+                    host.sleep(pause).await;
+                    waited += pause;
+                }
                 taken => return taken,
             }
         }

@@ -9,6 +9,8 @@ use crate::sm_queue::{self, Detached};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::StreamError;
 
+// queue: Stanzas for a server or component without a connection | {DETACHED_MILLIS_MAX} | FIFO | – | The sender gets an error.
+
 /// How long stanzas wait for a connection, in milliseconds.
 const DETACHED_MILLIS_MAX: u64 = 30_000;
 

@@ -1,5 +1,7 @@
 //! The two clocks of a step. The wall clock gives dates, and can jump. The cluster time measures limits and timers.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// The greatest difference between two correct wall clocks, in milliseconds.
@@ -22,6 +24,14 @@ impl Timestamp {
 /// A value stays valid through failovers and handovers. It means nothing at another site, or after all nodes have stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterTime(pub u64);
+
+impl ClusterTime {
+    /// The time at which a pause ends that begins at this time.
+    #[must_use]
+    pub fn after(self, pause: Duration) -> Self {
+        Self(self.0.saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)))
+    }
+}
 
 /// One reading of both clocks.
 #[derive(Clone, Copy, Debug)]

@@ -18,6 +18,8 @@ use crate::session::budget::Budget;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
 
+// queue: Attempts to reach another server | one for each pair of domains and partition | – | the first stanza after {BACKOFF_MILLIS} | Stanzas are refused meanwhile.
+
 /// The backoff after a failed connection attempt.
 const BACKOFF_MILLIS: u64 = 10_000;
 /// A stanza older than this is refused when its connection is lost, because the stanza may be the cause.

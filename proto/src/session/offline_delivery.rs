@@ -4,6 +4,9 @@
 //! written to the connection of another client. If the client leaves before, the message waits again.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use muster_backoff::Backoff;
 
 use super::negotiation::ReadsArchive;
 use super::{Change, Session};
@@ -14,14 +17,16 @@ use crate::store::Page;
 use crate::write_queue::QueueState;
 use crate::{archive, codecs};
 
+// queue: Reads of offline messages | one for each account | FIFO | {RETRY} | New messages overtake them within {UNREADABLE_MILLIS_MAX}.
+
 /// The maximum number of messages in one read from the store.
 const PAGE_MESSAGES_MAX: usize = 100;
 /// The number of messages on the first page, when their size is not known yet.
 const FIRST_PAGE_MESSAGES: usize = 8;
 /// More messages are read from the store when the client has less than this number of bytes to read.
 const AHEAD_BYTES: usize = 256 * 1024;
-/// The time after which a failed query for stored messages is repeated, in milliseconds.
-const RETRY_MILLIS: u64 = 2_000;
+/// The pauses before a failed query for stored messages is repeated.
+const RETRY: Backoff = Backoff::millis(2_000, 8_000);
 /// How long new messages wait behind stored messages that cannot be read, in milliseconds.
 const UNREADABLE_MILLIS_MAX: u64 = 20_000;
 
@@ -158,9 +163,11 @@ impl Session {
         let readers = self.message_receivers();
         let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
-        if delivery.retry_at.replace(ClusterTime(step.now.0 + RETRY_MILLIS)).is_none() {
+        if delivery.retry_at.is_none() {
             delivery.failed_since = step.now;
         }
+        let waited = Duration::from_millis(step.now.0.saturating_sub(delivery.failed_since.0));
+        delivery.retry_at = Some(step.now.after(RETRY.pause_after(waited, step.random)));
         if !delivery.is_overtaken() || readers.is_empty() {
             return;
         }

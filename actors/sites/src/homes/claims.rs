@@ -8,7 +8,9 @@ use jid::BareJid;
 use muster_actors::other_sites::{Residence, SiteError};
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::{now, sabotage};
+use muster_backoff::Backoff;
 use muster_cluster::clock;
+use muster_cluster::simulation;
 use muster_proto::accounts::{self, AccountError, Outcome};
 use muster_proto::room::ROOM;
 use muster_proto::site::homes::decisions::{self, Grant};
@@ -26,12 +28,16 @@ use tokio::time::{Instant, sleep};
 use super::{HomeError, POLL};
 use crate::Homes;
 
+// queue: Loads at a site that is being recovered | {RECOVERY_TIME_MAX} | – | {RECOVERY_CHECK} | The inputs are refused.
+
 /// The queries of one node to other registrars, about rooms that nobody wants to create.
 const LOOKUP_RATE: Rate = Rate { tokens: 100, period: Duration::from_secs(1) };
 /// A claim waits this long for a registrar that is still completing its registry.
 const COMPLETION_TIME_MAX: Duration = Duration::from_secs(5);
 /// An entity waits this long for a recovered site to learn which addresses have moved.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
+/// The pauses between its checks.
+const RECOVERY_CHECK: Backoff = Backoff::millis(50, 1_000);
 
 /// Asks a registrar for the home of a name. The response is none if the name is free.
 #[derive(Serialize, Deserialize)]
@@ -113,12 +119,12 @@ impl Homes {
         address: &BareJid,
         is_room: bool,
     ) -> Result<Residence, HomeError> {
-        let until = Instant::now() + RECOVERY_TIME_MAX;
+        let since = Instant::now();
         while !self.knows_homes() || !self.is_loaded.load(Ordering::Acquire) {
-            if Instant::now() > until {
+            if since.elapsed() > RECOVERY_TIME_MAX {
                 return Err(HomeError::busy("This site is being recovered."));
             }
-            sleep(POLL).await;
+            sleep(RECOVERY_CHECK.pause_after(since.elapsed(), simulation::random())).await;
         }
         let found = self.decide(address, |_| None).await?;
         self.check_copied(&found)?;

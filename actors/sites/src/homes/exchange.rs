@@ -42,6 +42,7 @@ pub(crate) struct ReadDigests {}
 impl Request for ReadDigests {
     const NAME: &'static str = "home-digests";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    const IS_READ: bool = true;
     type State = Homes;
     type Response = Vec<u64>;
 
@@ -64,6 +65,7 @@ pub(crate) struct ReadRecords {
 impl Request for ReadRecords {
     const NAME: &'static str = "home-records";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    const IS_READ: bool = true;
     type State = Homes;
     type Response = (Vec<HomeEntry>, Option<String>);
 

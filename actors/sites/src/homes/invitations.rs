@@ -26,6 +26,7 @@ pub(crate) struct ReadInvitation(String);
 impl Request for ReadInvitation {
     const NAME: &'static str = "read-invitation";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    const IS_READ: bool = true;
     type State = Homes;
     type Response = Option<Invitation>;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use muster_actors::extension::DeliveryContext;
+use muster_backoff::Backoff;
 use muster_proto::site::entry::Content;
 use muster_proto::store::StoreError;
 use serde_json::Value;
@@ -15,8 +16,10 @@ use super::InboxTask;
 use crate::handlers::{NOTICES, NoticeHandler};
 use crate::homes::HomeError;
 
-/// The shortest and the longest pause before a failed notice is repeated.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+// queue: Notices of another site that fail | one for each inbox | FIFO | {RETRY}, without jitter | The notice is set aside after {FAILURES_MAX} failures.
+
+/// The pauses before a failed notice is repeated. They have no jitter, because their sum is a timeout.
+const RETRY: Backoff = Backoff::millis(100, 10_000);
 /// A notice is set aside after this number of failures in a row. The pauses between them add up to over two minutes,
 /// which outlasts the removal of a dead node and the expiry of its locks.
 const FAILURES_MAX: u32 = 20;
@@ -33,7 +36,7 @@ impl Failures {
     /// Counts a failure, and returns the pause before the next attempt. `None`: the notice must be set aside.
     fn count(&mut self, error: &HomeError, is_node_healthy: bool) -> Option<Duration> {
         let is_outage = !is_node_healthy || matches!(error, HomeError::Store(StoreError::Unavailable(_)));
-        let pause = PAUSE.1.min(PAUSE.0 * (1 << self.all.min(8)));
+        let pause = RETRY.limit(self.all);
         self.all = self.all.saturating_add(1);
         self.in_a_row = if is_outage { 0 } else { self.in_a_row + 1 };
         (self.in_a_row < FAILURES_MAX).then_some(pause)

@@ -20,6 +20,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use futures_util::future::{Either, join_all, select};
 use muster_actors::System;
+use muster_backoff::Backoff;
 use muster_cluster::simulation::{self, Environment};
 use muster_cluster::{Member, State};
 use muster_proto::site::greeting::{RefusalReason, SiteRefusal, SiteVersion};
@@ -36,13 +37,14 @@ use self::table::ReportLinks;
 use self::tls::{SiteJoinRequest, SiteTls};
 use crate::LocalSite;
 
+// queue: Connections to other sites | one for requests, and one for each outbox | – | {REDIAL} | The link is down after {DOWN_AFTER}.
+
 /// The time without an answered heartbeat after which a link is down.
 pub const DOWN_AFTER: Duration = Duration::from_secs(15);
 /// The interval at which that time is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause before the next attempt to connect. It doubles after each failure.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pauses between attempts to connect to a site. A connection that outlasts the longest pause counts as a success.
+pub(crate) const REDIAL: Backoff = Backoff::millis(50, 2_000);
 /// The number of tokens that wait for their check. Further ones get an error.
 const JOIN_REQUESTS_MAX: usize = 8;
 /// The interval at which refusals of one site and reason are logged.
@@ -203,7 +205,7 @@ impl SiteLink {
     }
 
     async fn keep_connected(&self, links: &Arc<Links>) {
-        let mut pause = PAUSE_MIN;
+        let mut failures = 0_u32;
         loop {
             let started = Instant::now();
             let failure = match links.dial_any_address(self.site, Purpose::Requests).await {
@@ -218,10 +220,10 @@ impl SiteLink {
             let was_answered = {
                 let mut health = self.health.lock();
                 health.failure = Some(failure);
-                health.answered_at > started + PAUSE_MAX
+                health.answered_at > started + REDIAL.max
             };
-            pause = if was_answered { PAUSE_MIN } else { PAUSE_MAX.min(pause * 2) };
-            sleep(pause.mul_f64(0.5 + simulation::random_fraction() / 2.0)).await;
+            failures = if was_answered { 0 } else { failures.saturating_add(1) };
+            sleep(REDIAL.pause(failures, simulation::random())).await;
         }
     }
 }

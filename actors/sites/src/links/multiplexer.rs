@@ -30,6 +30,9 @@ use super::frames::{TREE_BYTES_MAX, read_frame, write_frame};
 use super::{DOWN_AFTER, SiteLink};
 use crate::Links;
 
+// queue: Requests to another site | {OPEN_PARTS_MAX} open | FIFO | none | A request waits until its deadline, and is not sent afterwards.
+// queue: Requests of another site | {ANSWERS_MAX} at once | concurrent | none | The caller gets an error. A costly read is cancelled at its deadline, other work after {ANSWER_TIME_MAX}.
+
 /// The maximum size of a request or a response.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum size of a part.

@@ -33,6 +33,7 @@ pub(crate) struct ReadStore {
 impl Request for ReadStore {
     const NAME: &'static str = "read";
     const SENDERS: SiteSenders<Self> = Some(|request| request.read.senders());
+    const IS_READ: bool = true;
     type State = Links;
     type Response = ReplyPart;
 

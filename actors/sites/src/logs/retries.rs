@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use muster_actors::extension::{Completion, DeliveryContext, IdempotencyKey, until_safe};
 use muster_actors::requests::RequestError;
+use muster_cluster::map::HashSet;
 use muster_cluster::simulation;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Refusal};
 use muster_proto::site::outbox::Append;
@@ -19,6 +20,8 @@ use tokio::time::sleep;
 
 use super::LogId;
 use crate::Logs;
+
+// queue: Orders and notices that an outbox has refused | {ENTRIES_MAX} for each outbox | FIFO | the first entry every {RETRY_AFTER} | Their sources wait or fail.
 
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -36,6 +39,8 @@ pub(crate) struct RetryQueues {
 
 struct RetryQueue {
     entries: VecDeque<(Append, DeliveryContext)>,
+    /// The keys of the entries.
+    keys: HashSet<IdempotencyKey>,
     bytes: usize,
     /// The key of the latest attempt.
     attempt: IdempotencyKey,
@@ -48,8 +53,7 @@ impl RetryQueue {
 
     /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A delivery tracker can have recorded its key.
     fn can_leave_to_sender(&self, delivery: &DeliveryContext) -> bool {
-        let is_waiting = |key| self.entries.iter().any(|(_, waiting)| waiting.key == Some(key));
-        delivery.is_forwarded && delivery.key.is_none_or(is_waiting)
+        delivery.is_forwarded && delivery.key.is_none_or(|key| self.keys.contains(&key))
     }
 }
 
@@ -79,6 +83,7 @@ impl RetryQueues {
         let queued = if queues.contains_key(&log) { Queued::Waiting } else { Queued::First };
         let queue = queues.entry(log).or_insert_with(|| RetryQueue {
             entries: VecDeque::new(),
+            keys: HashSet::default(),
             bytes: 0,
             attempt: IdempotencyKey::new(simulation::random(), 0, 1),
         });
@@ -90,6 +95,7 @@ impl RetryQueues {
             return Queued::LeftToSender;
         }
         queue.bytes += append.content.len();
+        queue.keys.extend(delivery.key);
         queue.entries.push_back((append, delivery));
         self.is_any_full.fetch_or(queue.is_full(), Ordering::Relaxed);
         queued
@@ -113,6 +119,9 @@ impl RetryQueues {
         let queue = queues.get_mut(&log)?;
         let (append, delivery) = queue.entries.pop_front()?;
         queue.bytes -= append.content.len();
+        if let Some(key) = &delivery.key {
+            queue.keys.remove(key);
+        }
         self.is_any_full.store(queues.values().any(RetryQueue::is_full), Ordering::Relaxed);
         Some(delivery.completion)
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_actors::extension::DeliveryContext;
 use muster_actors::{EntityKind, now, sabotage};
+use muster_cluster::simulation;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
 use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
 use muster_proto::site::outbox::{self, Event, Input, Outbox, SITE_LOG, Status};
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::routing::outbox_call;
 use super::{LogId, log_metrics, outbox_slot};
 use crate::Logs;
+use crate::links::REDIAL;
 use crate::links::connections::Purpose;
 use crate::links::frames::{read_json, write_frame};
 
@@ -38,8 +40,6 @@ const CONFIRMATION_BYTES_MAX: usize = 64 * 1024;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The connection ends if the inbox has sent nothing for this time. The inbox has a heartbeat, too.
 const SILENCE_MAX: Duration = Duration::from_secs(7);
-/// The shortest and the longest pause before the next connection.
-const REDIAL_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// The interval at which the task checks its outbox and the state of the link.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between two repairs of lost traffic.
@@ -195,7 +195,7 @@ impl OutboxTask {
     }
 
     async fn keep_connected(&self) {
-        let mut pause = REDIAL_PAUSE.0;
+        let mut failures = 0_u32;
         loop {
             self.until(|| self.can_connect()).await;
             let began = Instant::now();
@@ -208,9 +208,8 @@ impl OutboxTask {
                 let (site, partition) = (self.logs.site_label(self.id.0), self.id.1.0);
                 tracing::debug!(site, partition, %error, "the connection of an outbox has ended");
             }
-            pause =
-                if began.elapsed() > REDIAL_PAUSE.1 { REDIAL_PAUSE.0 } else { REDIAL_PAUSE.1.min(pause * 2) };
-            sleep(pause).await;
+            failures = if began.elapsed() > REDIAL.max { 0 } else { failures.saturating_add(1) };
+            sleep(REDIAL.pause(failures, simulation::random())).await;
         }
     }
 

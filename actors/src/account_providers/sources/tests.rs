@@ -1,19 +1,23 @@
 //! Logins beside a source whose answer changes.
 
 use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{AccountEnvironment, AccountError, Change, mirror};
-use muster_proto::options::{Domain, Options};
+use muster_proto::hooks::Features;
+use muster_proto::options::{Domain, Limits, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Failure;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::store::Store;
 use muster_proto::store::Write;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::*;
 use crate::AccountService;
 use crate::account_providers::StoredAccounts;
-use crate::storage::{Memory, Storage};
+use crate::storage::{Batch, Memory, Storage};
+use crate::testing;
 
 const DOMAIN: &str = "capulet.lit";
 
@@ -151,4 +155,48 @@ async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
     for (name, subject) in [("lord", Some("2")), ("lord", None), ("lady", Some("3")), ("lady", None)] {
         assert!(!admits(name, subject).await, "{name} {subject:?}");
     }
+}
+
+/// A source that never answers. Each open check has a receiver of the channel.
+struct Silent(watch::Sender<()>);
+
+#[async_trait]
+impl AccountSource for Silent {
+    fn kind(&self) -> Source {
+        Source::Ldap
+    }
+
+    async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+        let _open = self.0.subscribe();
+        std::future::pending().await
+    }
+}
+
+#[actix::test]
+async fn the_check_of_a_password_ends_when_its_client_leaves() {
+    let limits = Limits { login_seconds_max: 3_600, ..Limits::default() };
+    let (context, checks) = (testing::context(Features::new(vec![]), limits).await, watch::Sender::new(()));
+    let source = Arc::new(Silent(checks.clone()));
+    context
+        .providers
+        .replace(DOMAIN, Some(StoredAccounts::with_sources(context.storage.clone(), vec![source])));
+    let mirror = Credentials::default().mirroring(&External::new(Source::Ldap, "first"));
+    context
+        .storage
+        .write(Batch::unfenced(vec![CREDENTIALS.put("tybalt@capulet.lit", &mirror)]))
+        .await
+        .unwrap();
+    let (_, mut client) = testing::connection(&context);
+    // The user is tybalt.
+    let login = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>\
+                 <auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AHR5YmFsdABjYXRz</auth>";
+    std::io::Write::write_all(&mut client, login.as_bytes()).unwrap();
+    let leave = async {
+        while checks.is_closed() {
+            tokio::task::yield_now().await;
+        }
+        drop(client);
+        checks.closed().await;
+    };
+    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, leave).await.expect("the check is cancelled");
 }

@@ -170,3 +170,26 @@ fn one_owner_of_many_names_leaves_permits_for_others() {
     drop(related);
     assert_eq!(acquire(".example").len(), super::ATTEMPTS_MAX);
 }
+
+#[actix::test]
+async fn no_further_target_is_tried_for_a_server_that_has_left() {
+    let rules = name_server(vec![1, 2], Fault::None).await;
+    let targets = Targets::find(&Resolver::new(&rules, resolver::cache()), &rules, DOMAIN).await;
+    let (sender, verdict) = oneshot::channel();
+    let attempt = Attempt {
+        context: crate::testing::context(Features::new(vec![]), Limits::default()).await,
+        outgoing: Outgoing {
+            from: "capulet.lit".into(),
+            to: jid::BareJid::new(DOMAIN).unwrap(),
+            claim: None,
+        },
+        receiver: ResultReceiver::Claim(sender),
+        error: Condition::RemoteServerTimeout.into(),
+        fallback: targets.ok(),
+        permit: None,
+        pins: Pins::default(),
+    };
+    assert!(attempt.has_fallback());
+    drop(verdict);
+    assert!(!attempt.has_fallback());
+}

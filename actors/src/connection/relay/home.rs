@@ -37,6 +37,7 @@ pub struct ScramHashes {
 impl Request for ScramHashes {
     const NAME: &'static str = "scram-hashes";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    const IS_READ: bool = true;
     type State = NodeContext;
     type Response = Vec<Hash>;
 

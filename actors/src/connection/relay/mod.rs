@@ -76,9 +76,12 @@ impl Socket {
         };
         let context = self.context.clone();
         let dialled = async move { context.sites.required()?.open_relay(home).await };
-        ctx.spawn(dialled.into_actor(self).map(move |dialled, socket, ctx| {
-            match dialled {
-                _ if socket.state != State::Open => return,
+        self.await_for_client(
+            dialled,
+            |_| (),
+            ctx,
+            move |dialled, socket, ctx| match dialled {
+                _ if socket.state != State::Open => {}
                 Ok(connection) => {
                     let mut link = RelayLink::new(connection);
                     link.send(&RelayFrame::Open(Box::new(client)));
@@ -88,9 +91,8 @@ impl Socket {
                         Some(Box::new(HomeConnection { link, heartbeats }));
                 }
                 Err(error) => socket.feed(Input::RelayLost(error.to_string()), ctx),
-            }
-            socket.wake();
-        }));
+            },
+        );
     }
 
     fn home_link(&mut self) -> Option<&mut RelayLink> {

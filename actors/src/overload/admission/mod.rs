@@ -29,6 +29,8 @@ use permit::{Awaits, SERVER_WAIT_MAX};
 use turns::{Path, Turns};
 use window::Window;
 
+// queue: New connections, before TLS | {WAIT_MAX} of waiting | classes, networks and addresses in turn; in a standing queue the newest of an address first | – | The connection is refused. One that closes costs nothing.
+
 /// The longest wait in the queue. Most clients give up earlier, and each refusal causes another attempt.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of administrators' addresses that a node remembers.

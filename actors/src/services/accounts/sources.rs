@@ -4,7 +4,7 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
 use muster_proto::sasl::{Credentials, External, Failure, NO_ACCOUNT, Refusal, Source};
 
-use super::AccountService;
+use super::{AccountService, Process};
 use crate::account_providers::key_derivation::while_active;
 
 fn name_is_taken() -> Refusal {
@@ -14,7 +14,7 @@ fn name_is_taken() -> Refusal {
 impl AccountService {
     /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
     ///
-    /// An unknown account of a domain without sources costs `iterations` of PBKDF2.
+    /// An unknown account of a domain without sources costs `iterations` of PBKDF2. The caller may cancel the check at any time.
     ///
     /// # Errors
     /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
@@ -129,7 +129,16 @@ impl AccountService {
         if found.as_ref().and_then(|found| found.external.as_ref()).is_some_and(is_current) {
             return Ok(found);
         }
-        match mirror::mirror(self, address, external).await {
+        let mirrored = match &self.process {
+            // The write has its own task. A login that is cancelled during the write would leave the account locked.
+            Process::Node(context) => {
+                let (host, address, external) = (context.accounts(), address.clone(), external.clone());
+                let write = actix_rt::spawn(async move { mirror::mirror(&host, &address, &external).await });
+                write.await.map_err(|error| Failure::TemporaryAuthFailure.because(error.to_string()))?
+            }
+            Process::CommandLine(_) => mirror::mirror(self, address, external).await,
+        };
+        match mirrored {
             Ok(account) => Ok(Some(account)),
             Err(AccountError::Exists) => Ok(None),
             Err(error @ AccountError::HasRole) => Err(Failure::NotAuthorized.because(error.to_string())),

@@ -25,6 +25,8 @@ use crate::state::moving_slots::arrival::Arrival;
 use crate::state::moving_slots::departure::{Departures, EntityId};
 use crate::state::registry::{KindInfo, MUST_DELIVER_MAX};
 
+// queue: Inputs for a slot that moves | {PARKED_MAX} | FIFO | – | The input is refused.
+
 /// Calls that may wait for one moving slot.
 const PARKED_MAX: usize = 10_000;
 

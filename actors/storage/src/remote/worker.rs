@@ -17,6 +17,8 @@ use crate::budget::Budget;
 use crate::group_limit::GroupLimit;
 use crate::{Config, StartError, outage};
 
+// queue: Requests to PostgreSQL or Redis | `storage.queue_bytes_max`; `storage.timeout_ms` of waiting | FIFO | reconnects: 10 ms to 500 ms, without jitter | The request fails unsent. Writes of accepted messages keep waiting.
+
 /// After this idle time a worker checks whether the server is reachable.
 pub(crate) const PROBE_TIME: Duration = Duration::from_secs(1);
 /// The shortest and the longest pause before another attempt.

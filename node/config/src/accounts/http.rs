@@ -23,7 +23,7 @@ muster_proto::with_defaults! {
         pub scram: Vec<Scram>,
         /// Whether `check_password` is a GET request, as with MongooseIM. The password can then appear in logs of the service.
         pub password_in_url: bool = false,
-        /// The time limit of one request, including its wait for other requests.
+        /// The time limit of one request. Its wait for other requests has the same limit.
         pub timeout_seconds: u64 = 5,
         /// The number of open requests of one node.
         pub requests_max: usize = 16,

@@ -35,6 +35,8 @@ use super::{Backend, exchange, websocket};
 use body::Body;
 use session::{BoshSession, Request};
 
+// queue: Requests of a BOSH session | {QUEUED_REQUESTS_MAX} | by `rid` | – | Further requests wait in their connections.
+
 /// The path of the endpoint.
 pub const PATH: &str = "/http-bind";
 /// The capacity of the pipe between a session and its stream in each direction, in bytes.

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Names;
 
+// queue: ACME orders | one for each domain | – | doubles from {ERROR_DELAY} s to an hour, or from {VALIDATION_DELAY} s to 12 hours after a failed validation; no jitter | –
+
 /// The delay after the first failed validation. Doubling it gives five failures in the first hour.
 const VALIDATION_DELAY: u64 = 120;
 /// The longest delay after a failed validation.

@@ -14,21 +14,27 @@ use futures_util::{StreamExt, future, stream};
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Assignment, Next};
+use muster_backoff::Backoff;
+use muster_cluster::simulation;
 use muster_metrics::Outage;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, parse_field};
 use muster_proto::store::{FieldRange, StoreError};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Event, PAGE, Queue, Receiver, TASK, muster_events_dropped_total, muster_events_refused_total,
     muster_events_sent_total,
 };
 
-/// The longest time between two attempts.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
+// queue: Events for webhooks and Redis streams | one day in the store; {SEQUENCES_MAX} requests for each queue | FIFO for each address, domains in turn | {RETRY} | The event is dropped and counted. A full journal refuses messages instead.
+
+/// The pauses between the attempts of an address.
+const RETRY: Backoff = Backoff::millis(1_000, 300_000);
+/// A scan pauses this long for each event that waits for its next attempt. So the load on the store does not grow with the queue.
+const SKIP_TIME: Duration = Duration::from_millis(1);
 /// The time after which an unaccepted event is dropped, in milliseconds: one day.
 const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The size of a batch with several events, in bytes. Many HTTP servers refuse more than 1 MiB.
@@ -146,7 +152,7 @@ impl Sender {
         Ok(next)
     }
 
-    /// Opens the sequences of a domain's next page with due events. Returns the position of its next turn, if it needs one.
+    /// Opens the sequences of a domain's next page with due or refused events. Returns the position of its next turn, if it needs one.
     async fn scan_turn(
         &self,
         mut range: FieldRange,
@@ -158,14 +164,18 @@ impl Sender {
             // The next page begins with the next address, because a sequence must begin with the oldest event.
             let last = fields.get(PAGE - 1).and_then(|last| last.rsplit_once(' '));
             let position = last.map(|(address, _)| format!("{address}!"));
+            let skipped = fields.iter().filter(|field| self.is_in_backoff(address_of(field))).count() as u32;
             fields.retain(|field| parse_field(field).is_some_and(|(address, _)| self.is_due(address)));
             self.busy.borrow_mut().extend(fields.iter().map(|field| address_of(field).to_owned()));
             for sequence in fields.chunk_by(|one, next| takes_batches || address_of(one) == address_of(next))
             {
                 output.send(sequence.to_vec()).await.expect("the sends end after the scan");
             }
+            if skipped > 0 {
+                sleep(SKIP_TIME * skipped).await;
+            }
             match position {
-                Some(position) if fields.is_empty() => range.after = position,
+                Some(position) if fields.is_empty() && skipped == 0 => range.after = position,
                 _ => return Ok(position),
             }
         }
@@ -176,8 +186,11 @@ impl Sender {
     }
 
     fn is_due(&self, address: &str) -> bool {
-        !self.busy.borrow().contains(address)
-            && self.backoffs.borrow().get(address).is_none_or(|(_, until)| *until <= Instant::now())
+        !self.busy.borrow().contains(address) && !self.is_in_backoff(address)
+    }
+
+    fn is_in_backoff(&self, address: &str) -> bool {
+        self.backoffs.borrow().get(address).is_some_and(|(_, until)| *until > Instant::now())
     }
 
     /// Whether the event in the field `later` must wait, because the one in `earlier` was refused.
@@ -187,7 +200,7 @@ impl Sender {
 
     fn record_failure(&self, address: &str) {
         let attempts = self.backoffs.borrow().get(address).map_or(0, |(attempts, _)| *attempts);
-        let wait = Duration::from_secs(1 << attempts.min(9)).min(RETRY_TIME_MAX);
+        let wait = RETRY.pause(attempts, simulation::random());
         self.backoffs.borrow_mut().insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
     }
 

@@ -40,7 +40,7 @@ pub(super) struct Webhook {
     url: String,
     pub(super) settings: config::Webhook,
     client: Box<dyn WebhookClient>,
-    /// Senders wait here for a thread, because a wait in the client counts against the time limit.
+    /// Senders wait here for a thread, because a wait in the client has a time limit.
     pub(super) permits: Semaphore,
 }
 

@@ -14,6 +14,8 @@ use crate::http_client::{HttpClient, Limits};
 pub use directory::FileDirectory;
 use muster_config::Config;
 
+// queue: Deletions in an S3 bucket | {REQUESTS_MAX} at once | no queue | by the task that deletes | The deletion fails, and is repeated later.
+
 /// The timeout of a request to the bucket.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of open deletions. Further ones fail, and are repeated later.

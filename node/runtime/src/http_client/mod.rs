@@ -20,6 +20,7 @@ use muster_actors::json;
 use muster_proto::federation::Federation;
 use openssl::x509::X509;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
 use ureq::config::{Config, ConfigBuilder};
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 use ureq::typestate::AgentScope;
@@ -29,6 +30,8 @@ use ureq::{Agent, AsSendBody, Body, SendBody};
 
 use overhead::Counted;
 pub(crate) use signature::signed_post;
+
+// queue: Requests to account services, OpenID providers and ACME | `requests_max` at once; one timeout of waiting | FIFO | once after a closed connection | The request fails unsent.
 
 /// The size of the status line and the headers of a response.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -108,7 +111,7 @@ impl HttpClient {
         Self { other_hosts: Some(agent), ..self }
     }
 
-    /// Sends a request that is safe to repeat, and reads its whole response. The wait for a free thread counts against the time limit.
+    /// Sends a request that is safe to repeat, and reads its whole response. It waits for a thread as [`Self::spawn`] does.
     ///
     /// The request is repeated once if the service closes the connection, which it can do to an idle connection at any time.
     pub(crate) async fn exchange(&self, request: Builder, body: Vec<u8>) -> io::Result<Response<Vec<u8>>> {
@@ -124,21 +127,22 @@ impl HttpClient {
         .await
     }
 
-    /// Runs blocking requests for an asynchronous caller. The wait for a free thread counts against the time limit.
+    /// Runs blocking requests for an asynchronous caller. The wait for a free thread has a time limit of its own, of the same length.
+    /// With one limit for both, each request in a long queue would begin too late for its answer.
     pub(crate) async fn spawn<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let result = async {
-            let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
-            let (client, (sender, result)) = (self.clone(), oneshot::channel());
-            // A thread of its own neither delays the end of the node, nor takes a blocking thread of the runtime.
-            let thread = std::thread::Builder::new().name("http-client".into());
-            thread.spawn(move || drop((sender.send(work(&client)), permit)))?;
-            result.await.map_err(io::Error::other)?
-        };
-        let late = |_| io::Error::other(format!("no answer within {} s", self.limits.time_max.as_secs_f32()));
-        tokio::time::timeout(self.limits.time_max, result).await.map_err(late)?
+        let time_max = self.limits.time_max;
+        let permit = timeout(time_max, self.permits.clone().acquire_owned()).await;
+        let permit =
+            permit.ok().and_then(Result::ok).ok_or_else(|| io::Error::other("too many requests wait"))?;
+        let (client, (sender, result)) = (self.clone(), oneshot::channel());
+        // A thread of its own neither delays the end of the node, nor takes a blocking thread of the runtime.
+        let thread = std::thread::Builder::new().name("http-client".into());
+        thread.spawn(move || drop((sender.send(work(&client)), permit)))?;
+        let late = |_| io::Error::other(format!("no answer within {} s", time_max.as_secs_f32()));
+        timeout(time_max, result).await.map_err(late)?.map_err(io::Error::other)?
     }
 
     /// Runs blocking requests on a shared thread. It fails at once if [`Limits::requests_max`] threads wait already.

@@ -114,3 +114,15 @@ fn fuzz_answers_of_a_web_service() {
         get(&url, LIMITS).is_ok_and(|it| serde_json::from_slice::<serde_json::Value>(it.body()).is_ok())
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_thread_does_not_shorten_the_time_of_a_request() {
+    let (client, (finish, finished)) = (HttpClient::new("http://a", None, LIMITS), mpsc::channel::<()>());
+    let (busy, almost) = (client.permits.clone().try_acquire_owned(), LIMITS.time_max * 9 / 10);
+    let mut request = Box::pin(client.spawn(move |_| Ok(finished.recv())));
+    assert!(timeout(almost, &mut request).await.is_err());
+    drop(busy);
+    assert!(timeout(almost, &mut request).await.is_err(), "the request is still open");
+    assert_eq!(client.spawn(|_| Ok(())).await.unwrap_err().to_string(), "too many requests wait");
+    drop(finish);
+}

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,7 +24,7 @@ use super::{FAILURE_PAUSE, LIMITS};
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 /// The interval of pings. They keep firewalls from forgetting an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
-/// A connection is replaced if a response takes this long. It is shorter than the time limit of an attempt.
+/// The time limit for a response. It is shorter than the time limit of an attempt.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(8);
 /// The size of the headers of a response.
 const HEAD_BYTES_MAX: u32 = 16 * 1024;
@@ -40,6 +42,22 @@ struct Connection {
     requests: SendRequest<Bytes>,
     /// A message closes the connection.
     close: mpsc::Sender<()>,
+    /// The number of responses so far.
+    responses: Arc<AtomicU64>,
+}
+
+impl Connection {
+    /// A timeout closes the connection only if no response has come meanwhile. Closing it makes all open requests fail and repeat.
+    async fn exchange(self, request: Request<String>) -> io::Result<Response<Vec<u8>>> {
+        let before = self.responses.load(Ordering::Relaxed);
+        let response = timeout(RESPONSE_TIME_MAX, send(self.requests, request)).await;
+        if response.is_ok() {
+            self.responses.fetch_add(1, Ordering::Relaxed);
+        } else if self.responses.load(Ordering::Relaxed) == before {
+            _ = self.close.try_send(());
+        }
+        response?.map_err(io::Error::other)
+    }
 }
 
 /// The client of one host.
@@ -53,9 +71,7 @@ impl Http2Client {
         request: Request<String>,
         ca: Option<&[u8]>,
     ) -> io::Result<Response<Vec<u8>>> {
-        let Connection { requests, close } = self.connection(request.uri(), ca).await?;
-        let response = timeout(RESPONSE_TIME_MAX, send(requests, request)).await;
-        response.inspect_err(|_| _ = close.try_send(()))?.map_err(io::Error::other)
+        self.connection(request.uri(), ca).await?.exchange(request).await
     }
 
     async fn connection(&self, uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
@@ -117,7 +133,7 @@ async fn connect(uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
             _ = until_silent(pings) => {}
         }
     });
-    Ok(Connection { requests, close })
+    Ok(Connection { requests, close, responses: Arc::default() })
 }
 
 /// It blocks while it reads the certificate authorities of the system.
@@ -137,5 +153,36 @@ async fn until_silent(mut pings: Option<PingPong>) -> Option<()> {
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
         timeout(ANSWER_TIME_MAX, pings.as_mut()?.ping(Ping::opaque())).await.ok()?.ok()?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_without_progress_is_closed() {
+        let (near, far) = tokio::io::duplex(65_536);
+        tokio::spawn(async move {
+            let (mut server, mut unanswered) = (h2::server::handshake(far).await.unwrap(), vec![]);
+            while let Some(Ok((request, mut respond))) = server.accept().await {
+                if request.uri().path() == "/quick" {
+                    respond.send_response(Response::new(()), true).unwrap();
+                }
+                unanswered.push((request, respond));
+            }
+        });
+        let ((requests, driver), (close, mut closed)) =
+            (h2::client::handshake(near).await.unwrap(), mpsc::channel(1));
+        tokio::spawn(driver);
+        let connection = Connection { requests, close, responses: Arc::default() };
+        let post = |path| {
+            connection
+                .clone()
+                .exchange(Request::post(format!("https://a/{path}")).body(String::new()).unwrap())
+        };
+        let (slow, quick) = tokio::join!(post("slow"), post("quick"));
+        assert!(slow.is_err() && quick.is_ok() && closed.try_recv().is_err());
+        assert!(post("slow").await.is_err() && closed.try_recv().is_ok());
     }
 }

@@ -30,6 +30,8 @@ use tokio::time::timeout;
 
 use super::http_client::Limits;
 
+// queue: Requests to APNs, FCM and Web Push | {PENDING_MAX} for each domain and service; {WAIT_MAX} of waiting | FIFO for each device | no connection for {FAILURE_PAUSE} after a failed one | The account repeats its notification.
+
 /// The limits of an attempt. `requests_max` also limits the HTTP/1 requests of the whole node, because each takes a thread.
 const LIMITS: Limits =
     Limits { time_max: Duration::from_secs(10), body_bytes_max: 16 * 1024, requests_max: 512 };

@@ -23,6 +23,8 @@ use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError, Write, table};
 use crate::write_queue::QueueState;
 
+// queue: Outbox for another site | `link_bytes_max` and `sender_bytes_max` | FIFO | sent again on the next connection | The sender gets an error. Old requests expire unsent.
+
 table! {
     /// The entries of an outbox. Each is a [`Header`] and a [`Content`].
     pub SITE_LOG: Log<Vec<u8>> = "site-log", Codec::BYTES,

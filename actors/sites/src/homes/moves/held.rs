@@ -32,6 +32,8 @@ use crate::homes::records::{NodeRequest, partition_of};
 use crate::logs::SiteNotice;
 use crate::{Homes, LocalSite};
 
+// queue: Stanzas for an address at the end of its move | {PAUSED_MAX} | FIFO | – | The stanza is refused.
+
 /// The entries that are delivered at once. The window of a delivery tracker has this size.
 const ENTRIES_PER_PAGE: usize = 64;
 /// The usual size of the entries of one notice, in bytes.

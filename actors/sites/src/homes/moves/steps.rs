@@ -8,6 +8,8 @@ use jid::BareJid;
 use muster_actors::extension::{Call, DeliveryContext, EntityRegistry, Inspector};
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::sabotage;
+use muster_backoff::Backoff;
+use muster_cluster::simulation;
 use muster_proto::accounts::REVOCATIONS;
 use muster_proto::machine::Order;
 use muster_proto::room::Room;
@@ -26,8 +28,10 @@ use crate::Homes;
 use crate::homes::records::{NodeRequest, partition_of};
 use crate::homes::{HomeError, POLL, running};
 
+// queue: Steps of a move between sites | one for each address | – | {RETRY} | –
+
 /// The pause before a failed step is repeated.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY: Backoff = Backoff::millis(1_000, 5_000);
 /// One attempt waits this long for an entity to finish its work.
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
 /// The clients of a moving account have this long to acknowledge their last stanzas.
@@ -63,6 +67,7 @@ impl Homes {
         }
         let (node, address) = (Arc::downgrade(self), address.clone());
         let work = async move || {
+            let mut failures = 0;
             while let Some(homes) = running(&node) {
                 {
                     let mut tasks = homes.moves.lock();
@@ -77,7 +82,10 @@ impl Homes {
                 }
                 if let Err(error) = advanced {
                     homes.note_problem(&address, error).await;
-                    sleep(RETRY).await;
+                    sleep(RETRY.pause(failures, simulation::random())).await;
+                    failures += 1;
+                } else {
+                    failures = 0;
                 }
             }
         };

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use muster_backoff::Backoff;
 use jid::Jid;
 use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind};
@@ -26,18 +27,20 @@ use super::registrations::{self, Registration};
 use super::{Alert, DAY_MILLIS, blocking, direct};
 use crate::account::inbox;
 
+// queue: Push notifications of an account | the newest for each device | – | {RETRY}. Without an answer and without jitter: {RESPONSE_TIMEOUT}, or {DIRECT_TIMEOUT} if direct | The notification is abandoned after a day.
+
 /// The prefix of the ids of notifications.
 const ID_PREFIX: &str = "push-";
 /// The rate of notifications for each [`Budget`] of an account. More would not wake a phone faster.
 const RATE: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
 /// The delay of a notification that exceeds [`RATE`], in milliseconds.
 const DELAY_MILLIS: u64 = 10_000;
-/// The first and the longest pause after an error, in milliseconds. Each pause doubles the previous one.
-const ERROR_BACKOFF_MILLIS: (u64, u64) = (2_000, 300_000);
-/// The first and the longest wait for an answer, in milliseconds. It is long, because the device may have been woken.
-const RESPONSE_TIMEOUT_MILLIS: (u64, u64) = (120_000, 3_600_000);
+/// The pauses after errors.
+const RETRY: Backoff = Backoff::millis(2_000, 300_000);
+/// The first and the longest wait for an answer. It is long, because the device may have been woken.
+const RESPONSE_TIMEOUT: Backoff = Backoff::millis(120_000, 3_600_000);
 /// The same for a direct notification. The node answers sooner, unless it has died.
-const DIRECT_TIMEOUT_MILLIS: (u64, u64) = (20_000, 60_000);
+const DIRECT_TIMEOUT: Backoff = Backoff::millis(20_000, 60_000);
 /// The longest pause that a service can ask for.
 const RETRY_SECONDS_MAX: u32 = 3_600;
 /// The senders that a notification remembers. With more, it is repeated whatever the user blocks.
@@ -258,8 +261,8 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     }
     let request = cx.step.random;
     let id = format!("{ID_PREFIX}{:x}-{request:x}", target.number);
-    let timeout = if target.device.is_some() { DIRECT_TIMEOUT_MILLIS } else { RESPONSE_TIMEOUT_MILLIS };
-    let due = backoff(cx.step.now, timeout, notification.retries);
+    let timeout = if target.device.is_some() { DIRECT_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let due = cx.step.now.after(timeout.limit(notification.retries));
     put(cx, Notification { request: Some(request), due, ..notification.clone() });
     report(cx, target, PushOutcome::Sent);
     if let Some(device) = target.device.as_deref() {
@@ -290,9 +293,7 @@ fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, mut push: DirectPush) {
     if is_call { send(cx, None) } else { inbox::unread_total(cx, send) }
 }
 
-fn backoff(now: ClusterTime, (first, longest): (u64, u64), retries: u32) -> ClusterTime {
-    ClusterTime(now.0 + first.saturating_mul(2_u64.saturating_pow(retries)).min(longest))
-}
+
 
 /// §7.1: handles the answer to a notification. Only a permanent error ends the registration.
 pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
@@ -328,9 +329,11 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
         (_, None) => {}
         (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
         (_, Some(notification)) => {
-            let due = backoff(cx.step.now, ERROR_BACKOFF_MILLIS, notification.retries);
+            
             let seconds = error.map_or(0, |error| error.retry_seconds.min(RETRY_SECONDS_MAX));
-            let due = due.max(ClusterTime(cx.step.now.0 + u64::from(seconds) * 1_000));
+            // The jitter follows the pause that the service has asked for, which is the same for many accounts.
+let pause = Duration::from_secs(seconds.into()) + RETRY.pause(notification.retries, cx.step.random);
+let due = cx.step.now.after(pause);
             put(cx, Notification { request: None, due, ..notification });
         }
     }

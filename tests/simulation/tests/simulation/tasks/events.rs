@@ -149,7 +149,7 @@ fn domains_take_turns_in_a_queue_and_a_suspended_one_waits() {
 
 #[test]
 fn pauses_double_up_to_five_minutes_and_only_a_journal_keeps_an_event_after_a_day() {
-    /// The seconds from the end of one attempt to the next attempt.
+    /// The most seconds from the end of one attempt to the next attempt.
     const PAUSES: [u64; 10] = [1, 2, 4, 8, 16, 32, 64, 128, 256, 300];
     /// A sender looks at its queue every 500 ms, and each read takes some milliseconds.
     const DELAY_MAX: Duration = Duration::from_millis(550);
@@ -161,18 +161,47 @@ fn pauses_double_up_to_five_minutes_and_only_a_journal_keeps_an_event_after_a_da
             store(&scene, name, [("u@a.test".into(), 1)], "").await;
         }
         // The day ends before the last refusal.
-        sleep(Duration::from_secs(600)).await;
+        while webhooks.attempts("shop").len() < PAUSES.len() {
+            sleep(Duration::from_secs(1)).await;
+        }
         skip_with_deadlines(Duration::from_secs(86_400));
-        sleep(Duration::from_secs(600)).await;
+        sleep(Duration::from_secs(900)).await;
         for name in NAMES {
             for (two, pause) in webhooks.attempts(name).windows(2).zip(PAUSES) {
                 let answer = if two[0].reaction == Hangs { Duration::from_secs(15) } else { ANSWER_TIME };
-                let due = two[0].at + answer + Duration::from_secs(pause);
-                assert!((due..due + DELAY_MAX).contains(&two[1].at), "{pause} s: {two:?}");
+                let (limit, pause) = (Duration::from_secs(pause), two[1].at - two[0].at - answer);
+                assert!((limit / 2..limit + DELAY_MAX).contains(&pause), "{limit:?}: {two:?}");
             }
             assert!(scene.store.select(EVENTS.all(queue(name, 0))).await.is_empty());
         }
         assert_eq!(NAMES.map(|name| webhooks.attempts(name).len()), [12, 11]);
         assert_eq!(NAMES.map(|name| webhooks.accepted(name).len()), [1, 0]);
+    });
+}
+
+#[test]
+fn refused_events_are_not_repeated_together_and_their_number_adds_no_load_on_the_store() {
+    let webhooks = Webhooks::default();
+    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
+        let queries_in_five_seconds = async || {
+            let before = (scene.store.queries(), webhooks.attempts("shop").len());
+            sleep(Duration::from_secs(5)).await;
+            // Each attempt reads its event.
+            scene.store.queries() - before.0 - (webhooks.attempts("shop").len() - before.1)
+        };
+        let idle = queries_in_five_seconds().await;
+        webhooks.plan("shop", repeat_n(Refuses, 10_000));
+        let events = (0..4_000).map(|id| (format!("u{}@b.test", id / 100), id));
+        store(&scene, "shop", events, "").await;
+        sleep(Duration::from_secs(70)).await;
+        // A scan reads ten pages of refused events in a second. Each turn of the domain takes two more queries.
+        let loaded = queries_in_five_seconds().await;
+        assert!(loaded <= idle + 5 * 10 * 3 + 10, "{idle} queries without events, {loaded} with them");
+
+        webhooks.plan("vault", repeat_n(Refuses, 10_000));
+        store(&scene, "vault", [1, 2, 3].map(|id| (format!("u{id}@b.test"), id)), "").await;
+        sleep(Duration::from_secs(40)).await;
+        let attempts = webhooks.attempts("vault");
+        assert!(attempts.chunks(3).any(|three| three[0].at != three[three.len() - 1].at), "{attempts:?}");
     });
 }

@@ -45,7 +45,8 @@ fn a_missed_notification_is_delivered_once_after_an_outage() {
             verona.world.wait(1);
             retries += fails(&mut verona, outage.as_ref());
         }
-        assert_eq!(retries, if outage.is_some() { 18 } else { 4 }, "{outage:?}");
+        // Without jitter, errors would cause 18 retries.
+assert!(if outage.is_some() { 19..=30 } else { 4..=4 }.contains(&retries), "{outage:?}: {retries}");
         assert_eq!(verona.pushes_within(3_600), 1, "{outage:?}");
         assert!(verona.world.session(JULIET).is_none(), "the account leaves memory");
     }

@@ -93,7 +93,8 @@ fn only_a_refusal_that_is_newer_than_the_registration_ends_it() {
         verona.world.wait(10);
     }
     verona.reports(Err(PushError { retry_seconds: 100, ..PushFailure::Error.into() }));
-    assert!(verona.is_quiet_for(99) && !verona.is_quiet_for(2));
+    // The fourth pause has 8 to 16 seconds.
+assert!(verona.is_quiet_for(107) && !verona.is_quiet_for(10));
     verona.reports(Err(refusal(registered + 1)));
     verona.sends(CHAT);
     assert!(verona.is_quiet_for(100));
@@ -116,7 +117,7 @@ fn a_late_or_retracted_call_does_not_ring() {
     let busy = Err(PushError { retry_seconds: 31, ..PushFailure::Error.into() });
     verona.sends(CALL);
     assert_eq!(verona.reports(busy).urgency, Urgency::Call);
-    verona.world.wait(32);
+    verona.world.wait(33);
     assert_eq!(verona.reports(Ok(())).urgency, Urgency::Alert);
     verona.sends(CALL);
     verona.reports(busy);
