@@ -362,8 +362,8 @@ IDLE  ?= 2000
 CASES ?=
 ARCHIVE ?= 100000
 HOSTED ?= 100
-BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster-10-postgres muster muster-2 muster-3 muster-5 muster-mam muster-domains muster-hosted floor \
-  $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
+BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster-9-postgres muster muster-3 muster-mam muster-domains muster-hosted floor \
+  $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd-9-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
 
 # The peers are newer than those of the system, so a comparison runs in a Debian root of its own.
 WITH_PEERS = $(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $(TOOLS)/peers $(dir $(BENCH) $(or $(MUSTER),$(RELEASE))) --
@@ -372,9 +372,11 @@ WITH_PEERS = $(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $
 needs-peers:
 	$(call need,command -v debootstrap && command -v unshare,debootstrap debian-archive-keyring util-linux)
 
+# CPU quotas need root.
 .PHONY: bench
-bench: $(if $(MUSTER),,build) generator needs-$(if $(PEERS),peers,postgres) ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
-	@$(if $(PEERS),$(WITH_PEERS)) $(BENCH) compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
+bench: $(if $(MUSTER),,build) generator needs-$(if $(PEERS),peers,postgres) ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=capacity,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
+	@trap '$(SUDO) chown -f --reference=. var && $(SUDO) chown -fR --reference=. var/bench var/bench-results || true' EXIT; \
+	  $(if $(PEERS),$(WITH_PEERS),$(SUDO)) $(BENCH) compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
 	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
 
 .PHONY: abuse

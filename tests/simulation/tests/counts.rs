@@ -2,15 +2,14 @@
 //!
 //! `COUNTS=write` stores the measured counts in that file. `CALLGRIND_OUT` names the output file of callgrind.
 //! `SEED` chooses another history, whose counts must match too.
-//! `PHONES=1` measures phone-like users instead: each kind of frame on ten nodes, and the heap of three nodes.
-//! `PHONES=traffic` and `PHONES=memory` measure only one of these.
+//! `PHONES=1` measures the heap of three nodes for phone-like users instead.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 use std::alloc::System;
 use std::collections::BTreeMap;
 
-use muster_simulation::counts::{Counts, Instruments, Measurement, measure, memory, phones};
+use muster_simulation::counts::{Counts, Instruments, Measurement, measure, memory};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 /// It counts for all threads, so this program must have only one test.
@@ -28,29 +27,9 @@ fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     }
 }
 
-/// The aims for phone-like users. No baseline may miss them. A room message reaches 40 devices.
-const AIMS: [(&str, &str, u64); 7] = [
-    ("10 nodes, login", "frames", 600),
-    ("10 nodes, login", "link bytes", 250_000),
-    ("10 nodes, presence", "frames", 100),
-    ("10 nodes, chat message", "frames", 35),
-    ("10 nodes, room message", "frames", 2 * 40),
-    ("3 nodes, online user", "heap bytes", 120 * 1024),
-    ("3 nodes, sleeping phone", "heap bytes", 5 * 1024),
-];
-
-fn measure_traffic(seed: u64) -> BTreeMap<String, Measurement> {
-    println!("{:24}{:14}{:>12}{:>12}", "case", "kind", "frames", "bytes");
-    let mut measured = BTreeMap::new();
-    for phones::Traffic { operation, counts, kinds } in phones::measure(seed) {
-        let case = format!("10 nodes, {operation}");
-        for (kind, frames, bytes) in kinds {
-            println!("{case:24}{kind:14}{frames:12.1}{bytes:12.0}");
-        }
-        measured.insert(case, Measurement { counts, idle: Counts::new() });
-    }
-    measured
-}
+/// The most bytes of heap that a baseline may have.
+const HEAP_BYTES_MAX: [(&str, u64); 2] =
+    [("3 nodes, online user", 120 * 1024), ("3 nodes, sleeping phone", 5 * 1024)];
 
 fn measure_memory(seed: u64) -> BTreeMap<String, Measurement> {
     let case = |(user, bytes): (&str, u64)| {
@@ -88,11 +67,10 @@ fn the_work_for_each_operation_matches_the_baseline() {
     let callgrind = std::env::var_os("CALLGRIND_OUT").map(Into::into);
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     let has_phones = std::env::var_os("PHONES").is_some();
-    let mut measured = match std::env::var("PHONES").as_deref() {
-        Ok("traffic") => measure_traffic(seed),
-        Ok("memory") => measure_memory(seed),
-        Ok(_) => measure_traffic(seed).into_iter().chain(measure_memory(seed)).collect(),
-        Err(_) => measure(seed, &Instruments { allocations, callgrind }),
+    let mut measured = if has_phones {
+        measure_memory(seed)
+    } else {
+        measure(seed, &Instruments { allocations, callgrind })
     };
     check_rules(&mut measured);
     let mut baseline: BTreeMap<String, Counts> =
@@ -110,9 +88,8 @@ fn the_work_for_each_operation_matches_the_baseline() {
             deviations += usize::from(!is_close);
         }
     }
-    for (case, name, aim) in AIMS {
-        let count = baseline[case][name];
-        assert!(count <= aim, "{case}: {count} {name} miss the aim of {aim}");
+    for (case, bytes_max) in HEAP_BYTES_MAX {
+        assert!(baseline[case]["heap bytes"] <= bytes_max, "{case}: more than {bytes_max} bytes of heap");
     }
     if std::env::var("COUNTS").is_ok_and(|mode| mode == "write") {
         std::fs::write(BASELINE, serde_json::to_string_pretty(&baseline).unwrap() + "\n").unwrap();

@@ -85,6 +85,14 @@ pub struct SiteStatus {
 pub struct Metrics(Vec<(String, f64)>);
 
 impl Metrics {
+    /// Reads the metrics of the node with this HTTP listener.
+    ///
+    /// # Errors
+    /// The node does not answer.
+    pub fn of(http: SocketAddr) -> anyhow::Result<Self> {
+        Ok(read(&AGENT.get(format!("http://{http}/metrics")).call()?.body_mut().read_to_string()?))
+    }
+
     /// The sum of all lines of a metric.
     #[must_use]
     pub fn sum(&self, name: &str) -> Option<f64> {
@@ -170,8 +178,7 @@ impl StatusClient {
     ///
     /// # Errors The node does not answer.
     pub fn metrics(&self) -> anyhow::Result<Metrics> {
-        let text = AGENT.get(format!("http://{}/metrics", self.http)).call()?.body_mut().read_to_string()?;
-        Ok(read(&text))
+        Metrics::of(self.http)
     }
 }
 

@@ -1,9 +1,9 @@
 //! The cases of the comparison: each load with its size, its servers, and its important figures.
 
-use muster_testbed::client::{PairPlacement, Security};
+use muster_testbed::client::Security;
 
-use super::real_use;
 use super::server::Kind;
+use super::{capacity, real_use};
 use crate::load::Report;
 
 /// A row of the comparison.
@@ -12,7 +12,6 @@ pub(super) struct Case {
     pub(super) work: Workload,
     pub(super) security: Security,
     pub(super) managed: bool,
-    pub(super) placement: PairPlacement,
     pub(super) metrics: &'static [Metric],
     servers: ServerSet,
     /// The maximum number of runs.
@@ -24,8 +23,8 @@ pub(super) struct Case {
 enum ServerSet {
     /// All servers, and the baseline relay if it supports the case.
     All,
-    /// Muster with one, two, three and five nodes.
-    Nodes,
+    /// Clusters of all sizes on PostgreSQL.
+    Clusters,
     /// Muster, with one node and with three.
     Muster,
     /// Muster with three nodes.
@@ -34,7 +33,7 @@ enum ServerSet {
     Archives,
     /// Two domains of Muster.
     Domains,
-    /// Servers with all features for real use.
+    /// Servers with all features for real use, and at most three nodes.
     RealUse,
 }
 
@@ -42,6 +41,8 @@ enum ServerSet {
 pub(super) enum Workload {
     /// Users with two devices, contacts and rooms. The option `--users` sets their number.
     RealUse,
+    /// Such users, with the same number and the same CPU quota for each node.
+    Capacity,
     Chat {
         clients: usize,
     },
@@ -150,21 +151,16 @@ const CATCH_UP: &[Metric] = &[metric("CPU ms for 2,000 messages", |report| repor
 pub(super) fn all() -> Vec<Case> {
     use Security::{Direct, Plain, Starttls, Tickets, WebSocket};
     use Workload::{
-        Archived, CatchUp, Chat, Conversation, Failover, Idle, Login, Offline, Presence, Rate, RealUse,
-        Relay, Room,
+        Archived, Capacity, CatchUp, Chat, Conversation, Failover, Idle, Login, Offline, Presence, Rate,
+        RealUse, Relay, Room,
     };
     vec![
         Case::of(real_use::CASE, RealUse, Starttls, real_use::METRICS)
             .on_servers(ServerSet::RealUse)
             .at_most(1),
-        // This case is the first on its servers, so that clusters of all sizes have the same history.
-        Case::of("scale-same-node", Chat { clients: 200 }, Plain, MESSAGE)
-            .on_servers(ServerSet::Nodes)
-            .together(),
-        Case::of("scale-other-node", Chat { clients: 200 }, Plain, MESSAGE).on_servers(ServerSet::Nodes),
-        Case::of("scale-managed", Chat { clients: 200 }, Plain, MESSAGE)
-            .on_servers(ServerSet::Nodes)
-            .managed(),
+        Case::of(capacity::CASE, Capacity, Starttls, capacity::METRICS)
+            .on_servers(ServerSet::Clusters)
+            .at_most(1),
         Case::of("chat-plain-100", Chat { clients: 100 }, Plain, MESSAGE),
         Case::of("chat-plain-1000", Chat { clients: 1000 }, Plain, MESSAGE),
         Case::of("chat-tls-100", Chat { clients: 100 }, Direct, MESSAGE),
@@ -200,16 +196,11 @@ pub(super) fn all() -> Vec<Case> {
 
 impl Case {
     fn of(name: &'static str, work: Workload, security: Security, metrics: &'static [Metric]) -> Self {
-        let (managed, placement, servers) = (false, PairPlacement::Apart, ServerSet::All);
-        Self { name, work, security, managed, placement, metrics, servers, runs_max: usize::MAX }
+        Self { name, work, security, managed: false, metrics, servers: ServerSet::All, runs_max: usize::MAX }
     }
 
     fn managed(self) -> Self {
         Self { managed: true, ..self }
-    }
-
-    fn together(self) -> Self {
-        Self { placement: PairPlacement::Together, ..self }
     }
 
     fn on_servers(self, servers: ServerSet) -> Self {
@@ -220,6 +211,11 @@ impl Case {
         Self { runs_max, ..self }
     }
 
+    /// Whether each node gets a CPU quota.
+    pub(super) fn has_quotas(&self) -> bool {
+        matches!(self.work, Workload::Capacity)
+    }
+
     /// Whether the case needs a newly started server, because it measures memory or kills a node.
     pub(super) fn needs_fresh(&self) -> bool {
         matches!(self.work, Workload::Idle | Workload::Failover { .. })
@@ -227,7 +223,7 @@ impl Case {
 
     /// Whether the server is stopped after a run: it has lost a node, or it has no other run.
     pub(super) fn ends_server(&self) -> bool {
-        matches!(self.work, Workload::Failover { .. } | Workload::RealUse)
+        matches!(self.work, Workload::Failover { .. } | Workload::RealUse | Workload::Capacity)
     }
 
     /// How many accounts it uses.
@@ -243,7 +239,10 @@ impl Case {
             Workload::Presence { groups, members } => groups * members,
             Workload::Offline { pairs, .. } => 2 * pairs,
             // They have accounts of their own.
-            Workload::Conversation { .. } | Workload::CatchUp { .. } | Workload::RealUse => 0,
+            Workload::Conversation { .. }
+            | Workload::CatchUp { .. }
+            | Workload::RealUse
+            | Workload::Capacity => 0,
             Workload::Idle => idle,
         }
     }
@@ -256,9 +255,7 @@ impl Case {
             (ServerSet::All, Kind::Floor) => clear,
             (ServerSet::All, Kind::MusterHosted) => clear,
             (ServerSet::All, Kind::Muster | Kind::Muster3 | Kind::Ejabberd | Kind::Prosody) => true,
-            (ServerSet::Nodes, _) => {
-                matches!(kind, Kind::Muster | Kind::Muster2 | Kind::Muster3 | Kind::Muster5)
-            }
+            (ServerSet::Clusters, _) => kind.uses_postgres(),
             (ServerSet::Muster, _) => matches!(kind, Kind::Muster | Kind::Muster3),
             (ServerSet::All, _) => false,
             (ServerSet::Three, _) => kind == Kind::Muster3,
@@ -266,7 +263,7 @@ impl Case {
                 matches!(kind, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam)
             }
             (ServerSet::Domains, _) => kind == Kind::MusterDomains,
-            (ServerSet::RealUse, _) => kind.is_for_real_use(),
+            (ServerSet::RealUse, _) => kind.is_for_real_use() && kind.nodes() <= 3,
         }
     }
 }
@@ -280,7 +277,7 @@ mod tests {
         let cases = all();
         let names: std::collections::BTreeSet<_> = cases.iter().map(|case| case.name).collect();
         assert_eq!(names.len(), cases.len());
-        let kinds = [Kind::Muster3, Kind::MusterMam, Kind::MusterDomains, Kind::MusterSqlite];
+        let kinds = [Kind::Muster3, Kind::MusterMam, Kind::MusterDomains, Kind::MusterPostgres];
         assert!(cases.iter().all(|case| kinds.iter().any(|kind| case.is_for(*kind))));
     }
 }

@@ -1,19 +1,18 @@
-//! Charts of a comparison: CPU time and memory as bars, latencies as curves, and capacity by number of nodes.
+//! Charts of a comparison: CPU time and memory as bars, and latencies as curves.
 
 use muster_testbed::chart::{Anchor, Axis, Canvas, Mark, Plot, Scale, stacked};
 use muster_testbed::measure::Percentiles;
 
-use super::Results;
 use super::case::{Case, Metric};
-use super::real_use;
 use super::table::{Figures, figures};
+use super::{Results, capacity, real_use};
 
 const WIDTH: f64 = 760.0;
 const LABELS: f64 = 150.0;
 const VALUES: f64 = 150.0;
 const BAR: f64 = 17.0;
 const GAP: f64 = 12.0;
-const PLOT: (f64, f64) = (WIDTH, 320.0);
+pub(super) const PLOT: (f64, f64) = (WIDTH, 320.0);
 
 /// All pictures that this run has figures for, each with its name.
 pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, String)> {
@@ -25,10 +24,10 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
     let is_real_use = |case: &Case| case.name == real_use::CASE;
     let pictures = [
         (real_use::CASE, bars(cases, results, is_real_use, cost)),
-        ("cpu", bars(cases, results, |case| !case.name.starts_with("scale") && !is_real_use(case), cpu)),
+        ("cpu", bars(cases, results, |case| !is_real_use(case), cpu)),
         ("memory", bars(cases, results, |case| !is_real_use(case), memory)),
         ("latency", latency(results)),
-        ("capacity", capacity(results)),
+        (capacity::CASE, capacity::plot(results)),
     ];
     pictures.into_iter().filter_map(|(name, picture)| Some((name, picture?))).collect()
 }
@@ -121,34 +120,11 @@ fn latency(results: &Results) -> Option<String> {
     Some(stacked(&[plot.draw()]))
 }
 
-/// The users that one core for each node would serve, by the number of nodes. It follows from the measured CPU time of real use.
-fn capacity(results: &Results) -> Option<String> {
-    const LINES: [(&str, &[(&str, f64)]); 2] = [
-        ("muster", &[("muster-postgres", 1.0), ("muster-3-postgres", 3.0), ("muster-10-postgres", 10.0)]),
-        ("ejabberd", &[("ejabberd-postgres", 1.0), ("ejabberd-3-postgres", 3.0)]),
-    ];
-    let point = |&(server, nodes): &(&str, f64)| {
-        let row = results.rows.iter().find(|row| row.case == real_use::CASE && row.server == server)?;
-        let thousands = nodes * 3_600.0 / real_use::busy_hour_ms(&row.report);
-        thousands.is_finite().then_some((nodes, thousands))
-    };
-    let lines = LINES.map(|(label, servers)| (label, servers.iter().filter_map(point).collect::<Vec<_>>()));
-    let most = lines.iter().flat_map(|(_, points)| points).map(|point| point.1).reduce(f64::max)?;
-    let x = Axis::new("nodes, with one core each", Scale::linear(0.0, 10.0));
-    let y = Axis::new("thousands of users", Scale::linear(0.0, most).rounded());
-    let mut plot = Plot::new("Capacity, computed from measured CPU time", x, y, PLOT);
-    for (label, points) in lines.into_iter().filter(|(_, points)| !points.is_empty()) {
-        plot.add(label, colour(label), Mark::Line, points);
-    }
-    Some(stacked(&[plot.draw()]))
-}
-
-fn colour(server: &str) -> &'static str {
+pub(super) fn colour(server: &str) -> &'static str {
     match server {
         "muster" | "muster-sqlite" | "muster-mam" => "#1b6ca8",
-        "muster-2" | "muster-postgres" => "#4a8fc4",
+        "muster-postgres" => "#4a8fc4",
         "muster-3" | "muster-3-postgres" => "#6aaed6",
-        "muster-5" | "muster-10-postgres" => "#a6cfe8",
         "muster-hosted" => "#2a9d9d",
         "muster-domains" => "#3a8f4d",
         "floor" => "#999999",

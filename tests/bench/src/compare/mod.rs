@@ -1,9 +1,9 @@
 //! Compares servers in one run. Each case runs on each server in turn (A B C A B C). The server and the load generator use separate
-//! cores.
+//! cores, except in the case `capacity`, which gives each node a CPU quota.
 
+mod capacity;
 mod case;
 mod charts;
-mod goals;
 mod machine;
 mod real_use;
 mod server;
@@ -17,10 +17,11 @@ use std::time::Instant;
 use anyhow::{Context, bail};
 use clap::Args;
 use muster_testbed::client::{Accounts, RemoteAccounts};
-use muster_testbed::interrupt;
 use muster_testbed::measure::Cores;
+use muster_testbed::{Quota, interrupt};
 use serde::Serialize;
 
+use crate::load::capacity::USERS_PER_NODE;
 use crate::load::{Population, Report};
 use case::{Case, Workload};
 use machine::Machine;
@@ -41,7 +42,7 @@ pub struct Options {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "muster-sqlite,muster,muster-2,muster-3,muster-5,muster-mam,floor"
+        default_value = "muster-sqlite,muster,muster-3,muster-mam,floor"
     )]
     servers: Vec<Kind>,
     /// Only cases whose names have one of these prefixes
@@ -115,6 +116,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     if options.archive < MESSAGES_MIN && cases.iter().any(reads_archives) {
         bail!("--archive must be at least {MESSAGES_MIN} for archive-conversation and archive-catch-up");
     }
+    if cases.iter().any(|case| case.has_quotas() && options.servers.iter().any(|kind| case.is_for(*kind))) {
+        // A missing right must show before the long preparation.
+        Quota::new()?;
+    }
     let dir = std::path::absolute(&options.dir)?;
     if dir.join("muster-bench").exists() {
         std::fs::remove_dir_all(&dir)?;
@@ -149,7 +154,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     stage.servers.clear();
     let results = ran?;
     results.save(options, &cases)?;
-    print!("{}{}", table::write(&cases, &results), goals::write(&cases, &results));
+    print!("{}", table::write(&cases, &results));
     Ok(())
 }
 
@@ -159,8 +164,7 @@ impl Results {
         for (name, picture) in charts::all(cases, self) {
             std::fs::write(options.out.join(format!("{name}.svg")), picture)?;
         }
-        let text = table::write(cases, self) + &goals::write(cases, self);
-        std::fs::write(options.out.join("bench.md"), text)?;
+        std::fs::write(options.out.join("bench.md"), table::write(cases, self))?;
         Ok(())
     }
 }
@@ -248,12 +252,15 @@ impl RunningServers {
             self.stop(kind);
         }
         if self.servers.iter().all(|server| server.kind != kind) {
-            self.start(kind)?;
+            let users =
+                if case.has_quotas() { USERS_PER_NODE * usize::from(kind.nodes()) } else { options.users };
+            self.testbed.population = Population::new(self.testbed.accounts.clone(), conference(), users)?;
+            self.start(case, kind)?;
         }
         let server = self.servers.iter().find(|server| server.kind == kind);
         let server = server.context("every server has been started")?;
         versions.insert(kind.name(), server.version.clone());
-        self.pin(GENERATOR_CORE)?;
+        self.pin(case, GENERATOR_CORE)?;
         let report = case.run(server, &self.testbed, options.idle, options.seconds);
         self.all_cores.bind()?;
         if case.ends_server() {
@@ -262,11 +269,11 @@ impl RunningServers {
         report
     }
 
-    fn start(&mut self, kind: Kind) -> anyhow::Result<()> {
+    fn start(&mut self, case: &Case, kind: Kind) -> anyhow::Result<()> {
         eprintln!("starting {}", kind.name());
         // Child processes inherit the core.
-        self.pin(SERVER_CORE)?;
-        let started = Server::start(kind, &self.testbed);
+        self.pin(case, SERVER_CORE)?;
+        let started = Server::start(kind, &self.testbed, !case.has_quotas());
         self.all_cores.bind()?;
         self.servers.push(started?);
         Ok(())
@@ -276,8 +283,8 @@ impl RunningServers {
         self.servers.retain(|server| server.kind != kind);
     }
 
-    /// Pins this thread to a core, if the machine has several.
-    fn pin(&self, core: usize) -> anyhow::Result<()> {
-        if self.all_cores.count() > 1 { Cores::one(core).bind() } else { Ok(()) }
+    /// Pins this thread to a core, if the machine has several and the case has no quotas.
+    fn pin(&self, case: &Case, core: usize) -> anyhow::Result<()> {
+        if self.all_cores.count() > 1 && !case.has_quotas() { Cores::one(core).bind() } else { Ok(()) }
     }
 }

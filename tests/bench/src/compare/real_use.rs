@@ -36,15 +36,8 @@ pub(super) const METRICS: &[Metric] = &[
     metric("p99 ms of a room message, saturated", p99_ms::<ROOM_HIGH>),
 ];
 
-/// The CPU time of a user's busiest hour in milliseconds: two logins, five presence changes, and near saturation 20 chat
-/// messages and five room messages.
-pub(super) fn busy_hour_ms(report: &Report) -> f64 {
-    2.0 * cpu_ms::<LOGIN>(report)
-        + 20.0 * cpu_ms::<CHAT_HIGH>(report)
-        + 5.0 * (cpu_ms::<ROOM_HIGH>(report) + cpu_ms::<PRESENCE>(report))
-}
-
-fn of(report: &Report, phase: usize, figure: impl Fn(&Report) -> Option<f64>) -> f64 {
+/// A figure of one phase.
+pub(super) fn of(report: &Report, phase: usize, figure: impl Fn(&Report) -> Option<f64>) -> f64 {
     report.phases.get(phase).and_then(figure).unwrap_or(f64::NAN)
 }
 
@@ -60,11 +53,11 @@ fn stored_bytes<const PHASE: usize>(report: &Report) -> f64 {
     of(report, PHASE, |phase| phase.stored_bytes)
 }
 
-fn per_second<const PHASE: usize>(report: &Report) -> f64 {
+pub(super) fn per_second<const PHASE: usize>(report: &Report) -> f64 {
     of(report, PHASE, |phase| Some(phase.per_second))
 }
 
-fn p50_ms<const PHASE: usize>(report: &Report) -> f64 {
+pub(super) fn p50_ms<const PHASE: usize>(report: &Report) -> f64 {
     of(report, PHASE, |phase| Some(phase.latency_ms.as_ref()?.p50))
 }
 

@@ -24,7 +24,7 @@ pub(super) fn figures(results: &Results, case: &Case, metric: &Metric) -> Vec<Fi
             rows.filter(|row| row.report.units > 0).map(|row| (row.run, (metric.value)(&row.report)));
         values.filter(|(_, value)| !value.is_nan()).collect()
     };
-    let muster = ["muster", "muster-mam", "muster-sqlite"].map(of).concat();
+    let muster = ["muster", "muster-mam", "muster-sqlite", "muster-postgres"].map(of).concat();
     let mut found = Vec::new();
     for server in results.versions.keys() {
         let mut values: Vec<f64> = of(server).into_iter().map(|(_, value)| value).collect();
@@ -101,7 +101,9 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
 pub(super) fn line(case: &Case, report: &Report) -> String {
     let warning = if is_clean(report) { "" } else { "  NOT CLEAN" };
     if !report.phases.is_empty() {
-        let cost = |phase: &Report| format!("{} {:.2}", phase.load, phase.server_cpu_us / 1000.0);
+        let cost = |phase: &Report| {
+            format!("{} {:.2} ({:.1}/s)", phase.load, phase.server_cpu_us / 1000.0, phase.per_second)
+        };
         return format!("CPU ms: {}{warning}", report.phases.iter().map(cost).collect::<Vec<_>>().join(", "));
     }
     let figures: Vec<String> =

@@ -32,13 +32,19 @@ impl Case {
         seconds: f64,
     ) -> anyhow::Result<Report> {
         let store = || server.store_usage(testbed);
-        if matches!(self.work, Workload::RealUse) {
+        if matches!(self.work, Workload::RealUse | Workload::Capacity) {
             let meters = Meters {
                 server: server.processes.clone(),
                 database: server.database_processes(),
                 store: &store,
+                link_bytes: &|| server.link_bytes(),
             };
-            return RealUse::new(&testbed.population, server.targets(self.security))?.run(&meters);
+            let load = RealUse::new(&testbed.population, server.targets(self.security))?;
+            return if self.has_quotas() {
+                load.capacity(&meters, &server.pids())
+            } else {
+                load.run(&meters)
+            };
         }
         let settings = ClientSettings {
             accounts: server.accounts(testbed),
@@ -57,7 +63,7 @@ impl Case {
             seconds,
             concurrency: CONCURRENCY,
         };
-        let targets = Targets { placement: self.placement, ..Targets::of(server.targets(self.security)) };
+        let targets = Targets::of(server.targets(self.security));
         if let Workload::Failover { clients, rate } = self.work {
             let parameters = LoadParameters { seconds: FAILOVER_SECONDS, concurrency: clients, ..parameters };
             let victim = server.pids().last().copied();
@@ -145,6 +151,7 @@ impl Case {
             }
             Workload::Idle
             | Workload::RealUse
+            | Workload::Capacity
             | Workload::Failover { .. }
             | Workload::Conversation { .. }
             | Workload::CatchUp { .. } => {

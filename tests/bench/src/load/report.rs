@@ -55,6 +55,9 @@ pub struct Report {
     /// is archived twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<f64>,
+    /// Bytes between the nodes for one unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link_bytes: Option<f64>,
     /// CPU time of the generator for one unit, in microseconds.
     pub own_cpu_us: f64,
     /// The average number of cores that the server used.

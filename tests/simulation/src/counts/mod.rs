@@ -4,7 +4,7 @@
 
 pub mod memory;
 mod meter;
-pub mod phones;
+mod phones;
 mod rules;
 mod users;
 

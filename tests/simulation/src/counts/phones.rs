@@ -1,6 +1,4 @@
-//! The traffic between ten nodes for the users of [`muster_testbed::phones`].
-//!
-//! Operations overlap here, as they do in a real cluster. So a figure is the mean of a whole phase, less the traffic of idle nodes.
+//! The users of [`muster_testbed::phones`] as simulated clients.
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -8,95 +6,28 @@ use std::time::Duration;
 
 use muster_actors::storage::Batch;
 use muster_testbed::client::{Accounts, ClientId};
-use muster_testbed::phones::population::{Population, desktop, is_phone, phone};
-use muster_testbed::phones::stanzas::{self, Action, Part, Script};
-use tokio::time::{Instant, sleep};
+use muster_testbed::phones::population::{Population, desktop, phone};
+use muster_testbed::phones::stanzas::{self, Action, Script};
+use tokio::time::sleep;
 
-use super::meter::{Meter, WINDOW, subtract};
-use super::{Counts, Instruments, SETTLE, on_cluster, users};
+use super::users;
 use crate::client::connection::DOMAIN;
-use crate::environment::take_received;
 use crate::fault::FaultTargets;
 use crate::parser::Element;
-use crate::rng::Rng;
 use crate::runner;
 use crate::sites::User;
 
-const NODES: usize = 10;
 pub(super) const USERS: usize = 200;
 /// The devices that log in at the same time.
 const CONCURRENCY: usize = 4;
-const CHATS: usize = 300;
-const CHAT_INTERVAL: Duration = Duration::from_millis(33);
-/// The number of room messages, and of presence changes.
-const BROADCASTS: usize = 100;
-const BROADCAST_INTERVAL: Duration = Duration::from_millis(83);
+/// The time in which the stanzas of the last login reach the phones.
+const DELIVERY_TIME: Duration = Duration::from_millis(83);
 const ENABLE: &str = "<enable xmlns='urn:xmpp:sm:3' resume='true'/>";
-const ACK_REQUEST: &str = "<r xmlns='urn:xmpp:sm:3'/>";
 
-/// The mean traffic of one operation.
-pub struct Traffic {
-    /// `login`, `chat message`, `room message` or `presence`.
-    pub operation: &'static str,
-    /// `frames` and `link bytes`, rounded up.
-    pub counts: Counts,
-    /// Each kind of frame, with its number and the bytes of its payloads.
-    pub kinds: Vec<(&'static str, f64, f64)>,
-}
-
-/// Runs all phases.
-///
-/// # Panics
-/// A node panics, a request is refused, or an operation does not reach its receivers.
-pub fn measure(seed: u64) -> Vec<Traffic> {
-    on_cluster(seed, NODES, Instruments { allocations: || 0, callgrind: None }, measure_phases)
-}
-
-async fn measure_phases(scene: FaultTargets, meter: Meter) -> Vec<Traffic> {
-    let devices = Rc::new(Devices::prepare(scene, 0).await);
-    sleep(SETTLE).await;
-    let idle = meter.median("idle", 1, async |_| ()).await;
-    vec![
-        phase(&meter, &idle, "login", 2 * USERS, devices.log_in()).await,
-        phase(&meter, &idle, "chat message", CHATS, devices.chat(Rng::new(1))).await,
-        phase(&meter, &idle, "room message", BROADCASTS, devices.say(Rng::new(2))).await,
-        phase(&meter, &idle, "presence", BROADCASTS, devices.change_status()).await,
-    ]
-}
-
-/// Measures `units` operations with their delayed work. `idle` has the counts of one idle window.
-async fn phase(
-    meter: &Meter,
-    idle: &Counts,
-    operation: &'static str,
-    units: usize,
-    work: impl Future<Output = ()>,
-) -> Traffic {
-    let (before, since) = (meter.totals(), Instant::now());
-    take_received();
-    work.await;
-    sleep(WINDOW).await;
-    let (all, windows) = (subtract(&meter.totals(), &before), since.elapsed().div_duration_f64(WINDOW));
-    let units = units as f64;
-    let mean = |name: &str| ((all[name] as f64 - idle[name] as f64 * windows) / units).ceil() as u64;
-    let kinds = take_received().into_iter();
-    Traffic {
-        operation,
-        counts: ["frames", "link bytes"].map(|name| (name.to_owned(), mean(name))).into(),
-        kinds: kinds.map(|(kind, sum)| (kind, sum.0 as f64 / units, sum.1 as f64 / units)).collect(),
-    }
-}
-
-/// Answers requests. A phone also answers a chat message, with a receipt and a marker.
+/// Answers the requests of the server.
 fn respond(device: ClientId, element: &Element) -> Option<String> {
-    if element.name == "iq" && matches!(element.attr("type"), Some("get" | "set")) {
-        return Some(stanzas::answer(device, &element.xml));
-    }
-    if !is_phone(device) || !element.has("<request") || element.has("<forwarded") {
-        return None;
-    }
-    let (_, number) = Part::find(&element.xml)?;
-    Some(stanzas::confirmations(element.attr("from")?, number).map(|xml| xml + ACK_REQUEST).concat())
+    let is_request = element.name == "iq" && matches!(element.attr("type"), Some("get" | "set"));
+    is_request.then(|| stanzas::answer(device, &element.xml))
 }
 
 /// Runs a script, and checks its answers.
@@ -195,61 +126,11 @@ impl Devices {
         }
     }
 
-    /// The stanzas that were held back for phones belong to the phase that caused them.
+    /// The phones get the stanzas that were held back for them.
     async fn wake_phones(&self) {
-        sleep(BROADCAST_INTERVAL).await;
+        sleep(DELIVERY_TIME).await;
         for device in (0..USERS).map(phone) {
             play(self.client(device), stanzas::wake(&self.population, device)).await;
         }
-    }
-
-    /// Each device must receive its text.
-    async fn check(&self, expected: Vec<(ClientId, String)>) {
-        for (device, text) in expected {
-            self.client(device).expect(&text).await;
-        }
-    }
-
-    async fn chat(&self, mut rng: Rng) {
-        let mut expected = vec![];
-        for number in 0..CHATS {
-            let sender = rng.below(USERS);
-            let contacts = self.population.contacts(sender);
-            let receiver = contacts[rng.below(contacts.len())];
-            let to = self.population.accounts.bare(receiver);
-            let (typing, message) = (stanzas::typing(&to, number), stanzas::chat(&to, number));
-            self.client(desktop(sender)).send(&format!("{typing}{message}{ACK_REQUEST}"));
-            expected.push((desktop(receiver), format!("Number {number}:")));
-            expected.push((desktop(sender), format!("'{}'", Part::Marker.id(number))));
-            sleep(CHAT_INTERVAL).await;
-        }
-        self.check(expected).await;
-    }
-
-    async fn say(&self, mut rng: Rng) {
-        let mut expected = vec![];
-        for number in CHATS..CHATS + BROADCASTS {
-            let room = rng.below(self.population.rooms.len());
-            let members = &self.population.rooms[room];
-            let message = stanzas::groupchat(&self.population.room(room), number) + ACK_REQUEST;
-            self.client(desktop(members[rng.below(members.len())])).send(&message);
-            expected.extend(members.iter().map(|member| (desktop(*member), format!("Number {number}:"))));
-            sleep(BROADCAST_INTERVAL).await;
-        }
-        self.check(expected).await;
-    }
-
-    async fn change_status(&self) {
-        let mut expected = vec![];
-        for number in 0..BROADCASTS {
-            // The step has no common divisor with the number of users, so no status replaces another.
-            let user = number * 77 % USERS;
-            self.client(desktop(user)).send(&stanzas::status(desktop(user), number));
-            let devices = self.population.contacts(user).into_iter().flat_map(|it| [phone(it), desktop(it)]);
-            expected.extend(devices.map(|device| (device, format!("<status>{number}<"))));
-            sleep(BROADCAST_INTERVAL).await;
-        }
-        self.wake_phones().await;
-        self.check(expected).await;
     }
 }

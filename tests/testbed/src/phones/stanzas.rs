@@ -263,6 +263,16 @@ pub fn login(population: &Population, device: ClientId) -> Script {
     ]
 }
 
+/// A login that only prepares a device for messages. It announces no capabilities, so the server sends no keys and avatars.
+pub fn short_login(population: &Population, device: ClientId) -> Script {
+    let carbons = request("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>".into());
+    vec![
+        vec![query("", "jabber:iq:roster"), carbons, Action::Stanza("<presence/>".into())],
+        population.rooms_of(device / 2).into_iter().map(|room| join(population, device, room, "")).collect(),
+        is_phone(device).then_some(Action::Nonza(INACTIVE)).into_iter().collect(),
+    ]
+}
+
 /// Creates the user's own rooms.
 pub fn create_rooms(population: &Population, device: ClientId) -> Script {
     let own =
@@ -319,9 +329,9 @@ fn message(kind: &str, to: &str, number: usize, more: &str) -> String {
     )
 }
 
-/// A new status for all contacts.
-pub fn status(device: ClientId, number: usize) -> String {
-    format!("<presence><status>{number}</status>{}</presence>", capabilities(device))
+/// A new status for all contacts, with the capabilities of the device if one is given.
+pub fn status(device: Option<ClientId>, number: usize) -> String {
+    format!("<presence><status>{number}</status>{}</presence>", device.map(capabilities).unwrap_or_default())
 }
 
 /// The chat state before a chat message.

@@ -22,8 +22,8 @@ use crate::certificate::{self, KeyKind};
 /// Debian's tables for SQLite and for PostgreSQL.
 const SQLITE_SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
 const POSTGRES_SCHEMA: &str = "/usr/share/ejabberd/sql/pg.sql";
-/// Idle schedulers sleep at once. By default they spin for a while, which would count as CPU time at a low rate.
-const NO_SPINNING: [&str; 6] = ["+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"];
+/// One scheduler, because a node has at most one core. Idle schedulers sleep at once: by default they spin, which counts as CPU time.
+const SCHEDULERS: [&str; 8] = ["+S", "1", "+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"];
 
 /// The further modules for real use.
 const REAL_USE_MODULES: &str = "  mod_blocking: {}
@@ -39,10 +39,9 @@ const REAL_USE_MODULES: &str = "  mod_blocking: {}
   mod_vcard_xupdate: {}
 ";
 
-/// Starts `count` nodes. Several nodes need a database.
+/// Starts the nodes. Several nodes need a database.
 pub(super) fn start(
     kind: Kind,
-    count: u8,
     directory: &Path,
     database: Option<&Postgres>,
     fresh: bool,
@@ -56,7 +55,7 @@ pub(super) fn start(
     };
     let [distribution] = free_ports()?;
     let (mut children, mut addresses) = (Vec::new(), Vec::<[SocketAddr; 3]>::new());
-    for number in 1..=count {
+    for number in 1..=kind.nodes() {
         let (node, ports) = (directory.join(format!("node-{number}")), free_ports()?);
         // With PostgreSQL, Mnesia has no lasting data. So each start forms a new cluster.
         if database.is_some() && node.exists() {
@@ -68,8 +67,8 @@ pub(super) fn start(
             &(configuration(kind, &pem, ports.map(|address| address.port())) + &more),
         )?;
         let mut command = command(directory, &node);
-        command.args(NO_SPINNING.iter().filter(|_| kind.is_for_real_use()));
-        children.push(match count {
+        command.args(SCHEDULERS.iter().filter(|_| kind.is_for_real_use()));
+        children.push(match kind.nodes() {
             1 => spawn(command, &node)?,
             _ => join(command, &node, number, distribution.port())?,
         });

@@ -18,8 +18,8 @@ use muster_dev::postgres::Postgres;
 use muster_testbed::client::{
     Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
 };
-use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
+use muster_testbed::{Metrics, interrupt};
 
 use super::DOMAIN;
 use crate::load::{LoadParameters, Population, RealUse, Register, StoreUsage};
@@ -43,27 +43,24 @@ pub enum Kind {
     /// Muster with default settings, three nodes on PostgreSQL
     #[value(name = "muster-3-postgres")]
     Muster3Postgres,
-    /// Muster with default settings, ten nodes on PostgreSQL
-    #[value(name = "muster-10-postgres")]
-    Muster10Postgres,
+    /// Muster with default settings, nine nodes on PostgreSQL
+    #[value(name = "muster-9-postgres")]
+    Muster9Postgres,
     /// ejabberd with the modules for real use, one node on PostgreSQL
     EjabberdPostgres,
     /// ejabberd with the modules for real use, three nodes on PostgreSQL
     #[value(name = "ejabberd-3-postgres")]
     Ejabberd3Postgres,
+    /// ejabberd with the modules for real use, nine nodes on PostgreSQL
+    #[value(name = "ejabberd-9-postgres")]
+    Ejabberd9Postgres,
     /// Prosody with the modules for real use, and its default store of files
     ProsodyFiles,
     /// Muster, one node
     Muster,
-    /// Muster, two nodes
-    #[value(name = "muster-2")]
-    Muster2,
     /// Muster, three nodes
     #[value(name = "muster-3")]
     Muster3,
-    /// Muster, five nodes
-    #[value(name = "muster-5")]
-    Muster5,
     /// Two domains of Muster, with one node each
     #[value(name = "muster-domains")]
     MusterDomains,
@@ -92,7 +89,16 @@ impl Kind {
         self.name().starts_with("muster")
     }
 
-    fn uses_postgres(self) -> bool {
+    /// The number of nodes of one cluster.
+    pub(super) fn nodes(self) -> u8 {
+        match self {
+            Self::Muster3 | Self::Muster3Postgres | Self::Ejabberd3Postgres => 3,
+            Self::Muster9Postgres | Self::Ejabberd9Postgres => 9,
+            _ => 1,
+        }
+    }
+
+    pub(super) fn uses_postgres(self) -> bool {
         self.name().ends_with("-postgres")
     }
 
@@ -108,14 +114,13 @@ impl Kind {
             Self::MusterSqlite => "muster-sqlite",
             Self::MusterPostgres => "muster-postgres",
             Self::Muster3Postgres => "muster-3-postgres",
-            Self::Muster10Postgres => "muster-10-postgres",
+            Self::Muster9Postgres => "muster-9-postgres",
             Self::EjabberdPostgres => "ejabberd-postgres",
             Self::Ejabberd3Postgres => "ejabberd-3-postgres",
+            Self::Ejabberd9Postgres => "ejabberd-9-postgres",
             Self::ProsodyFiles => "prosody-files",
             Self::Muster => "muster",
-            Self::Muster2 => "muster-2",
             Self::Muster3 => "muster-3",
-            Self::Muster5 => "muster-5",
             Self::MusterDomains => "muster-domains",
             Self::MusterHosted => "muster-hosted",
             Self::Floor => "floor",
@@ -134,6 +139,7 @@ pub(super) struct ServerEnvironment {
     pub(super) muster: PathBuf,
     /// The number of domains of `muster-hosted`.
     pub(super) domains: usize,
+    /// The users of the server for real use that starts next, or runs.
     pub(super) population: Population,
     pub(super) accounts: Accounts,
     pub(super) accounts_count: usize,
@@ -179,8 +185,14 @@ impl Drop for ChildProcess {
 
 impl Server {
     /// Starts a server on the cores of this thread, and waits until it accepts connections.
-    pub(super) fn start(kind: Kind, testbed: &ServerEnvironment) -> anyhow::Result<Self> {
+    ///
+    /// A server that has created all accounts uses more memory than one that only serves them. `restarts` starts it again after that.
+    pub(super) fn start(kind: Kind, testbed: &ServerEnvironment, restarts: bool) -> anyhow::Result<Self> {
         let directory = testbed.directory.join(kind.name());
+        // Each start has an empty PostgreSQL.
+        if kind.uses_postgres() && directory.exists() {
+            std::fs::remove_dir_all(&directory)?;
+        }
         let fresh = !directory.exists();
         std::fs::create_dir_all(&directory)?;
         let database = kind.uses_postgres().then(|| database::start(&directory)).transpose()?;
@@ -189,14 +201,17 @@ impl Server {
             let server = server.with_context(|| format!("{} could not be started", kind.name()))?;
             server.wait_until_ready(&directory).map(|()| server)
         };
+        let mut server = launch(fresh)?;
         if fresh && kind != Kind::Floor {
-            // A server that has created all accounts uses more memory than one that only serves them. So it is started twice.
-            launch(true)?.fill_accounts(testbed)?;
-            if !kind.is_for_real_use() {
-                testbed.history.fill(kind, &directory)?;
+            server.fill_accounts(testbed)?;
+            if restarts {
+                drop(server);
+                if !kind.is_for_real_use() {
+                    testbed.history.fill(kind, &directory)?;
+                }
+                server = launch(false)?;
             }
         }
-        let server = launch(false)?;
         server.wait_until_idle()?;
         Ok(Self { database, ..server })
     }
@@ -208,26 +223,18 @@ impl Server {
         database: Option<&Postgres>,
         fresh: bool,
     ) -> anyhow::Result<Self> {
-        let muster = |count| muster::start(kind, count, directory, testbed, database, fresh);
         match kind {
-            Kind::Muster | Kind::MusterMam | Kind::MusterSqlite | Kind::MusterPostgres => muster(1),
-            Kind::Muster2 => muster(2),
-            Kind::Muster3 | Kind::Muster3Postgres => muster(3),
-            Kind::Muster5 => muster(5),
-            Kind::Muster10Postgres => muster(10),
             Kind::MusterDomains => muster::start_domains(directory, testbed, fresh),
             Kind::MusterHosted => muster::start_hosted(directory, testbed, fresh),
             Kind::Floor => baseline::start(directory),
-            Kind::Ejabberd | Kind::EjabberdMam | Kind::EjabberdPostgres => {
-                ejabberd::start(kind, 1, directory, database, fresh)
-            }
-            Kind::Ejabberd3Postgres => ejabberd::start(kind, 3, directory, database, fresh),
             Kind::Prosody | Kind::ProsodyMam | Kind::ProsodyFiles => prosody::start(kind, directory),
+            _ if kind.is_muster() => muster::start(kind, directory, testbed, database, fresh),
+            _ => ejabberd::start(kind, directory, database, fresh),
         }
     }
 
-    /// Creates the accounts that were not imported, and the data of real use. Then stops the server.
-    fn fill_accounts(self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
+    /// Creates the accounts that were not imported, and the data of real use.
+    fn fill_accounts(&self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
         if !self.kind.is_muster() {
             self.register(testbed)?;
         }
@@ -241,6 +248,13 @@ impl Server {
     /// The counters of its store.
     pub(super) fn store_usage(&self, testbed: &ServerEnvironment) -> anyhow::Result<StoreUsage> {
         database::usage(self.kind, &testbed.directory.join(self.kind.name()), self.database.as_ref())
+    }
+
+    /// The bytes that its nodes have sent to each other. `None`: the server does not report them.
+    pub(super) fn link_bytes(&self) -> Option<f64> {
+        // Each byte counts at its sender and at its receiver.
+        let of = |http: &SocketAddr| Some(Metrics::of(*http).ok()?.sum("muster_link_bytes_total")? / 2.0);
+        self.kind.is_muster().then(|| self.websockets.iter().map(of).sum())?
     }
 
     /// The processes of its PostgreSQL, if it has one.

@@ -18,10 +18,11 @@ const STANZAS: (&str, &str) = ("MUSTER_FEDERATION__STANZAS_PER_MINUTE_MAX", "100
 const BYTES: (&str, &str) = ("MUSTER_FEDERATION__BYTES_PER_MINUTE_MAX", "1000000000000");
 /// `muster up --plaintext` turns off the limits for IP addresses. This setting restores the default for the STARTTLS listener.
 const ADDRESS_LIMITS: (&str, &str) = ("MUSTER_LISTENER__0__RATE_LIMITED", "true");
+/// A node has at most one core. It would start a worker for each core that it sees.
+const ONE_WORKER: (&str, &str) = ("MUSTER_NODE__THREADS", "1");
 
 pub(super) fn start(
     kind: Kind,
-    count: u16,
     directory: &Path,
     testbed: &ServerEnvironment,
     database: Option<&Postgres>,
@@ -29,13 +30,14 @@ pub(super) fn start(
 ) -> anyhow::Result<Server> {
     let url = database.map(|database| format!("postgres://muster@{}/postgres", database.address));
     let mut settings = match kind {
-        _ if kind.is_for_real_use() => vec![ADDRESS_LIMITS],
+        _ if kind.is_for_real_use() => vec![ADDRESS_LIMITS, ONE_WORKER],
         Kind::MusterMam => vec![WORK],
         _ => vec![WORK, ("MUSTER_ARCHIVE__DEFAULT", "never")],
     };
     if let Some(url) = &url {
         settings.extend([("MUSTER_STORAGE__KIND", "postgres"), ("MUSTER_STORAGE__URL", url)]);
     }
+    let count = kind.nodes().into();
     let nodes =
         Nodes::start_with(&testbed.muster, directory, count, DOMAIN, &settings, &["--components", "relay"])?;
     if fresh {
@@ -65,7 +67,7 @@ pub(super) fn start_hosted(
     testbed: &ServerEnvironment,
     fresh: bool,
 ) -> anyhow::Result<Server> {
-    let server = start(Kind::MusterHosted, 1, directory, testbed, None, false)?;
+    let server = start(Kind::MusterHosted, directory, testbed, None, false)?;
     if fresh {
         eprintln!("muster-hosted: adding {} domains", testbed.domains);
         let names = (2..testbed.domains).map(|number| format!("d{number}.localhost"));

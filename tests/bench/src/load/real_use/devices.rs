@@ -45,6 +45,8 @@ pub(super) struct Devices<'a> {
     pub(super) population: &'a Population,
     devices: Vec<Device>,
     requests: u64,
+    /// Whether a new status announces the capabilities of its device.
+    pub(super) has_capabilities: bool,
     pub(super) ledger: Ledger,
     /// The number of scripts that run.
     pub(super) running: usize,
@@ -67,6 +69,7 @@ impl<'a> Devices<'a> {
             population,
             devices: (0..2 * population.users).map(|_| Device::default()).collect(),
             requests: 0,
+            has_capabilities: true,
             ledger: Ledger::default(),
             running: 0,
             script_times: Latency::default(),
@@ -89,6 +92,13 @@ impl<'a> Devices<'a> {
         } else if device.attempts == 0 {
             self.connect(id, clients);
         }
+    }
+
+    /// Ends the session of a device, and starts a script in a new one.
+    pub(super) fn restart(&mut self, id: ClientId, script: Script, clients: &mut Clients) {
+        clients.close(id);
+        self.status.connected -= usize::from(std::mem::take(&mut self.devices[id]).is_online);
+        self.start(id, script, clients);
     }
 
     fn connect(&self, id: ClientId, clients: &mut Clients) {

@@ -111,6 +111,11 @@ impl Ledger {
         (is_phone(device) && message.destination == Destination::User(device / 2)).then_some(message.sender)
     }
 
+    /// The number of messages.
+    pub(super) fn messages(&self) -> usize {
+        self.messages.len()
+    }
+
     /// The number of expected deliveries.
     pub(super) fn expected(&self) -> u64 {
         self.arrivals.len() as u64

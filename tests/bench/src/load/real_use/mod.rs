@@ -1,6 +1,7 @@
 //! Real use: users with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All devices log in. Then the users send
 //! chat messages and room messages, each at a low rate and near saturation.
 
+pub mod capacity;
 mod devices;
 mod ledger;
 
@@ -62,6 +63,8 @@ pub struct Meters<'a> {
     pub database: Processes,
     /// Reads the counters of the store.
     pub store: &'a dyn Fn() -> anyhow::Result<StoreUsage>,
+    /// Reads the bytes that the nodes have sent to each other, if the server counts them.
+    pub link_bytes: &'a dyn Fn() -> Option<f64>,
 }
 
 /// The rule for when the next message is due.
@@ -190,10 +193,10 @@ impl<'a> RealUse<'a> {
         let (users, rooms) = (self.devices.population.users, self.devices.population.rooms.len());
         let before = meters.server.memory();
         let mut latency_ms = None;
-        let login = self.measure("login", 2 * users, meters, |load| {
+        let login = self.measure("login", meters, |load| {
             load.log_in()?;
             latency_ms = Some(load.devices.script_times.percentiles());
-            Ok(())
+            Ok(2 * users)
         })?;
         let mut phases = vec![Report { latency_ms, ..login }];
         let plans: [(_, _, _, SendMessage); 5] = [
@@ -206,41 +209,53 @@ impl<'a> RealUse<'a> {
         let mut faults = SequenceErrors::default();
         for (name, count, schedule, send) in plans {
             self.devices.ledger = Ledger::default();
-            let phase = self.measure(name, count, meters, |load| load.send(count, schedule, send))?;
+            let phase =
+                self.measure(name, meters, |load| load.send(count, schedule, send).map(|()| count))?;
             let (found, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
             faults.lost += found.lost;
             faults.doubled += found.doubled;
             faults.reordered += found.reordered;
             phases.push(Report { faults: Some(found), latency_ms: Some(latency), ..phase });
         }
+        Ok(Report { before: Some(before), ..self.finish("real-use", phases, faults, meters) })
+    }
+
+    /// Ends all sessions, and returns the report of these phases.
+    fn finish(
+        mut self,
+        name: &str,
+        phases: Vec<Report>,
+        faults: SequenceErrors,
+        meters: &Meters<'_>,
+    ) -> Report {
         self.engine.close();
-        Ok(Report {
-            load: "real-use".into(),
-            clients: 2 * users,
+        Report {
+            load: name.into(),
+            clients: 2 * self.devices.population.users,
             units: phases.iter().map(|phase| phase.units).sum(),
             faults: Some(faults),
-            before: Some(before),
             memory: meters.server.memory(),
             failed: self.devices.status.failed,
             why: self.devices.status.why,
             phases,
             ..Report::default()
-        })
+        }
     }
 
     /// Measures a phase. Its cost includes the stanzas that were held back for phones, and the quiet time at its end.
+    /// `work` returns its number of units.
     fn measure(
         &mut self,
         name: &str,
-        units: usize,
         meters: &Meters<'_>,
-        work: impl FnOnce(&mut Self) -> anyhow::Result<()>,
+        work: impl FnOnce(&mut Self) -> anyhow::Result<usize>,
     ) -> anyhow::Result<Report> {
         let cpu = || [meters.server.cpu(), meters.database.cpu(), own_cpu()];
-        // Reading the store costs CPU time, so it happens outside of the measurement.
+        // Reading the counters costs CPU time, so it happens outside of the measurement.
+        let links_before = (meters.link_bytes)();
         let (store_before, cpu_before, received) = ((meters.store)()?, cpu(), self.devices.status.stanzas);
         let started_at = std::time::Instant::now();
-        work(self)?;
+        let units = work(self)?;
         let seconds = started_at.elapsed().as_secs_f64();
         self.play_on_phones(stanzas::wake)?;
         self.wait_until_quiet()?;
@@ -262,6 +277,7 @@ impl<'a> RealUse<'a> {
             statements: statements.map(|(after, before)| each(after.saturating_sub(before) as f64)),
             stanzas: Some(each((self.devices.status.stanzas - received) as f64)),
             stored_bytes: Some(each(store.bytes.saturating_sub(store_before.bytes) as f64)),
+            link_bytes: (meters.link_bytes)().zip(links_before).map(|(after, before)| each(after - before)),
             memory: meters.server.memory(),
             ..Report::default()
         })
@@ -369,7 +385,7 @@ fn send_status(
     clients: &mut Clients,
 ) {
     let device = desktop(rng.random_range(0..devices.population.users));
-    devices.send(device, &stanzas::status(device, number), clients);
+    devices.send(device, &stanzas::status(devices.has_capabilities.then_some(device), number), clients);
 }
 
 /// Four chat messages for each room message and presence change.
