@@ -227,6 +227,8 @@ impl RunningServers {
                     let line = table::line(case, &report);
                     eprintln!("{} {} {run} {:9} {line}", progress.next(), case.name, kind.name());
                     results.rows.push(Row { case: case.name, server: kind.name(), run, report });
+                    // An interrupted comparison keeps its results so far.
+                    results.save(options, cases)?;
                 }
             }
             // A server without further cases is stopped, so that it uses no CPU time.
@@ -235,8 +237,6 @@ impl RunningServers {
                     self.stop(*kind);
                 }
             }
-            // Results are saved after each case, so an interrupted comparison keeps them.
-            results.save(options, cases)?;
         }
         Ok(results)
     }
@@ -273,7 +273,7 @@ impl RunningServers {
         eprintln!("starting {}", kind.name());
         // Child processes inherit the core.
         self.pin(case, SERVER_CORE)?;
-        let started = Server::start(kind, &self.testbed, !case.has_quotas());
+        let started = Server::start(kind, &self.testbed, case.has_quotas());
         self.all_cores.bind()?;
         self.servers.push(started?);
         Ok(())

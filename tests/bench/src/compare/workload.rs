@@ -41,7 +41,7 @@ impl Case {
             };
             let load = RealUse::new(&testbed.population, server.targets(self.security))?;
             return if self.has_quotas() {
-                load.capacity(&meters, &server.pids())
+                load.capacity(&meters, &server.pids(), server.kind.is_muster())
             } else {
                 load.run(&meters)
             };

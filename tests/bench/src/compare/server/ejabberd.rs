@@ -18,6 +18,7 @@ use super::{
     spawn, version, write,
 };
 use crate::certificate::{self, KeyKind};
+use crate::load::Population;
 
 /// Debian's tables for SQLite and for PostgreSQL.
 const SQLITE_SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
@@ -193,6 +194,31 @@ fn postgres(database: &Postgres, fresh: bool) -> anyhow::Result<String> {
          sql_database: postgres\nsql_username: muster\n",
         database.address.port()
     ))
+}
+
+/// Inserts the rosters of users who have not logged in yet. The statement is written to a file in `directory`.
+pub(super) fn add_contacts(
+    database: &Postgres,
+    population: &Population,
+    directory: &Path,
+) -> anyhow::Result<()> {
+    let (accounts, file) = (&population.accounts, directory.join("contacts.sql"));
+    let row = |user, contact| {
+        format!(
+            "('{}', '{}', '', 'B', false, 'N', '', 'N', '', 'item')",
+            accounts.account(user).name,
+            accounts.bare(contact)
+        )
+    };
+    let rows_of = |user| population.contacts(user).into_iter().map(move |contact| row(user, contact));
+    let rows: Vec<_> = (0..population.users).flat_map(rows_of).collect();
+    let columns = "username, jid, nick, subscription, approved, ask, askmessage, server, subscribe, type";
+    write(
+        &file,
+        &format!("INSERT INTO rosterusers ({columns}) VALUES {}; ANALYZE rosterusers;", rows.join(",")),
+    )?;
+    database.query(&format!("\\i {}", file.display()))?;
+    Ok(())
 }
 
 /// Creates the database for message archives, and returns their module and settings.

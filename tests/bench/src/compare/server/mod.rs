@@ -85,7 +85,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn is_muster(self) -> bool {
+    pub(super) fn is_muster(self) -> bool {
         self.name().starts_with("muster")
     }
 
@@ -185,9 +185,7 @@ impl Drop for ChildProcess {
 
 impl Server {
     /// Starts a server on the cores of this thread, and waits until it accepts connections.
-    ///
-    /// A server that has created all accounts uses more memory than one that only serves them. `restarts` starts it again after that.
-    pub(super) fn start(kind: Kind, testbed: &ServerEnvironment, restarts: bool) -> anyhow::Result<Self> {
+    pub(super) fn start(kind: Kind, testbed: &ServerEnvironment, for_capacity: bool) -> anyhow::Result<Self> {
         let directory = testbed.directory.join(kind.name());
         // Each start has an empty PostgreSQL.
         if kind.uses_postgres() && directory.exists() {
@@ -203,8 +201,9 @@ impl Server {
         };
         let mut server = launch(fresh)?;
         if fresh && kind != Kind::Floor {
-            server.fill_accounts(testbed)?;
-            if restarts {
+            server.fill_accounts(testbed, database.as_ref().filter(|_| for_capacity))?;
+            // A server that has created all accounts uses more memory than one that only serves them. So it is started twice.
+            if !for_capacity {
                 drop(server);
                 if !kind.is_for_real_use() {
                     testbed.history.fill(kind, &directory)?;
@@ -234,9 +233,19 @@ impl Server {
     }
 
     /// Creates the accounts that were not imported, and the data of real use.
-    fn fill_accounts(&self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
+    ///
+    /// With `capacity_database`, ejabberd gets only contacts and rooms. Its full preparation takes a second of CPU time for each user.
+    fn fill_accounts(
+        &self,
+        testbed: &ServerEnvironment,
+        capacity_database: Option<&Postgres>,
+    ) -> anyhow::Result<()> {
         if !self.kind.is_muster() {
             self.register(testbed)?;
+            if let Some(database) = capacity_database {
+                ejabberd::add_contacts(database, &testbed.population, &testbed.directory)?;
+                return RealUse::new(&testbed.population, &self.starttls)?.create_rooms();
+            }
         }
         if self.kind.is_for_real_use() {
             eprintln!("{}: adding keys, rooms and contacts", self.kind.name());

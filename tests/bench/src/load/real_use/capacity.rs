@@ -13,9 +13,7 @@ pub const SHARE: f64 = 0.1;
 /// The users for each node. Fewer users could not have 50 contacts each.
 pub const USERS_PER_NODE: usize = 60;
 /// The messages in flight for each node.
-const MESSAGES_PER_NODE: usize = 40;
-/// The logins in progress for each node.
-const LOGINS_PER_NODE: usize = 4;
+const MESSAGES_PER_NODE: usize = 90;
 /// After this time a phase begins no further unit. It ends when all units are complete.
 const PHASE_TIME: Duration = Duration::from_secs(20);
 
@@ -25,23 +23,40 @@ pub const MESSAGES: usize = 0;
 pub const LOGINS: usize = 1;
 
 impl RealUse<'_> {
-    /// Brings all devices of the prepared accounts online, and measures both phases. `nodes` has the process of each node.
+    /// Creates only the rooms of [`RealUse::prepare`].
+    ///
+    /// # Errors
+    /// The server refuses a request or does not answer.
+    pub fn create_rooms(&mut self) -> anyhow::Result<()> {
+        self.play_on_phones(stanzas::create_rooms)?;
+        self.log_out()
+    }
+
+    /// Brings all devices online, and measures their messages. `nodes` has the process of each node.
+    /// `with_logins` measures logins too, which need all data of [`RealUse::prepare`].
     ///
     /// In each phase, [`Report::server_cores`] omits the database, so it shows whether the quotas were the limit.
     ///
     /// # Errors
     /// A quota cannot be set, the store cannot be read, or the run was interrupted. Failures of the server are in the report.
-    pub fn capacity(mut self, meters: &Meters<'_>, nodes: &[u32]) -> anyhow::Result<Report> {
+    pub fn capacity(
+        mut self,
+        meters: &Meters<'_>,
+        nodes: &[u32],
+        with_logins: bool,
+    ) -> anyhow::Result<Report> {
         let users = self.devices.population.users;
         self.devices.has_capabilities = false;
         self.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::short_login)?;
         self.wait_until_quiet()?;
-        self.concurrency = LOGINS_PER_NODE * nodes.len();
         let messages = self.limited("messages", meters, nodes, Self::saturate)?;
-        let messages = Report { latency_ms: Some(self.devices.ledger.latency()), ..messages };
-        let logins = self.limited("logins", meters, nodes, Self::log_in_again)?;
-        let faults = self.devices.ledger.faults();
-        Ok(self.finish("capacity", vec![messages, logins], faults, meters))
+        // A login reads the same messages again from the archives.
+        let (faults, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
+        let mut phases = vec![Report { latency_ms: Some(latency), ..messages }];
+        if with_logins {
+            phases.push(self.limited("logins", meters, nodes, Self::log_in_again)?);
+        }
+        Ok(self.finish("capacity", phases, faults, meters))
     }
 
     /// Measures a phase. The quotas apply only to `work`, which returns its number of units.

@@ -22,7 +22,7 @@ use super::{FinalFigures, Phase, PhaseController, Report, Status};
 use devices::Devices;
 use ledger::Ledger;
 
-/// The devices that run a script at the same time.
+/// The devices that run a script at the same time, for each node. [`RealUse::run`] has so many in all.
 const CONCURRENCY: usize = 4;
 /// The time without a stanza after which a phase is over. The server finishes deferred writes in this time.
 const QUIET_TIME: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ impl<'a> RealUse<'a> {
     /// # Errors
     /// There is no target.
     pub fn new(population: &'a Population, targets: &[std::net::SocketAddr]) -> anyhow::Result<Self> {
-        Self::with(population, Targets::of(targets), Security::Starttls, CONCURRENCY)
+        Self::with(population, Targets::of(targets), Security::Starttls, CONCURRENCY * targets.len())
     }
 
     /// As [`RealUse::new`], with this transport. `concurrency` devices run a script at the same time.
@@ -192,6 +192,7 @@ impl<'a> RealUse<'a> {
     pub fn run(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
         let (users, rooms) = (self.devices.population.users, self.devices.population.rooms.len());
         let before = meters.server.memory();
+        self.concurrency = CONCURRENCY;
         let mut latency_ms = None;
         let login = self.measure("login", meters, |load| {
             load.log_in()?;
