@@ -35,14 +35,6 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
         work()
     }
 
-    /// Can shorten the encoded message, which begins at `start`. A message of several frames must stay unchanged.
-    fn shorten(&self, _frame: &mut Vec<u8>, _start: usize) {}
-
-    /// Calls `read` with the bytes that a payload had before [`Message::shorten`].
-    fn with_expanded<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
-        read(payload)
-    }
-
     /// Whether the message may arrive before earlier content of the link's [`Draft`].
     fn may_overtake_draft(&self) -> bool {
         false
@@ -135,14 +127,12 @@ impl<M: Message> DecodingSink<M> {
 }
 
 impl<M: Message> Sink for DecodingSink<M> {
-    fn deliver(&self, from: &Peer, version: u8, shortened: &[u8]) -> Result<(), (&'static str, String)> {
-        let message = M::with_expanded(shortened, |payload| {
-            crate::simulation::receives(payload, shortened.len(), crate::wire::variants::<M>);
-            self.message(version, payload).map_err(|error| {
-                let unreadable = Unreadable::new::<M>(payload, error);
-                self.0.unreadable(from, &unreadable);
-                (unreadable.kind, unreadable.to_string())
-            })
+    fn deliver(&self, from: &Peer, version: u8, payload: &[u8]) -> Result<(), (&'static str, String)> {
+        crate::simulation::receives(payload, crate::wire::variants::<M>);
+        let message = self.message(version, payload).map_err(|error| {
+            let unreadable = Unreadable::new::<M>(payload, error);
+            self.0.unreadable(from, &unreadable);
+            (unreadable.kind, unreadable.to_string())
         })?;
         self.0.receive(from, message);
         Ok(())
@@ -296,7 +286,7 @@ impl<M: Message> Cluster<M> {
         let version = self.shared.remotes.load().get(&to).and_then(|remote| remote.version);
         let Some(version) = version else { return Err(SendError::Unreachable(message)) };
         let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
-        match codec::encode_shortened(&mut frames, version, (&message, body), bytes_max) {
+        match codec::encode_with_body(&mut frames, version, (&message, body), bytes_max) {
             Ok(count) => Ok(Encoded { version, frames, count }),
             Err(CodecError::Oversized(_)) => Err(SendError::TooLarge(message)),
             Err(_) => Err(SendError::Unknown(message)),
@@ -349,7 +339,7 @@ impl<M: Message> Cluster<M> {
             frame.clear();
             frame.shrink_to(FRAME_BUFFER_BYTES_MAX);
             let bytes_max = self.shared.message_bytes_max;
-            let count = match codec::encode_shortened(frame, version, (&message, body), bytes_max) {
+            let count = match codec::encode_with_body(frame, version, (&message, body), bytes_max) {
                 Ok(count) => count,
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),
                 Err(_) => return Err(SendError::Unknown(message)),

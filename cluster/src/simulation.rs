@@ -95,11 +95,11 @@ pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> u64) {
 }
 
 /// Reports a received message to a simulation. The first byte of the payload is an index into `kinds`.
-pub(crate) fn receives(payload: &[u8], bytes: usize, kinds: impl FnOnce() -> &'static [&'static str]) {
+pub(crate) fn receives(payload: &[u8], kinds: impl FnOnce() -> &'static [&'static str]) {
     node(|node| {
         if node.counts_messages() {
             let kind = payload.first().and_then(|index| kinds().get(usize::from(*index)));
-            node.receives(kind.copied().unwrap_or("unknown"), bytes);
+            node.receives(kind.copied().unwrap_or("unknown"), payload.len());
         }
     });
 }

@@ -4,7 +4,6 @@ pub mod batch;
 pub mod body;
 pub mod call;
 pub mod draft;
-mod markup;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Message, Role, SendError};
@@ -215,18 +214,6 @@ impl Message for NodeMessage {
     fn with_version<R>(version: u8, work: impl FnOnce() -> R) -> R {
         let _in_force = wire::VersionGuard::new(version);
         work()
-    }
-
-    /// Snapshots and requests are rare, and can contain credentials.
-    fn shorten(&self, frame: &mut Vec<u8>, start: usize) {
-        if matches!(self, Self::Delivery { .. } | Self::Batch(_) | Self::Socket { .. } | Self::Changes { .. })
-        {
-            markup::shorten(frame, start);
-        }
-    }
-
-    fn with_expanded<R>(payload: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
-        markup::with_expanded(payload, read)
     }
 
     /// A backup and a receiver can be different nodes, so no order holds between changes and effects.

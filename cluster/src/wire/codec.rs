@@ -91,21 +91,17 @@ pub(crate) fn encode_message<T: Serialize>(
     Ok(finish_frames(out, start, version))
 }
 
-/// As [`encode_message`], for a message with its body, and with [`Message::shorten`].
+/// As [`encode_message`], for a message with its body, in that version of the records.
 ///
 /// # Errors
-/// As [`encode_message`]. The limit applies before the shortening.
-pub(crate) fn encode_shortened<M: Message>(
+/// As [`encode_message`].
+pub(crate) fn encode_with_body<M: Message>(
     out: &mut Vec<u8>,
     version: u8,
     (message, body): (&M, &impl Serialize),
     bytes_max: usize,
 ) -> Result<u64, CodecError> {
-    M::with_version(version, || {
-        let start = write(out, &(message, body), bytes_max.min(MESSAGE_MAX))?;
-        message.shorten(out, start + HEADER);
-        Ok(finish_frames(out, start, version))
-    })
+    M::with_version(version, || encode_message(out, version, &(message, body), bytes_max))
 }
 
 /// Divides the message at `start` into frames, and returns their number.
