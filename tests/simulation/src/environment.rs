@@ -39,6 +39,7 @@ thread_local! {
 pub type MessageKinds = BTreeMap<&'static str, (usize, usize)>;
 
 /// The messages that nodes have received since the last call. The first call starts the count.
+#[cfg(test)]
 pub fn take_received() -> MessageKinds {
     RECEIVED.replace(Some(MessageKinds::new())).unwrap_or_default()
 }
