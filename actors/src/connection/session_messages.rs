@@ -164,6 +164,7 @@ impl Socket {
 
     /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks for another pause.
     fn slow_down(&mut self, millis: u32, ctx: &mut Context<Self>) {
+        self.admission.login = None;
         self.pause(WaitReason::AccountRateLimit, Duration::from_millis(millis.into()), ctx);
     }
 

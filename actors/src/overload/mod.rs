@@ -86,10 +86,9 @@ impl Overload {
 
     /// Exchanges the measurements of the load meter and the admission queue. `peer_delay` is the longest delay of other nodes.
     pub(crate) fn tick(&self, peer_delay: Duration) {
-        self.admission.expire();
         self.load.set_admission_wait(self.admission.longest_wait());
         self.load.set_peer_delay(peer_delay);
-        self.admission.set_cluster_delay(self.load.cluster_delay());
+        self.admission.set_load(self.load.utilization(), self.load.cluster_delay());
     }
 
     /// The counter of the bytes that the entities of a domain use at this node.

@@ -1,7 +1,7 @@
-//! The pace at which a drain closes connections: as fast as the other nodes admit the clients. This module is pure.
+//! The pace at which a drain closes connections: as fast as the other nodes admit the clients, and slowly while users wait. This module is pure.
 //!
 //! The rate starts low, and changes once in each round. A round lasts until its first clients have returned, so the drain sees the
-//! effect of a rate before it raises it. While online users wait, the admission queues slow down, and the drain follows them.
+//! effect of a rate before it raises it.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const SLOWEST: (f64, f64) = (0.5, 18_000.0);
 const FASTEST: (f64, f64) = (200.0, 300.0);
 /// The steps of a round. Gossip needs the shorter time, and some clients never return.
 const ROUND_STEPS: (usize, usize) = (10, 50);
-/// The rate rises by half after a round in which new clients have waited less than this time.
+/// The rate rises by half after a round in which clients have waited less than this time.
 const WAIT_SHORT: Duration = Duration::from_millis(500);
 /// The rate halves after a round in which they have waited for this time. Meanwhile the lowest rate applies.
 const WAIT_LONG: Duration = Duration::from_secs(2);
@@ -27,8 +27,8 @@ const WAIT_LONG: Duration = Duration::from_secs(2);
 pub(super) struct Peers {
     /// The sum of their connections.
     pub(super) connections: usize,
-    /// The median of the times that new clients wait at them.
-    pub(super) admission_wait: Duration,
+    /// The median of their waiting times. Each node has the longer one of new clients and of online users.
+    pub(super) wait: Duration,
 }
 
 /// The connections that a drain has still to close.
@@ -76,7 +76,7 @@ impl CloseQueue {
             Some(peers) => {
                 self.adapt(peers);
                 self.per_step = self.per_step.clamp(slowest, fastest);
-                if peers.admission_wait >= WAIT_LONG { slowest } else { self.per_step }
+                if peers.wait >= WAIT_LONG { slowest } else { self.per_step }
             }
         };
         let count = (self.due as usize).min(self.numbers.len());
@@ -87,8 +87,8 @@ impl CloseQueue {
     /// Counts a step of the round, and changes the rate at its end.
     fn adapt(&mut self, peers: Peers) {
         let round = &mut self.round;
-        (round.steps, round.longest_wait) = (round.steps + 1, round.longest_wait.max(peers.admission_wait));
-        let is_seen = peers.connections >= round.goal && peers.admission_wait < WAIT_LONG;
+        (round.steps, round.longest_wait) = (round.steps + 1, round.longest_wait.max(peers.wait));
+        let is_seen = peers.connections >= round.goal && peers.wait < WAIT_LONG;
         if round.steps < if is_seen { ROUND_STEPS.0 } else { ROUND_STEPS.1 } {
             return;
         }
@@ -111,7 +111,7 @@ mod tests {
     /// reports once a second. Returns the seconds of the drain, and the longest wait of a client.
     fn drain(connections: u64, percent: u64, admitted_per_step: usize) -> (usize, usize) {
         let (mut queue, mut arrivals, mut closed) = (CloseQueue::default(), VecDeque::new(), Vec::new());
-        let mut peers = Peers { connections: 70_000, admission_wait: Duration::ZERO };
+        let mut peers = Peers { connections: 70_000, wait: Duration::ZERO };
         let (mut reported, mut steps, mut wait_max) = (peers, 0_usize, 0);
         while steps == 0 || !queue.numbers.is_empty() {
             if steps % 10 == 0 {
@@ -123,7 +123,7 @@ mod tests {
             peers.connections +=
                 (0..admitted_per_step).filter_map(|_| arrivals.pop_front_if(|at| *at <= steps)).count();
             let wait = arrivals.front().map_or(0, |at| steps.saturating_sub(*at));
-            peers.admission_wait = STEP * u32::try_from(wait).unwrap();
+            peers.wait = STEP * u32::try_from(wait).unwrap();
             (steps, wait_max) = (steps + 1, wait_max.max(wait).max(arrivals.len() / admitted_per_step));
         }
         closed.sort_unstable();
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_drain_ends_at_the_lowest_rate_while_the_peers_are_overloaded_or_its_node_closes_nothing() {
-        for admission_wait in [Duration::ZERO, WAIT_LONG] {
-            let (mut queue, peers) = (CloseQueue::default(), Some(Peers { connections: 0, admission_wait }));
+        for wait in [Duration::ZERO, WAIT_LONG] {
+            let (mut queue, peers) = (CloseQueue::default(), Some(Peers { connections: 0, wait }));
             let mut step = |_| queue.next_batch(|| (0..180_000).collect(), 180_000, peers).len();
             assert!((0..17_000).map(&mut step).sum::<usize>() < 171_000);
             assert!((0..900).map(&mut step).sum::<usize>() >= 9_000);

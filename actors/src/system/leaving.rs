@@ -106,11 +106,12 @@ impl System {
         let others =
             status.members.iter().filter(|it| it.member.node != status.me && it.member.state != State::Down);
         let loads = others.filter_map(|it| Some(it.gossip.as_ref()?.load));
-        let mut loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
-        loads.sort_by_key(|it| it.admission_wait_millis);
+        let loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
         let connections = usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
-        let millis = loads.get(loads.len() / 2).map_or(0, |it| it.admission_wait_millis);
-        (!self.is_last()).then_some(Peers { connections, admission_wait: Duration::from_millis(millis) })
+        let mut waits = Vec::from_iter(loads.iter().map(|it| it.admission_wait_millis.max(it.delay_millis)));
+        waits.sort_unstable();
+        let wait = Duration::from_millis(waits.get(waits.len() / 2).copied().unwrap_or_default());
+        (!self.is_last()).then_some(Peers { connections, wait })
     }
 
     /// The number of replicas on this node that others may need until they have their own.

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use crate::runtime::executor::Executor;
 use crate::runtime::sabotage;
 pub use permit::LoginPermit;
-use permit::{Awaits, SERVER_WAIT_MAX};
+use permit::SERVER_WAIT_MAX;
 use turns::{Path, Turns};
 use window::Window;
 
@@ -35,6 +35,8 @@ use window::Window;
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of administrators' addresses that a node remembers.
 const ADMINISTRATORS_MAX: usize = 64;
+/// An answer of the store or an owner is slow after this time.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// The interval at which permits expire while connections wait.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -74,12 +76,22 @@ pub struct AdmissionQueue {
 struct State {
     window: Window,
     waiting: Turns<oneshot::Sender<()>>,
-    /// The permits by their number: when each expires, and for whom its login waits.
-    held: BTreeMap<u64, (Duration, Awaits)>,
+    /// The permits by their number.
+    held: BTreeMap<u64, Holder>,
     /// The last addresses at which administrators have authenticated.
     administrators: VecDeque<IpAddr>,
     last_number: u64,
     is_task_running: bool,
+}
+
+/// A login that has a permit.
+#[derive(Default)]
+struct Holder {
+    expires_at: Duration,
+    /// Set while the store or an entity owes it an answer.
+    awaits_server_since: Option<Duration>,
+    /// An answer was slow.
+    was_slow: bool,
 }
 
 impl AdmissionQueue {
@@ -158,14 +170,19 @@ impl AdmissionQueue {
         }
     }
 
-    /// Takes back the permits of logins that make no progress. These logins continue without a permit.
-    pub fn expire(&self) {
+    /// Takes back the permits of logins that make no progress, and notices slow answers.
+    fn expire(&self) {
         let now = clock::now();
-        self.update(now, |State { held, window, .. }| {
-            for (_, (_, awaits)) in held.extract_if(.., |_, (expires_at, _)| *expires_at <= now) {
-                if awaits == Awaits::Server {
+        self.update(now, |State { held, window, waiting, .. }| {
+            held.retain(|_, holder| holder.expires_at > now);
+            for holder in held.values_mut().filter(|it| !it.was_slow) {
+                holder.was_slow = holder.awaits_server_since.is_some_and(|since| now >= since + SLOW_AFTER);
+                if holder.was_slow {
                     window.note_slow_answer();
                 }
+            }
+            if !waiting.is_empty() && 2 * held.values().filter(|it| it.was_slow).count() <= held.len() {
+                window.note_waiting(held.len(), now);
             }
         });
     }
@@ -186,9 +203,12 @@ impl AdmissionQueue {
         }
     }
 
-    /// Sets the time for which the work of online users waits on the slowest node. Logins cause work on all nodes.
-    pub fn set_cluster_delay(&self, delay: Duration) {
-        self.state.lock().window.cluster_delay = delay;
+    /// Takes the load of the node, from 0 to 1, and the delay of online users' work on the slowest node. Called periodically.
+    pub(super) fn set_load(&self, utilization: f64, cluster_delay: Duration) {
+        self.expire();
+        self.update(clock::now(), |state| {
+            state.window.set_load(utilization, cluster_delay, state.held.len())
+        });
     }
 
     /// The number of waiting connections.
@@ -214,7 +234,7 @@ impl State {
         while (self.held.len() < self.window.permits() || sabotage::is_on(sabotage::ADMIT_ALL))
             && let Some((number, sender)) = self.waiting.pop(now)
         {
-            self.held.insert(number, (now + SERVER_WAIT_MAX, Awaits::Server));
+            self.held.insert(number, Holder { expires_at: now + SERVER_WAIT_MAX, ..Holder::default() });
             // If the connection has just ended, its entry releases the permit.
             _ = sender.send(());
         }

@@ -9,12 +9,12 @@ use super::*;
 const ATTACKER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 const USER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
-/// A queue whose permits are all taken, and do not expire.
+/// A queue whose permits all belong to logins that wait for a slow server.
 pub(crate) fn fill(queue: &Arc<AdmissionQueue>) -> Vec<impl Sized + use<>> {
     let path = Path::new(PeerClass::Client, ATTACKER);
     let permits = queue.state.lock().window.permits();
     let entries = Vec::from_iter((0..permits).map(|_| queue.enter(path).0));
-    queue.state.lock().held.values_mut().for_each(|held| held.0 = Duration::MAX);
+    queue.state.lock().held.values_mut().for_each(|it| (it.expires_at, it.was_slow) = (Duration::MAX, true));
     entries
 }
 
@@ -46,18 +46,22 @@ async fn a_flood_delays_another_address_and_an_administrator_by_one_turn_each() 
 async fn the_permit_of_a_session_lasts_until_its_requests_are_answered() {
     let queue = AdmissionQueue::new(&[]);
     let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
-    let awaits = |permit: &mut LoginPermit| {
+    let awaits_server = |permit: &mut LoginPermit| {
         permit.record(clock::now());
-        queue.state.lock().held.values().map(|(_, awaits)| *awaits).next()
+        queue.state.lock().held.values().map(|it| it.awaits_server_since.is_some()).next()
     };
     permit.begin_request();
     permit.begin_session();
-    assert_eq!(awaits(&mut permit), Some(Awaits::Peer));
+    assert_eq!(awaits_server(&mut permit), Some(false));
     (0..2).for_each(|_| permit.begin_request());
     permit.end_request();
-    assert_eq!(awaits(&mut permit), Some(Awaits::Server));
+    assert_eq!(awaits_server(&mut permit), Some(true));
     permit.end_request();
-    assert_eq!(awaits(&mut permit), Some(Awaits::Peer));
+    assert_eq!(awaits_server(&mut permit), Some(false));
+    queue.state.lock().held.clear();
+    assert_eq!(awaits_server(&mut permit), None);
+    permit.begin_request();
+    assert_eq!(awaits_server(&mut permit), Some(true), "an expired permit returns with a request");
     drop(permit);
     assert!(queue.state.lock().held.is_empty());
 }
