@@ -121,8 +121,10 @@ impl Socket {
         }
     }
 
-    /// Drops the permit when the time for the first requests is over.
-    pub(super) fn expire_permit(&mut self) {
+    /// Counts the work since `began` for the login. Drops the permit when the first requests have ended.
+    pub(super) fn record_login_work(&mut self, began: Duration) {
+        let has_input = self.stream.has_unparsed() || !self.unacked.is_empty();
+        self.with_permit(|permit| permit.record(began, has_input));
         self.admission.login.take_if(|permit| permit.is_over());
     }
 }

@@ -261,8 +261,7 @@ impl Socket {
         let began = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
         if let Some(began) = began {
-            self.with_permit(|permit| permit.record(began));
-            self.expire_permit();
+            self.record_login_work(began);
         }
         if self.state == State::Closed { Poll::Ready(()) } else { Poll::Pending }
     }

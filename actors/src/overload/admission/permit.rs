@@ -17,7 +17,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const SILENCE_MIN: Duration = Duration::from_millis(20);
 /// The sum of all waits for the peer. A login has about ten round trips.
 const PEER_TIME_MAX: Duration = Duration::from_secs(3);
-/// The first requests of a session have ended after a pause of this time. The joins of rooms fall into such pauses.
+/// The first requests of a session have ended when the server has waited this long for the next one.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// They also end after this number of answers.
 const ANSWERS_MAX: u32 = 200;
@@ -31,11 +31,12 @@ pub struct LoginPermit {
     answers: u32,
     /// The number of answers that the server owes.
     open_requests: u32,
-    /// When the last request was answered, or the first one was made.
-    answered_at: Duration,
-    /// The last record, if the login has waited for its peer since then. A directory counts as a peer, because a tenant may control it.
-    awaits_peer_since: Option<Duration>,
-    peer_time: Duration,
+    /// The last answer, or the last change between waiting for the server and waiting for the peer.
+    progress_at: Duration,
+    /// A directory counts as a peer, because a tenant may control it.
+    awaits_server: bool,
+    /// The time of all waits for the peer, and its value at the last answer.
+    peer_time: (Duration, Duration),
     has_session: bool,
 }
 
@@ -45,20 +46,17 @@ impl LoginPermit {
             entry,
             answers: 0,
             open_requests: 0,
-            answered_at: now,
-            awaits_peer_since: None,
-            peer_time: Duration::ZERO,
+            progress_at: now,
+            awaits_server: false,
+            peer_time: Default::default(),
             has_session: false,
         };
-        permit.record(now);
+        permit.record(now, false);
         permit
     }
 
     /// The login waits for one more answer of the store or an entity.
     pub(crate) fn begin_request(&mut self) {
-        if self.open_requests == 0 {
-            self.answered_at = clock::now();
-        }
         self.open_requests = self.open_requests.saturating_add(1);
     }
 
@@ -66,7 +64,7 @@ impl LoginPermit {
     pub(crate) fn end_request(&mut self) {
         if self.open_requests > 0 {
             (self.open_requests, self.answers) = (self.open_requests - 1, self.answers.saturating_add(1));
-            self.answered_at = clock::now();
+            (self.progress_at, self.peer_time.1) = (clock::now(), self.peer_time.0);
         }
     }
 
@@ -78,22 +76,25 @@ impl LoginPermit {
 
     /// Whether the later work of the connection is that of an online user.
     pub(crate) fn is_over(&self) -> bool {
-        let pause_max = if self.open_requests > 0 { SERVER_WAIT_MAX } else { PAUSE_MAX };
-        self.has_session && (self.answers >= ANSWERS_MAX || clock::now() >= self.answered_at + pause_max)
+        let is_stuck = self.awaits_server && clock::now() >= self.progress_at + SERVER_WAIT_MAX;
+        let has_paused = self.peer_time.0 - self.peer_time.1 >= PAUSE_MAX;
+        self.has_session && (self.answers >= ANSWERS_MAX || is_stuck || has_paused)
     }
 
     /// Counts the work of this thread for the login from `began` until now, and extends the permit.
-    pub(crate) fn record(&mut self, began: Duration) {
-        let now = clock::now();
-        let awaits_server = self.open_requests > 0;
-        if let Some(since) = std::mem::replace(&mut self.awaits_peer_since, (!awaits_server).then_some(now)) {
-            self.peer_time += began.saturating_sub(since);
+    /// `has_input`: the server has not finished stanzas of the client, such as the joins of rooms.
+    pub(crate) fn record(&mut self, began: Duration, has_input: bool) {
+        let (now, awaits_server) = (clock::now(), has_input || self.open_requests > 0);
+        if !std::mem::replace(&mut self.awaits_server, awaits_server) {
+            self.peer_time.0 += began.saturating_sub(std::mem::replace(&mut self.progress_at, now));
+        } else if !awaits_server {
+            self.progress_at = now;
         }
         // Half of the time so far is a few round trips of this client.
-        let silence_max = if self.has_session { self.peer_time / 2 + SILENCE_MIN } else { SILENCE_MAX };
+        let silence_max = if self.has_session { self.peer_time.0 / 2 + SILENCE_MIN } else { SILENCE_MAX };
         let expires_at = match awaits_server {
-            true => self.answered_at + SERVER_WAIT_MAX,
-            false => now + silence_max.min(PEER_TIME_MAX.saturating_sub(self.peer_time)),
+            true => self.progress_at + SERVER_WAIT_MAX,
+            false => now + silence_max.min(PEER_TIME_MAX.saturating_sub(self.peer_time.0)),
         };
         let mut state = self.entry.queue.state.lock();
         let factor = if self.has_session { SESSION_COST_FACTOR } else { 1 };
@@ -101,7 +102,7 @@ impl LoginPermit {
         if state.held.contains_key(&self.entry.number) || awaits_server && expires_at > now {
             let holder = state.held.entry(self.entry.number).or_default();
             (holder.expires_at, holder.awaits_server_since) =
-                (expires_at, awaits_server.then_some(self.answered_at));
+                (expires_at, awaits_server.then_some(self.progress_at));
         }
     }
 
@@ -110,7 +111,7 @@ impl LoginPermit {
         let mut work = pin!(work);
         poll_fn(|cx| {
             let (began, polled) = (clock::now(), work.as_mut().poll(cx));
-            self.record(began);
+            self.record(began, false);
             polled
         })
         .await

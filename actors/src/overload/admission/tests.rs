@@ -47,7 +47,7 @@ async fn the_permit_of_a_session_lasts_until_its_requests_are_answered() {
     let queue = AdmissionQueue::new(&[]);
     let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
     let awaits_server = |permit: &mut LoginPermit| {
-        permit.record(clock::now());
+        permit.record(clock::now(), false);
         queue.state.lock().held.values().map(|it| it.awaits_server_since.is_some()).next()
     };
     permit.begin_request();
