@@ -487,9 +487,10 @@ impl<M: Message> Cluster<M> {
     /// Whether the application should test the store with a write: this node lacks the store, or a member wants to withdraw.
     pub fn needs_write_probe(&self) -> bool {
         let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
-        // A node without headroom takes no slots from a slow one, so an overload adds no writes.
-        let has_headroom = self.shared.load.lock().has_headroom();
-        let relevant = reports.values().filter(|it| has_headroom || it.fitness != Fitness::Slow);
+        // A node that does not keep up takes no slots from a slow one, so an overload adds no writes.
+        let load = *self.shared.load.lock();
+        let takes_slots = load.has_headroom() || load.keeps_up();
+        let relevant = reports.values().filter(|it| takes_slots || it.fitness != Fitness::Slow);
         let mut members = relevant.filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
         members.any(|(report, member)| report.alive && report.fitness.next_state(member.state).is_some())
             || self.shared.meter.lock().fitness == Fitness::NoStore

@@ -7,7 +7,7 @@
 //! down instead. A handover would wait for its threads and its open queries, and senders would wait for its writes. After a failover,
 //! the backup nodes repeat those writes, and the store fences the old attempts.
 //!
-//! Slowness is relative. The peers must have headroom, much shorter delays, and more processor time for each busy thread.
+//! Slowness is relative. The peers must keep up, and have much shorter delays and more processor time for each busy thread.
 //! So a node stays if it only has more work, which would overload the next owner too.
 //!
 //! A slow node without work looks healthy. So it returns with a small share of its slots, which doubles while it has headroom.
@@ -344,18 +344,20 @@ impl Peers {
         })
     }
 
-    /// Whether a node with this load may take more slots: it has much headroom, or some and no less than its peers.
+    /// Whether a node with this load may take more slots: it has much headroom, or keeps up and has no more load than its peers.
     fn permit_growth(&self, load: Load) -> bool {
         load.level() < LEVEL_LOW
-            || (load.has_headroom() && !self.suffice(|seen| load_of(seen).level() < load.level()))
+            || ((load.has_headroom() || load.keeps_up())
+                && !self.suffice(|seen| load_of(seen).level() < load.level()))
     }
 
     /// Whether enough peers are better off than a node with this fitness and this load, and a failover would be a single fault.
     fn can_take_over(&self, fitness: Fitness, load: Load) -> bool {
         let is_faster = |peer: Load| {
-            peer.has_headroom()
-                && peer.delay().saturating_mul(DELAY_RATIO) <= load.delay()
-                && 2 * u32::from(peer.thread_millicores) >= 3 * u32::from(load.thread_millicores)
+            let speed = f64::from(peer.thread_millicores) / f64::from(load.thread_millicores.max(1));
+            peer.delay().saturating_mul(DELAY_RATIO) <= load.delay()
+                && (peer.has_headroom() && (speed >= 1.5 || load.thread_millicores == 0)
+                    || peer.keeps_up() && speed >= 2.5)
         };
         let is_better_off = |seen: &MemberStatus| {
             fitness_of(seen) == Some(Fitness::Proven)

@@ -62,6 +62,12 @@ impl Load {
         self.level() < 1.0
     }
 
+    /// Whether work and new clients wait less than 100 ms. Such a node can take more work even without headroom, because it
+    /// combines more messages in each write.
+    pub fn keeps_up(&self) -> bool {
+        self.delay_millis.max(self.admission_wait_millis) < 100
+    }
+
     /// Whether work waits for a second or more at a busy node, which its users notice.
     pub fn is_overloaded(&self) -> bool {
         self.level() >= 2.0

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use muster_cluster::simulation;
-use muster_proto::stanza::Stanza;
+use muster_proto::options::HostKind;
+use muster_proto::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -17,6 +18,7 @@ use super::listener::ListenerTls;
 use super::registry::SocketRegistry;
 use super::{AcceptedStream, Connection, Socket, new_stream};
 use crate::context::NodeContext;
+use crate::delivery::input::is_response;
 use crate::overload::admission::{LoginPermit, NotAdmitted, PeerClass};
 
 /// The interval at which a waiting connection without a TCP socket is checked.
@@ -111,19 +113,39 @@ impl Socket {
         self.admission.login.as_deref_mut().map(call);
     }
 
-    /// Counts a first request of a session, if an entity of this cluster answers it. A peer could delay any other answer.
+    /// Counts a first request of a session, or the join of a room, if an entity of this cluster answers it.
+    /// A peer could delay any other answer.
     pub(super) fn note_request(&mut self, stanza: &Stanza) {
-        let Some(permit) = self.admission.login.as_mut().filter(|_| stanza.is_request()) else { return };
-        let is_local =
-            |to: &jid::Jid| to.is_bare() && self.context.options.domains.find(to.domain().as_str()).is_some();
-        if stanza.to.as_ref().is_none_or(is_local) {
+        let Some(permit) = &mut self.admission.login else { return };
+        let is_join =
+            stanza.kind == Kind::Presence(PresenceType::Available) && stanza.facts().contains(Facts::MUC);
+        let is_answered_here = match &stanza.to {
+            None => stanza.is_request(),
+            Some(to) => self.context.options.domains.find(to.domain().as_str()).is_some_and(|(_, host)| {
+                stanza.is_request() && to.is_bare() || is_join && host == HostKind::Rooms
+            }),
+        };
+        if is_answered_here {
             permit.begin_request();
+        }
+    }
+
+    /// Counts an answer. A join ends with the subject of the room, or with an error (XEP-0045 §7.2).
+    pub(super) fn note_answer(&mut self, stanza: &Stanza) {
+        let Some(permit) = &mut self.admission.login else { return };
+        let is_answer = match stanza.kind {
+            Kind::Message(MessageType::Groupchat) => stanza.facts().contains(Facts::SUBJECT),
+            Kind::Presence(PresenceType::Error) => true,
+            _ => is_response(stanza),
+        };
+        if is_answer {
+            permit.end_request();
         }
     }
 
     /// Counts the work since `began` for the login. Drops the permit when the first requests have ended.
     pub(super) fn record_login_work(&mut self, began: Duration) {
-        let has_input = self.stream.has_unparsed() || !self.unacked.is_empty();
+        let has_input = self.stream.has_unparsed();
         self.with_permit(|permit| permit.record(began, has_input));
         self.admission.login.take_if(|permit| permit.is_over());
     }

@@ -84,7 +84,9 @@ impl Socket {
             && let Some(account) = self.stream.account()
         {
             self.unacked.answered(account, stanza);
-            self.with_permit(LoginPermit::end_request);
+        }
+        if let ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) = &message {
+            self.note_answer(stanza);
         }
         if let Some(message) = self.hold_back(message, ctx) {
             self.handle_session_message(message, ctx);

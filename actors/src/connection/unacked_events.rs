@@ -81,10 +81,6 @@ impl UnackedEvents {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.events.is_empty()
-    }
-
     /// The sizes of all stanzas in the window, except for the first.
     pub(super) fn bytes(&self) -> u32 {
         let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);

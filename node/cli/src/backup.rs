@@ -17,6 +17,7 @@ use muster_proto::room::ROOM;
 use muster_proto::site::table::SITES;
 
 use super::owner::{as_owner, drop_privileges};
+use super::paced_output::paced;
 use super::{ConfigFile, Failure, block_on, output, to_failure};
 use muster_admin::backup::{self, Choices, MAGIC, SecretOutcome, Summary};
 use muster_config::Config;
@@ -134,7 +135,7 @@ fn write_backup(config: &Config, options: &Backup, path: &Path, previous: &Path)
             // The copy of a bucket needs the limits of uploads, and the components.
             let has_bucket = config.upload.store == muster_config::Store::S3;
             let config = if has_bucket { super::settings::with_stored(config) } else { config.clone() };
-            let output = progress("written", None).wrap_write(output);
+            let output = progress("written", None).wrap_write(paced(output, &config));
             let created = block_on(backup::create(&config, !options.no_files, output))?;
             created.map_err(|error| to_failure(format!("the backup has failed: {error}")))
         })

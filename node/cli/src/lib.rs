@@ -29,6 +29,7 @@ mod journal;
 mod link;
 mod output;
 mod owner;
+mod paced_output;
 mod password;
 mod remote;
 mod room;

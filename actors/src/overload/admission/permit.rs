@@ -82,7 +82,7 @@ impl LoginPermit {
     }
 
     /// Counts the work of this thread for the login from `began` until now, and extends the permit.
-    /// `has_input`: the server has not finished stanzas of the client, such as the joins of rooms.
+    /// `has_input`: stanzas of the client wait to be parsed.
     pub(crate) fn record(&mut self, began: Duration, has_input: bool) {
         let (now, awaits_server) = (clock::now(), has_input || self.open_requests > 0);
         if !std::mem::replace(&mut self.awaits_server, awaits_server) {
