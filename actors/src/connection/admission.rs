@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use muster_cluster::simulation;
+use muster_proto::ns;
 use muster_proto::options::HostKind;
 use muster_proto::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
@@ -118,7 +119,7 @@ impl Socket {
     pub(super) fn note_request(&mut self, stanza: &Stanza) {
         let Some(permit) = &mut self.admission.login else { return };
         let is_join =
-            stanza.kind == Kind::Presence(PresenceType::Available) && stanza.facts().contains(Facts::MUC);
+            stanza.kind == Kind::Presence(PresenceType::Available) && stanza.facts.contains(Facts::MUC);
         let is_answered_here = match &stanza.to {
             None => stanza.is_request(),
             Some(to) => self.context.options.domains.find(to.domain().as_str()).is_some_and(|(_, host)| {
@@ -134,7 +135,9 @@ impl Socket {
     pub(super) fn note_answer(&mut self, stanza: &Stanza) {
         let Some(permit) = &mut self.admission.login else { return };
         let is_answer = match stanza.kind {
-            Kind::Message(MessageType::Groupchat) => stanza.facts().contains(Facts::SUBJECT),
+            Kind::Message(MessageType::Groupchat) => {
+                !stanza.facts.contains(Facts::BODY) && stanza.child("subject", ns::CLIENT).is_some()
+            }
             Kind::Presence(PresenceType::Error) => true,
             _ => is_response(stanza),
         };
