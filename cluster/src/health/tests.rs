@@ -185,7 +185,8 @@ fn a_slow_node_drains_only_for_peers_that_are_faster_and_keep_up() {
 #[test]
 fn the_share_of_a_slow_node_follows_its_history() {
     // Each period has a fitness and a length in seconds.
-    let cases: [(&[(Fitness, u32)], &[u8]); 9] = [
+    type Period = (Fitness, u32);
+    let cases: [(&[Period], &[u8]); 9] = [
         (&[(Slow, 3), (Normal, 60)], &[]),
         (&[(Slow, 600)], &[0]),
         (&[(Slow, 60), (Normal, 21)], &[0, 13, 26, 52, 100]),

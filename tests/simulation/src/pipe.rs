@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::network::{HostId, Network};
+use crate::network::{HostId, Network, OUTSIDE};
 
 /// The maximum amount of data in transit in one direction, in bytes. Beyond it the writer waits.
 const WINDOW: usize = 256 << 10;
@@ -100,7 +100,9 @@ impl PipeState {
         for side in (0..2).filter(|side| self.places[*side] == place) {
             let mut lane = self.lanes[side].lock();
             if lost {
-                lane.flying.clear();
+                // A client keeps what has arrived, also if it reads later.
+                let is_to_client = self.places[1 - side] == OUTSIDE;
+                lane.flying.retain(|(at, _)| is_to_client && *at < Instant::now());
             }
             let at = lane.last.max(Instant::now());
             lane.close(at, if silently { Closing::Silence } else { Closing::End });

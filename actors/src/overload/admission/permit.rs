@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 const ANSWERS_MAX: u32 = 200;
 /// The first requests of a session cause work in its entity, its rooms and the sockets of its contacts.
 /// That work is not measured, so the time of the socket counts with this factor.
-const SESSION_COST_FACTOR: u32 = 8;
+const SESSION_COST_FACTOR: u32 = 16;
 
 /// Lets a login proceed. Dropping it admits the next connection.
 pub struct LoginPermit {

@@ -62,7 +62,9 @@ impl Connection {
                 tokio::time::sleep(time_max).await;
             }
         };
-        tokio::spawn(async move { drop(futures_util::future::select(pin!(serve), pin!(cancel)).await) });
+        tokio::spawn(async move {
+            futures_util::future::select(pin!(serve), pin!(cancel)).await;
+        });
         Ok(Self { client, name, _dropped: sender })
     }
 }

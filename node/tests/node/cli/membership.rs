@@ -55,11 +55,16 @@ fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
     first.says(&["check"], "");
     assert!(!first.config().storage.path.exists(), "the check creates no store");
     let _running = first.run();
-    let before = first.says(&["cluster", "status"], "");
+    // The last column has the load, which varies.
+    let status = || {
+        let text = first.says(&["cluster", "status"], "");
+        Vec::from_iter(text.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0.to_owned())))
+    };
+    let before = status();
     first.says(&["check"], "");
     Scene::new("").on_store_of(&first).is_refused("in use by the running stand-alone node");
     assert_eq!(first.refuses(&["serve"], "").0, 69, "its ports are in use");
-    assert_eq!(first.says(&["cluster", "status"], ""), before);
+    assert_eq!(status(), before);
 }
 
 #[test]
