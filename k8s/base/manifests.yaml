@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: e4b0a6a469dd26893ac8bed6aa07c77a
+# k8s/generate has written this file and muster.toml. Checksum: e4c2b55dbd8e87c3558f63ba5a5ae940
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
