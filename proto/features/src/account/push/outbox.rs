@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use muster_backoff::Backoff;
 use jid::Jid;
 use minidom::Element;
+use muster_backoff::Backoff;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, State, Verdict};
 use muster_proto::machine::{Ask, ClusterTime};
@@ -293,8 +293,6 @@ fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, mut push: DirectPush) {
     if is_call { send(cx, None) } else { inbox::unread_total(cx, send) }
 }
 
-
-
 /// §7.1: handles the answer to a notification. Only a permanent error ends the registration.
 pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     let hex = |text| u64::from_str_radix(text, 16).ok();
@@ -329,11 +327,11 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
         (_, None) => {}
         (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
         (_, Some(notification)) => {
-            
             let seconds = error.map_or(0, |error| error.retry_seconds.min(RETRY_SECONDS_MAX));
             // The jitter follows the pause that the service has asked for, which is the same for many accounts.
-let pause = Duration::from_secs(seconds.into()) + RETRY.pause(notification.retries, cx.step.random);
-let due = cx.step.now.after(pause);
+            let pause =
+                Duration::from_secs(seconds.into()) + RETRY.pause(notification.retries, cx.step.random);
+            let due = cx.step.now.after(pause);
             put(cx, Notification { request: None, due, ..notification });
         }
     }

@@ -46,7 +46,7 @@ fn a_missed_notification_is_delivered_once_after_an_outage() {
             retries += fails(&mut verona, outage.as_ref());
         }
         // Without jitter, errors would cause 18 retries.
-assert!(if outage.is_some() { 19..=30 } else { 4..=4 }.contains(&retries), "{outage:?}: {retries}");
+        assert!(if outage.is_some() { 19..=30 } else { 4..=4 }.contains(&retries), "{outage:?}: {retries}");
         assert_eq!(verona.pushes_within(3_600), 1, "{outage:?}");
         assert!(verona.world.session(JULIET).is_none(), "the account leaves memory");
     }

@@ -94,7 +94,7 @@ fn only_a_refusal_that_is_newer_than_the_registration_ends_it() {
     }
     verona.reports(Err(PushError { retry_seconds: 100, ..PushFailure::Error.into() }));
     // The fourth pause has 8 to 16 seconds.
-assert!(verona.is_quiet_for(107) && !verona.is_quiet_for(10));
+    assert!(verona.is_quiet_for(107) && !verona.is_quiet_for(10));
     verona.reports(Err(refusal(registered + 1)));
     verona.sends(CHAT);
     assert!(verona.is_quiet_for(100));
