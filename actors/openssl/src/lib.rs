@@ -67,8 +67,9 @@ unsafe extern "C" {
 }
 
 /// The position of the [`Tickets`] in the data of a context.
-static INDEX: LazyLock<Result<Index<SslContext, Arc<dyn Tickets>>, ErrorStack>> =
-    LazyLock::new(SslContext::new_ex_index);
+type TicketsIndex = Index<SslContext, Arc<dyn Tickets>>;
+
+static INDEX: LazyLock<Result<TicketsIndex, ErrorStack>> = LazyLock::new(SslContext::new_ex_index);
 
 /// Lets `tickets` supply the keys of a server's tickets, each of which is valid for `lifetime`.
 ///
