@@ -110,7 +110,11 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
-        assert!(store.is_reachable());
+        // The register has its own connection, which returns with its next probe.
+        while !store.is_reachable() {
+            assert!(Instant::now() < until, "the register does not come back");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         assert_eq!(StoreUnderTest(store).document("7@x").await.as_deref(), Some(&b"3"[..]));
     });
 }
