@@ -382,8 +382,21 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// The node was removed from the cluster or stopped meanwhile.
     pub async fn join(&self) -> Result<(), TransitionError> {
+        self.shared.steps.lock().is_leaving = false;
         self.send_command(Command::DesiredState(DesiredState::Up))?;
         self.wait(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Up)).await
+    }
+
+    /// Begins to hand many slots over in steps, of which [`Cluster::drain`] is the last. [`Cluster::join`] reverses it.
+    pub fn reduce_share(&self) {
+        self.shared.steps.lock().is_leaving = true;
+    }
+
+    /// The share of its slots that this node still has, in percent. It is zero when only the last step remains.
+    /// `None`: the node does not [reduce its share](Cluster::reduce_share).
+    pub fn share_to_reduce(&self) -> Option<u8> {
+        let steps = self.shared.steps.lock();
+        steps.is_leaving.then(|| steps.remaining(&self.shared.status(), crate::clock::now()))
     }
 
     /// Asks for the state [`State::Draining`], in which other nodes take over this node's slots, and waits for a view

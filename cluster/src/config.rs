@@ -148,6 +148,8 @@ pub struct Limits {
     pub handshake_time_max: Duration,
     /// Silence after which a peer counts as dead. Default 2.5 s.
     pub silence_max: Duration,
+    /// A planned handover of more sessions and rooms has several steps. Default 1,000.
+    pub handover_step_entities: u64,
 }
 
 impl Default for Limits {
@@ -158,6 +160,7 @@ impl Default for Limits {
             outbox_messages_max: 262_144,
             handshakes_max: 64,
             handshake_time_max: Duration::from_secs(5),
+            handover_step_entities: 1_000,
             silence_max: Duration::from_millis(2500),
         }
     }

@@ -248,7 +248,7 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
-    /// Measures this node, and tells [`Membership`] whether it withdraws or returns.
+    /// Measures this node, and tells [`Membership`] whether it withdraws, and which share of slots it takes.
     fn check_health(&mut self) {
         if self.resources.is_stand_alone() {
             return;
@@ -268,6 +268,12 @@ impl<'a> MembershipDriver<'a> {
         let advice = match self.desired_state {
             DesiredState::Draining => Advice::Serve(shared.health.lock().share()),
             _ => shared.health.lock().advise(roles, fitness, load, || shared.status(), now),
+        };
+        let advice = match advice {
+            Advice::Serve(share) => {
+                Advice::Serve(shared.steps.lock().next(share, own, || shared.status(), now))
+            }
+            Advice::Wait | Advice::Withdraw(_) => advice,
         };
         if let Advice::Withdraw(state) = advice
             && self.resources.log_throttle.due("withdrawal").is_some()

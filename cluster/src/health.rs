@@ -13,7 +13,7 @@
 //! A slow node without work looks healthy. So it returns with a small share of its slots, which doubles while it has headroom.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::time::Duration;
 
@@ -38,9 +38,11 @@ const DELAY_SLOW: Duration = Duration::from_millis(250);
 /// A slow node withdraws only if its delay is so many times that of its peers.
 const DELAY_RATIO: u32 = 4;
 /// A node that drains cannot serve its own clients if their work waits for this time.
-const DELAY_STALLED: Duration = Duration::from_secs(10);
+const DELAY_STALLED: Duration = Duration::from_secs(20);
 /// A node is stalled if its other threads have reported nothing for this time.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
+/// The same for a node that drains. Its handover fills the queues, and a failover would disconnect all its clients.
+const DRAINING_REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The share of its slots with which a slow node returns, in percent. Three doublings complete it.
 const SHARE_MIN: u8 = 13;
 /// Below this [`Load::level`], a returning node takes more slots even if its peers have less load.
@@ -91,7 +93,7 @@ impl Fitness {
 /// What the membership of a node does about its fitness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
-    /// The node may enter the view and go up, with this share of its slots in percent.
+    /// The node may enter the view and go up, with this share of its slots in percent. With zero, it only enters.
     Serve(u8),
     /// The node keeps its state.
     Wait,
@@ -119,7 +121,8 @@ impl FitnessMeter {
     ) -> Fitness {
         let Some((reported, at)) = self.report else { return self.fitness };
         let age = now.saturating_sub(at);
-        self.fitness = if age >= REPORT_AGE_MAX || (is_draining && delay >= DELAY_STALLED) {
+        let age_max = if is_draining { DRAINING_REPORT_AGE_MAX } else { REPORT_AGE_MAX };
+        self.fitness = if age >= age_max || (is_draining && delay >= DELAY_STALLED) {
             Fitness::Stalled
         } else if delay >= DELAY_SLOW {
             // The answers of the store are late too, so they say nothing about the store.

@@ -25,6 +25,7 @@ mod node_id;
 pub mod priority;
 mod register;
 mod ring;
+mod share_steps;
 mod shared;
 pub mod simulation;
 mod slot;

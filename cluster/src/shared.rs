@@ -13,6 +13,7 @@ use crate::cluster_time::ClusterClock;
 use crate::gossip::NodeReports;
 use crate::health::{FitnessMeter, Health};
 use crate::link::Remotes;
+use crate::share_steps::ShareSteps;
 use crate::tls::Tls;
 use crate::{
     Config, Conflict, Incarnation, LinkStatus, Liveness, Load, MemberStatus, NodeId, RoutingTable,
@@ -39,6 +40,7 @@ pub(crate) struct Shared {
     pub(crate) load: Mutex<Load>,
     pub(crate) meter: Mutex<FitnessMeter>,
     pub(crate) health: Mutex<Health>,
+    pub(crate) steps: Mutex<ShareSteps>,
     pub(crate) ready: AtomicBool,
     pub(crate) is_register_up: AtomicBool,
     /// The time until which this node may act as an owner, in microseconds of [`crate::clock`]. The highest number
@@ -73,6 +75,7 @@ impl Shared {
             load: Mutex::default(),
             meter: Mutex::default(),
             health: Mutex::default(),
+            steps: Mutex::new(ShareSteps::new(config.limits.handover_step_entities)),
             ready: AtomicBool::new(false),
             is_register_up: AtomicBool::new(false),
             // A single node has an unlimited lease.

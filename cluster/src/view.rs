@@ -77,7 +77,7 @@ pub struct Member {
     /// Its share of slots in percent of a normal node's. Default 100.
     #[serde(default = "Member::weight_default")]
     pub weight: u16,
-    /// The part of those slots that it takes, in percent. It is below 100 only while a slow node returns.
+    /// The part of those slots that it takes, in percent. It is below 100 only during a large handover, and while a slow node returns.
     #[serde(default = "Member::share_default", skip_serializing_if = "Member::is_full_share")]
     pub share_percent: u8,
     /// The roles of the node. Unknown roles of newer versions are ignored.

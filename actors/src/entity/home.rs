@@ -81,7 +81,7 @@ impl<M: EntityKind> EntityActor<M> {
             Call::Input(input @ Input::Stanza(_), _) => input::is_groupchat(input),
             _ => false,
         };
-        let ends = |it: &Envelope<Call>| matches!(it.body, Call::Leave(_) | Call::Discard | Call::Evict);
+        let ends = |it: &Envelope<Call>| matches!(it.body, Call::Leave(_) | Call::Discard(_) | Call::Evict);
         if !envelopes.iter().any(is_kept) || envelopes.iter().any(ends) {
             return false;
         }

@@ -271,7 +271,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume | Call::SocketCopy(..) => {}
                 Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
                 Call::Inspect(_)
-                | Call::Discard
+                | Call::Discard(_)
                 | Call::ReportRest(_)
                 | Call::Evict
                 | Call::EvictAtRest(_) => {}
@@ -331,7 +331,7 @@ impl<M: EntityKind> EntityActor<M> {
             Call::ReportRest(answer) => self.report_rest(answer),
             Call::Evict => self.evict(ctx),
             Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
-            Call::Discard => {
+            Call::Discard(_) => {
                 (self.state, self.postponed, self.questions) = (State::Gone, None, None);
                 ctx.stop();
             }
@@ -544,7 +544,7 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
                 self.try_take_over(ctx);
                 return self.after_step(ctx);
             }
-            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
+            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard(_)) => {
                 return envelopes.push_back(envelope);
             }
             State::Inherited(..) | State::Ready(_) | State::Gone => {}

@@ -210,7 +210,12 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         }
         until(2).await;
         assert_eq!(context.kinds.of::<Session>().count(), 1);
-        context.kinds.of::<Session>().discard_all();
+        let is_inspected = Arc::new(AtomicBool::new(false));
+        let flag = is_inspected.clone();
+        let inspect = Call::Inspect(Arc::new(move |_| flag.store(true, Ordering::Relaxed)));
+        context.call_if_running(Session::ID, &"romeo@capulet.lit".parse().unwrap(), inspect);
+        context.kinds.of::<Session>().discard_all().await;
+        assert!(is_inspected.load(Ordering::Relaxed), "no earlier call runs after the end");
         until(0).await;
         drop(clients);
     });

@@ -360,7 +360,7 @@ impl EntityRegistry {
         self.forget_sleeping(slot, address);
         match actors.insert(address.clone(), self.start(slot, address, Some(snapshot))) {
             // The received machine is newer than one that was loaded from the store.
-            Some(mut old) => drop(self.send(address, &mut old, Call::Discard, usize::MAX)),
+            Some(mut old) => drop(self.send(address, &mut old, Call::Discard(None), usize::MAX)),
             None => drop(self.count.fetch_add(1, Ordering::Relaxed)),
         }
     }
@@ -491,15 +491,18 @@ impl EntityRegistry {
         }
     }
 
-    /// Ends all entities, after the node was removed from the cluster.
-    pub fn discard_all(&self) {
+    /// Ends all entities, after the node was removed from the cluster. An entity first handles its earlier calls.
+    /// The future completes when all entities have ended.
+    pub fn discard_all(&self) -> impl Future<Output = ()> + use<> {
+        let (running, mut ended) = tokio::sync::mpsc::channel(1);
         for shard in &self.shards {
             for (address, mut entity) in shard.actors().drain() {
                 self.count.fetch_sub(1, Ordering::Relaxed);
-                drop(self.send(&address, &mut entity, Call::Discard, usize::MAX));
+                drop(self.send(&address, &mut entity, Call::Discard(Some(running.clone())), usize::MAX));
             }
         }
         self.forget_sleeping_in(|_| true);
+        async move { ended.recv().await.unwrap_or_default() }
     }
 
     /// The number of entities.

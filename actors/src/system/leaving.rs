@@ -36,6 +36,9 @@ impl System {
     ///
     /// Returns whether the node is empty. It is not if the drain was cancelled, or made no progress for `stall_time_max`.
     pub async fn drain(&self, stall_time_max: Duration) -> bool {
+        if !self.reduce_share(stall_time_max).await {
+            return false;
+        }
         // Dialback needs incoming connections, so this comes before the node refuses them.
         self.announce_shutdown().await;
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
@@ -85,6 +88,16 @@ impl System {
             tracing::info!("this node is drained");
         }
         is_empty
+    }
+
+    /// Hands over all steps of a large handover but the last. Meanwhile the node is not ready, and still does all its work.
+    /// Returns `false` if the drain was cancelled.
+    async fn reduce_share(&self, stall_time_max: Duration) -> bool {
+        self.context.lifecycle.leaving.store(true, Ordering::Relaxed);
+        self.cluster.reduce_share();
+        let percent = || usize::from(self.cluster.share_to_reduce().unwrap_or_default());
+        Progress::new(stall_time_max).wait_while("the remaining percent of its slots", percent).await;
+        self.cluster.share_to_reduce().is_some()
     }
 
     /// Ends a drain: the node takes slots and connections again.

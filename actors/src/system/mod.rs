@@ -29,9 +29,11 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use actix_rt::task::JoinHandle;
+use futures_util::future::join_all;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Fitness, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
+    Cluster, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, Slot, State, TlsMaterial,
+    TransitionError,
 };
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
@@ -409,8 +411,15 @@ impl System {
             status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
         let is_behind = self.context.membership.epoch() < status.epoch;
         let missing = self.context.handovers.arriving_count() + self.context.repair.under_replicated_slots();
-        let is_done = !is_behind && others_have && missing == 0;
+        let is_done = !is_behind && others_have && missing == 0 && !self.has_partial_share();
         is_done || self.since.elapsed() > SETTLE_TIME_MAX
+    }
+
+    /// Whether this node is up with only a part of its slots.
+    fn has_partial_share(&self) -> bool {
+        let table = self.cluster.table();
+        let own = table.member_of(self.cluster.incarnation());
+        own.is_some_and(|it| it.state == State::Up && it.share_percent < Member::SHARE_FULL)
     }
 
     /// Leaves the cluster and ends the threads.
@@ -474,13 +483,13 @@ impl System {
                 Liveness::Replaced | Liveness::Refused => {
                     self.tasks().stop();
                     self.context.lifecycle.draining.store(true, Ordering::Relaxed);
-                    return self.discard_state("this node was replaced; please connect again");
+                    return drop(self.discard_state("this node was replaced; please connect again"));
                 }
                 Liveness::Evicted => {
                     tracing::warn!(
                         "this node was declared down; it closes its client connections and joins again"
                     );
-                    self.discard_state("this node was cut off; please connect again");
+                    self.end_incarnation().await;
                     match self.cluster.rejoin().await {
                         Ok(incarnation) => self.context.membership.set_me(incarnation.0),
                         Err(TransitionError::Stopped) => return,
@@ -494,15 +503,31 @@ impl System {
         }
     }
 
-    /// Drops all entities and replicas, and closes the client connections.
-    fn discard_state(&self, why: &str) {
-        self.context.kinds.iter().for_each(|registry| registry.discard_all());
-        self.context.deliveries.clear();
-        self.context.diagnostics.logins.clear();
-        self.context.handovers.clear();
-        self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
+    /// Closes the client connections and ends all entities. The future completes when they have ended.
+    fn discard_state(&self, why: &str) -> impl Future<Output = Vec<()>> + use<> {
+        let ended = join_all(self.context.kinds.iter().map(|registry| registry.discard_all()));
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
         SocketRegistry::of(&self.context).close_all(&why, usize::MAX);
+        ended
+    }
+
+    /// Drops all state of a removed incarnation, and waits for its work.
+    ///
+    /// A busy entity can have seconds of work in its mailbox. On the links of the next incarnation, its handover would replace newer state.
+    async fn end_incarnation(&self) {
+        let context = &self.context;
+        let barrier =
+            || join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier));
+        context.apply_table(self.cluster.table(), NodeContext::handle_message);
+        // A thread that has routed a call by the previous table can still start an entity.
+        for _ in 0..2 {
+            self.discard_state("this node was cut off; please connect again").await;
+            barrier().await;
+        }
+        context.deliveries.clear();
+        context.diagnostics.logins.clear();
+        context.handovers.clear();
+        context.kinds.iter().for_each(|registry| registry.replicas.clear());
     }
 
     async fn run_periodic_tasks(self) {

@@ -50,7 +50,7 @@ impl System {
         if !self.context.lifecycle.draining.swap(true, Ordering::Relaxed) {
             tracing::error!("{reason}");
         }
-        self.discard_state("this site no longer serves the domain; please connect again");
+        drop(self.discard_state("this site no longer serves the domain; please connect again"));
         self.tasks().stop();
         self.cluster.stop();
     }

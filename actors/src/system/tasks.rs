@@ -29,7 +29,7 @@ impl System {
             let membership = &system.context.membership;
             let owner =
                 |(name, number): (&str, &str)| membership.owner_of_partition(name, number.parse().ok()?);
-            partition.rsplit_once('.').and_then(owner) == Some(membership.me()) && system.is_ready().is_ok()
+            partition.rsplit_once('.').and_then(owner) == Some(membership.me()) && system.can_run_singletons()
         })
     }
 
@@ -46,10 +46,10 @@ impl System {
             .for_each(task, Arc::default(), list, move |it| start(system.clone(), it.work.clone()));
     }
 
-    /// Whether this node is ready and does the background work for a name.
+    /// Whether this node does the background work for a name.
     pub fn owns_name(&self, name: &str) -> bool {
         let membership = &self.context.membership;
-        membership.owner_of_name(name) == Some(membership.me()) && self.is_ready().is_ok()
+        membership.owner_of_name(name) == Some(membership.me()) && self.can_run_singletons()
     }
 
     /// As [`System::owns_name`], for work that only some nodes can do. Nodes without slots follow the others, by their ids.
@@ -59,7 +59,12 @@ impl System {
         let rank = |member: &Member| preference.iter().take_while(|it| it.node != member.node).count();
         let eligible = table.view().members.iter().filter(|it| it.state == State::Up && is_eligible(it));
         let owner = eligible.min_by_key(|member| (rank(member), member.node.as_str()));
-        owner.is_some_and(|it| it.incarnation.0 == self.context.membership.me()) && self.is_ready().is_ok()
+        owner.is_some_and(|it| it.incarnation.0 == self.context.membership.me()) && self.can_run_singletons()
+    }
+
+    /// A node is not ready during a handover in steps, but the work of its slots must continue.
+    fn can_run_singletons(&self) -> bool {
+        self.is_ready().is_ok() || (self.has_partial_share() && !self.context.is_fenced())
     }
 }
 

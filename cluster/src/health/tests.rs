@@ -21,7 +21,7 @@ fn load((utilization_percent, delay_millis, thread_millicores): (u8, u64, u16)) 
     Load { utilization_percent, delay_millis, thread_millicores, ..Load::default() }
 }
 
-fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
+pub(crate) fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
     let json = format!(
         r#"{{"node":"n{number}","incarnation":{number},"roles":"EDGE | CORE","state":"up","voter":true}}"#
     );
@@ -236,8 +236,9 @@ fn the_delay_and_the_age_of_the_report_determine_the_fitness() {
         (0, 2_000, false, Normal),
         (300, 0, false, Slow),
         (20_000, 0, false, Slow),
-        (9_000, 0, true, Slow),
-        (10_000, 0, true, Stalled),
+        (19_000, 9_000, true, Slow),
+        (20_000, 0, true, Stalled),
+        (0, 10_000, true, Stalled),
         (0, 3_000, false, Stalled),
     ] {
         let mut meter = FitnessMeter { report: Some((Proven, Duration::ZERO)), ..FitnessMeter::default() };

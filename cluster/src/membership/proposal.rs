@@ -104,7 +104,7 @@ impl Membership {
             State::Down => false,
         };
         if self.desired_state == DesiredState::Up
-            && let Some(share_percent) = share.filter(takes_slots)
+            && let Some(share_percent) = share.filter(|it| *it > 0).filter(takes_slots)
         {
             return Some(self.view.with(Member { share_percent, ..mine.clone().in_state(State::Up) }));
         }

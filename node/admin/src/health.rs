@@ -279,8 +279,8 @@ fn load_warnings(status: &Status) -> Vec<Finding> {
     for (member, load) in loads(status) {
         warnings.extend(load.is_overloaded().then(|| load_finding(member.node.as_str(), load)));
         if member.share_percent < Member::SHARE_FULL {
-            let what = format!("{} was slow, and has {} % of its slots.", member.node, member.share_percent);
-            let fix = "Its share grows while it has headroom. If it does not grow, check the machine.";
+            let what = format!("{} has {} % of its slots.", member.node, member.share_percent);
+            let fix = "The node joins, drains, or returns after it was slow. If its share stays the same, check the machine.";
             warnings.push(warning(Severity::Warning, what, fix));
         }
     }

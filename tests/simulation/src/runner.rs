@@ -340,7 +340,8 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     sleep(Duration::from_secs(2)).await;
     let is_well = acts.iter().all(|act| act.fault.is_wanted());
     inject_faults(acts, &scene, &mut rng).await;
-    if is_well && nodes.longest_drain() > DRAIN_TIME_MAX {
+    let has_steps = script.limits.handover_step_entities < Limits::default().handover_step_entities;
+    if is_well && !has_steps && nodes.longest_drain() > DRAIN_TIME_MAX {
         oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
     }
     sleep(rng.millis(500, 2_000)).await;

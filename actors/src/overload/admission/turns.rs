@@ -47,15 +47,17 @@ impl Path {
 
 /// The waiting connections.
 pub(super) struct Turns<T> {
-    /// The items with their arrival, by path and number.
-    items: BTreeMap<(Path, u64), (Duration, T)>,
+    /// The items by path and number.
+    items: BTreeMap<(Path, u64), T>,
+    /// The arrivals by number.
+    arrivals: BTreeMap<u64, Duration>,
     /// For each level and each parent that has items: the child that had the last turn.
     last_turns: BTreeMap<(usize, Path), u64>,
 }
 
 impl<T> Default for Turns<T> {
     fn default() -> Self {
-        Self { items: BTreeMap::new(), last_turns: BTreeMap::new() }
+        Self { items: BTreeMap::new(), arrivals: BTreeMap::new(), last_turns: BTreeMap::new() }
     }
 }
 
@@ -68,14 +70,15 @@ impl<T> Turns<T> {
         self.items.is_empty()
     }
 
-    /// The earliest arrival. It reads all items.
+    /// The earliest arrival.
     pub(super) fn oldest(&self) -> Option<Duration> {
-        self.items.values().map(|(since, _)| *since).min()
+        self.arrivals.values().next().copied()
     }
 
     /// Adds an item. Its number must exceed all earlier ones.
     pub(super) fn push(&mut self, path: Path, number: u64, now: Duration, item: T) {
-        self.items.insert((path, number), (now, item));
+        self.items.insert((path, number), item);
+        self.arrivals.insert(number, now);
     }
 
     /// Removes the item that has its turn. Returns it with its number.
@@ -89,14 +92,16 @@ impl<T> Turns<T> {
             self.last_turns.insert(parent, path.0[level]);
         }
         let mut own = self.items.range((path, 0)..=(path, u64::MAX));
-        let (oldest, (since, _)) = own.next()?;
+        let (oldest, _) = own.next()?;
+        let since = self.arrivals.get(&oldest.1)?;
         let newest = own.next_back().filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
         let (_, number) = *newest.map_or(oldest, |(key, _)| key);
         Some((number, self.remove(path, number)?))
     }
 
     pub(super) fn remove(&mut self, path: Path, number: u64) -> Option<T> {
-        let (_, item) = self.items.remove(&(path, number))?;
+        let item = self.items.remove(&(path, number))?;
+        self.arrivals.remove(&number);
         for level in 0..LEVELS {
             if self.first_child(path, level, 0).is_none() {
                 self.last_turns.remove(&(level, path.filled(level, 0)));

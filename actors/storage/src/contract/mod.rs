@@ -12,6 +12,7 @@ mod shapes;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use muster_store::{Key, Page, Query, Reply, StoreError, Write};
 
@@ -58,6 +59,15 @@ pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
 pub(crate) const DOCUMENT: &str = "test-document";
 pub(crate) const MAP: &str = "test-map";
 pub(crate) const LOG: &str = "test-log";
+
+/// Waits until the store has found its server again.
+pub(crate) async fn until_reachable(store: &dyn Backend) {
+    let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
+    while !store.is_reachable() {
+        assert!(Instant::now() < until, "the store is not found again");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
 
 pub(crate) fn document(owner: &str) -> Key {
     Key::new(DOCUMENT, owner)

@@ -9,7 +9,7 @@
 use tokio::time::{self, Instant};
 use tokio_postgres::Error;
 
-use super::super::remote::worker::BACKOFF;
+use super::super::remote::worker::RETRY;
 use super::connection::Connection;
 use super::errors::{self, RetryAction};
 use super::server::Server;
@@ -50,7 +50,7 @@ pub(super) async fn watch<T>(
                 Some(true) => server.timeout(),
                 Some(false) => return,
                 // No new connection is possible now, so the old one may still be the fastest.
-                None => BACKOFF.1,
+                None => RETRY.max,
             };
         }
     };

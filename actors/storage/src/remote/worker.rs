@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use muster_backoff::Backoff;
 use muster_cluster::critical;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
@@ -17,12 +18,12 @@ use crate::budget::Budget;
 use crate::group_limit::GroupLimit;
 use crate::{Config, StartError, outage};
 
-// queue: Requests to PostgreSQL or Redis | `storage.queue_bytes_max`; `storage.timeout_ms` of waiting | FIFO | reconnects: 10 ms to 500 ms, without jitter | The request fails unsent. Writes of accepted messages keep waiting.
+// queue: Requests to PostgreSQL or Redis | `storage.queue_bytes_max`; `storage.timeout_ms` of waiting | FIFO | reconnects: {RETRY} | The request fails unsent. Writes of accepted messages keep waiting.
 
 /// After this idle time a worker checks whether the server is reachable.
 pub(crate) const PROBE_TIME: Duration = Duration::from_secs(1);
-/// The shortest and the longest pause before another attempt.
-pub(crate) const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+/// The pauses before further attempts.
+pub(crate) const RETRY: Backoff = Backoff::millis(10, 500);
 
 /// One connection to the server. A worker reconnects when its connection is lost.
 pub(crate) trait Worker: Send + 'static {
@@ -156,7 +157,7 @@ async fn run<W: Worker>(
     mut queue: Queue,
     mut limit: GroupLimit,
 ) -> Result<Infallible, Closed> {
-    let mut pause = BACKOFF.0;
+    let mut failures = 0_u32;
     loop {
         let is_idle = !queue.wait(PROBE_TIME).await?;
         let connected = queue.during(&[], worker.connect()).await?;
@@ -179,7 +180,7 @@ async fn run<W: Worker>(
             Ok(outcomes) => {
                 queue.record_success(group.len());
                 worker.answer(group, outcomes);
-                pause = BACKOFF.0;
+                failures = 0;
             }
             Err(error) => {
                 let is_probe = is_idle && group.is_empty();
@@ -188,9 +189,8 @@ async fn run<W: Worker>(
                     queue.report_outage();
                     continue;
                 }
-                // The jitter keeps the workers of all nodes from connecting at the same time.
-                queue.during(&[], time::sleep(pause.mul_f64(rand::random_range(0.5..1.0)))).await?;
-                pause = BACKOFF.1.min(pause * 2);
+                queue.during(&[], time::sleep(RETRY.pause(failures, rand::random()))).await?;
+                failures = failures.saturating_add(1);
             }
         }
     }

@@ -24,8 +24,6 @@ use tokio::time::Instant;
 use super::{Backend, Batch, Pending, StartError, Storage, query_each, slots};
 use queue::{Queue, SentRequest};
 
-// queue: Writes that wait for the store | `storage.queue_bytes_max` | FIFO for each slot | 20 ms to 500 ms | Senders get errors.
-
 /// Interval at which waiting requests are checked, and the interval while there are none.
 const TICK_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// How long closing waits for earlier requests.

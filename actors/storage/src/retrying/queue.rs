@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_backoff::Backoff;
 use muster_cluster::simulation;
 use muster_store::{Query, QueueState, Reply, StoreError};
 use tokio::time::Instant;
@@ -14,12 +15,14 @@ use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
 use super::delay::Delay;
 use super::report::OutageReporter;
 
+// queue: Writes that wait for the store | `storage.queue_bytes_max` | FIFO for each slot | {RETRY} | Senders get errors.
+
 /// How long a query may wait behind a write of its slot.
 const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The queue is stalled if the store has not written a batch in this time.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// The shortest and longest pause before a write is repeated.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// The pauses before a write is repeated.
+const RETRY: Backoff = Backoff::millis(20, 500);
 /// Limits for batches of one slot that are sent together: their number, and the time between their timeouts.
 const COMBINE_MAX: (usize, Duration) = (64, Duration::from_millis(500));
 
@@ -69,7 +72,7 @@ enum RequestBody {
         batch_id: BatchId,
         parts: Vec<SentBatch>,
         first_sent: Instant,
-        backoff: Duration,
+        failures: u32,
         retry_at: Option<Instant>,
     },
 }
@@ -329,7 +332,7 @@ impl Queue {
             batch_id,
             parts,
             first_sent: Instant::now(),
-            backoff: BACKOFF.0,
+            failures: 0,
             retry_at: None,
         };
         self.timed.insert(id);
@@ -356,13 +359,13 @@ impl Queue {
     ) -> Vec<(AnswerSender<()>, Result<(), StoreError>)> {
         let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
         let is_over = entry.body.has_timeout() && now >= entry.queued_at + self.time_max;
-        let RequestBody::Started { parts, backoff, retry_at, .. } = &mut entry.body else {
+        let RequestBody::Started { parts, failures, retry_at, .. } = &mut entry.body else {
             return Vec::new();
         };
         match &outcome {
             Err(StoreError::Unavailable(reason)) if !is_over => {
-                *retry_at = Some(now + *backoff * (50 + (simulation::random() % 50) as u32) / 100);
-                *backoff = BACKOFF.1.min(*backoff * 2);
+                *retry_at = Some(now + RETRY.pause(*failures, simulation::random()));
+                *failures = failures.saturating_add(1);
                 self.backing_off += 1;
                 self.report.record_retry(reason);
                 return Vec::new();
@@ -374,7 +377,7 @@ impl Queue {
             }
             _ => {}
         }
-        self.report.record_result(&outcome, *backoff > BACKOFF.0);
+        self.report.record_result(&outcome, *failures > 0);
         match self.remove(id).map(|entry| entry.body) {
             Some(RequestBody::Started { parts, .. }) => {
                 parts.into_iter().map(|part| (part.answer, outcome.clone())).collect()

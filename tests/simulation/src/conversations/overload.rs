@@ -116,6 +116,47 @@ fn a_drain_closes_connections_only_as_fast_as_the_other_nodes_admit_them() {
     });
 }
 
+/// Lets a managed client write to itself until its connection ends.
+async fn chat_until_closed(mut client: Connection, user: String, closed: Rc<Cell<usize>>) {
+    let message = burst(&format!("{user}@{DOMAIN}/r"), "headline", 1);
+    let mut handled = 0;
+    while client.send(&format!("{message}<a xmlns='urn:xmpp:sm:3' h='{handled}'/>")).await.is_ok() {
+        while let Ok(element) = client.receive().await {
+            handled += usize::from(element.is_stanza());
+            if element.has("<body>") {
+                break;
+            }
+        }
+    }
+    closed.set(closed.get() + 1);
+}
+
+#[test]
+fn a_slow_node_sends_away_only_the_clients_that_it_cannot_serve() {
+    const ACTIVE: usize = 1_500;
+    with_crowd(1_000, async |scene, crowd| {
+        let (closed, mut active) = (Rc::new(Cell::new(0)), Vec::new());
+        for user in (0..ACTIVE).map(|number| format!("active{number}")) {
+            let mut client = log_in(&scene, 0, &user).await;
+            client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            wait_for(&mut client, "<enabled").await;
+            active.push(chat_until_closed(client, user, closed.clone()));
+        }
+        let epoch = scene.nodes.status(1).unwrap().epoch;
+        scene.nodes.cpu(0).limit(1);
+        active.into_iter().for_each(|chat| drop(tokio::task::spawn_local(chat)));
+        sleep(Duration::from_secs(90)).await;
+        assert_eq!(
+            scene.nodes.status(1).unwrap().epoch,
+            epoch + 1,
+            "the node drains, and does not fail over"
+        );
+        assert!((1..ACTIVE).contains(&closed.get()), "{}", closed.get());
+        assert_eq!(crowd.resumed.get(), 0, "idle clients stay");
+        assert!(scene.nodes.status(0).unwrap().load.delay() < Duration::from_secs(6));
+    });
+}
+
 #[test]
 fn silent_connections_hold_up_a_login_only_briefly() {
     on_three_nodes(0, 0, 0, async |scene, _| {

@@ -269,6 +269,20 @@ fn many_clients_can_enter_a_room_at_once() {
     }
 }
 
+/// Each handover has many steps. In some histories, the node that takes the steps or one of its peers dies meanwhile.
+#[test]
+fn a_handover_in_steps_loses_nothing() {
+    let limits = Limits { handover_step_entities: 1, ..Limits::default() };
+    for seed in 0..24 {
+        let planned = (1_000, 16_000, if seed % 2 == 0 { Fault::Drain(1) } else { Fault::Join });
+        let victim = [None, Some(0), Some(1)][seed as usize % 3];
+        let kill = victim.map(|place| (1_500 + 150 * seed, 12_000, Fault::Kill(place, false)));
+        let script = crowded(4, 24, 300, &Vec::from_iter([planned].into_iter().chain(kill)));
+        let outcome = hold(seed, Script { limits: limits.clone(), is_strict: true, ..script });
+        assert!(victim.is_some() || outcome.epoch >= 12, "{}", outcome.history);
+    }
+}
+
 /// Regression: neither node could write the view in which one of them leaves. A third node, which reaches the store,
 /// writes it.
 #[test]

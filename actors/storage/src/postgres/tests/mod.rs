@@ -54,14 +54,6 @@ fn put(owner: &str, value: &str) -> Batch {
     Batch::unfenced(vec![Write::Put(document(owner), value.into())])
 }
 
-async fn until_reachable(store: &Arc<dyn Backend>) {
-    let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
-    while !store.is_reachable() {
-        assert!(Instant::now() < until, "the store is not found again");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 #[test]
 fn postgres_holds_the_contract() {
     let server = start_server();
@@ -169,7 +161,7 @@ fn a_killed_server_is_found_again_and_has_everything() {
         server.stop(Signal::QUIT).unwrap();
         assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Unavailable(_))));
         server.start().unwrap();
-        until_reachable(&store).await;
+        contract::until_reachable(&*store).await;
         assert_eq!(store.write(put("a@x", "2")).await, Ok(()));
         assert_eq!(StoreUnderTest(store).page("a@x", all()).await.len(), 50);
     });
@@ -192,7 +184,7 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
         }
         primary.stop(Signal::QUIT).unwrap();
         standby.promote().unwrap();
-        until_reachable(&store).await;
+        contract::until_reachable(&*store).await;
         let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while store.write(put("a@x", "2")).await != Ok(()) {
             assert!(Instant::now() < until, "the new primary is not found");

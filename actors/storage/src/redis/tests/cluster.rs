@@ -111,10 +111,7 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
             }
         }
         // The register has its own connection, which returns with its next probe.
-        while !store.is_reachable() {
-            assert!(Instant::now() < until, "the register does not come back");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        contract::until_reachable(&*store).await;
         assert_eq!(StoreUnderTest(store).document("7@x").await.as_deref(), Some(&b"3"[..]));
     });
 }

@@ -102,11 +102,7 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
         assert_eq!(store.waiting(), 0);
 
         server.resume();
-        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
-        while !store.is_reachable() {
-            assert!(Instant::now() < until, "it is not found again");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        contract::until_reachable(&*store).await;
         assert_eq!(store.write(put("a@x", "4")).await, Ok(()));
     });
 }
