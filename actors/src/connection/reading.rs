@@ -25,10 +25,17 @@ impl Socket {
         let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
             (self.has_received, has_parsed) = (true, true);
-            self.gate.note_burst();
+            self.note_burst();
             self.feed(Input::Bytes(&[]), ctx);
         }
         has_parsed
+    }
+
+    /// The next input needs credit for bulk work, unless it belongs to the first requests of a session.
+    fn note_burst(&mut self) {
+        if !self.admission.login.as_mut().is_some_and(|permit| permit.covers_batch()) {
+            self.gate.note_burst();
+        }
     }
 
     /// Whether the read gate allows more input. If not, the socket is woken later.
@@ -108,7 +115,7 @@ impl Socket {
         self.count_unfinished(ctx);
         let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
         if is_full || self.stream.has_unparsed() {
-            self.gate.note_burst();
+            self.note_burst();
         }
         if !wait.is_zero() {
             self.pause(WaitReason::ConnectionRateLimit, wait, ctx);

@@ -27,7 +27,7 @@ use crate::runtime::sabotage;
 pub use permit::LoginPermit;
 use permit::SERVER_WAIT_MAX;
 use turns::{Path, Turns};
-use window::Window;
+use window::{Held, Window};
 
 // queue: New connections, before TLS | {WAIT_MAX} of waiting | classes, networks and addresses in turn; in a standing queue the newest of an address first | – | The connection is refused. One that closes costs nothing.
 
@@ -78,6 +78,8 @@ struct State {
     waiting: Turns<oneshot::Sender<()>>,
     /// The permits by their number.
     held: BTreeMap<u64, Holder>,
+    /// The holders that waited for the server at the last expiry.
+    awaiting_server: usize,
     /// The last addresses at which administrators have authenticated.
     administrators: VecDeque<IpAddr>,
     last_number: u64,
@@ -101,6 +103,7 @@ impl AdmissionQueue {
             window: Window::new(executors.len()),
             waiting: Turns::default(),
             held: BTreeMap::new(),
+            awaiting_server: 0,
             administrators: VecDeque::new(),
             last_number: 0,
             is_task_running: false,
@@ -137,7 +140,7 @@ impl AdmissionQueue {
         // A new task runs after all tasks that are ready now.
         drop(actix_rt::spawn(std::future::ready(())).await);
         let now = clock::now();
-        self.update(now, |state| state.window.adapt(now.saturating_sub(began), state.held.len(), now));
+        self.update(now, |state| state.window.adapt(now.saturating_sub(began), state.in_use(), now));
         Ok(LoginPermit::new(entry, now))
     }
 
@@ -173,16 +176,18 @@ impl AdmissionQueue {
     /// Takes back the permits of logins that make no progress, and notices slow answers.
     fn expire(&self) {
         let now = clock::now();
-        self.update(now, |State { held, window, waiting, .. }| {
-            held.retain(|_, holder| holder.expires_at > now);
-            for holder in held.values_mut().filter(|it| !it.was_slow) {
+        self.update(now, |state| {
+            state.held.retain(|_, holder| holder.expires_at > now);
+            state.awaiting_server = state.held.values().filter(|it| it.awaits_server_since.is_some()).count();
+            let in_use = state.in_use();
+            for holder in state.held.values_mut().filter(|it| !it.was_slow) {
                 holder.was_slow = holder.awaits_server_since.is_some_and(|since| now >= since + SLOW_AFTER);
                 if holder.was_slow {
-                    window.note_slow_answer();
+                    state.window.note_slow_answer(in_use);
                 }
             }
-            if !waiting.is_empty() && 2 * held.values().filter(|it| it.was_slow).count() <= held.len() {
-                window.note_waiting(held.len(), now);
+            if !state.waiting.is_empty() {
+                state.window.note_waiting(in_use, now);
             }
         });
     }
@@ -206,9 +211,7 @@ impl AdmissionQueue {
     /// Takes the load of the node, from 0 to 1, and the delay of online users' work on the slowest node. Called periodically.
     pub(super) fn set_load(&self, utilization: f64, cluster_delay: Duration) {
         self.expire();
-        self.update(clock::now(), |state| {
-            state.window.set_load(utilization, cluster_delay, state.held.len())
-        });
+        self.update(clock::now(), |state| state.window.set_load(utilization, cluster_delay, state.in_use()));
     }
 
     /// The number of waiting connections.
@@ -229,6 +232,10 @@ impl AdmissionQueue {
 }
 
 impl State {
+    fn in_use(&self) -> Held {
+        Held { all: self.held.len(), awaiting_server: self.awaiting_server }
+    }
+
     /// Hands out the free permits.
     fn admit(&mut self, now: Duration) {
         while (self.held.len() < self.window.permits() || sabotage::is_on(sabotage::ADMIT_ALL))

@@ -21,9 +21,8 @@ const PEER_TIME_MAX: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// They also end after this number of answers.
 const ANSWERS_MAX: u32 = 200;
-/// The first requests of a session cause work in its entity, its rooms and the sockets of its contacts.
-/// That work is not measured, so the time of the socket counts with this factor.
-const SESSION_COST_FACTOR: u32 = 16;
+/// The batches of stanzas that a new session may send without credit of the pacer.
+const BATCHES_MAX: u8 = 32;
 
 /// Lets a login proceed. Dropping it admits the next connection.
 pub struct LoginPermit {
@@ -38,6 +37,7 @@ pub struct LoginPermit {
     /// The time of all waits for the peer, and its value at the last answer.
     peer_time: (Duration, Duration),
     has_session: bool,
+    batches: u8,
 }
 
 impl LoginPermit {
@@ -50,6 +50,7 @@ impl LoginPermit {
             awaits_server: false,
             peer_time: Default::default(),
             has_session: false,
+            batches: 0,
         };
         permit.record(now, false);
         permit
@@ -72,6 +73,12 @@ impl LoginPermit {
     pub(crate) fn begin_session(&mut self) {
         self.end_request();
         self.has_session = true;
+    }
+
+    /// Counts a further batch of a read. Returns whether the permit covers it.
+    pub(crate) fn covers_batch(&mut self) -> bool {
+        self.batches = self.batches.saturating_add(1);
+        self.batches <= BATCHES_MAX
     }
 
     /// Whether the later work of the connection is that of an online user.
@@ -97,8 +104,7 @@ impl LoginPermit {
             false => now + silence_max.min(PEER_TIME_MAX.saturating_sub(self.peer_time.0)),
         };
         let mut state = self.entry.queue.state.lock();
-        let factor = if self.has_session { SESSION_COST_FACTOR } else { 1 };
-        state.window.charge(now.saturating_sub(began) * factor, now);
+        state.window.charge(now.saturating_sub(began), self.has_session, now);
         if state.held.contains_key(&self.entry.number) || awaits_server && expires_at > now {
             let holder = state.held.entry(self.entry.number).or_default();
             (holder.expires_at, holder.awaits_server_since) =

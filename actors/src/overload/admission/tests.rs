@@ -14,7 +14,10 @@ pub(crate) fn fill(queue: &Arc<AdmissionQueue>) -> Vec<impl Sized + use<>> {
     let path = Path::new(PeerClass::Client, ATTACKER);
     let permits = queue.state.lock().window.permits();
     let entries = Vec::from_iter((0..permits).map(|_| queue.enter(path).0));
-    queue.state.lock().held.values_mut().for_each(|it| (it.expires_at, it.was_slow) = (Duration::MAX, true));
+    for holder in queue.state.lock().held.values_mut() {
+        *holder =
+            Holder { expires_at: Duration::MAX, awaits_server_since: Some(Duration::ZERO), was_slow: true };
+    }
     entries
 }
 

@@ -8,103 +8,150 @@
 //! | state | share of logins |
 //! |---|---|
 //! | the thread has time | all that online users leave |
-//! | tasks of the thread wait | a half |
+//! | tasks of the thread wait | three quarters |
 //! | online users wait, on any node | a quarter |
+//!
+//! More permits help if logins wait for their clients. If they wait for a busy cluster, their cost is still to come, so the window grows slowly.
 
 use std::thread::ThreadId;
 use std::time::Duration;
 
 /// The permits for each thread when no connections wait. A larger burst of logins would delay the users of a busy node.
-const PERMITS_INITIAL: usize = 4;
+const PERMITS_INITIAL: usize = 3;
 /// The same while the node uses less than half of its processor time.
 const PERMITS_IDLE: usize = 16;
 /// The most permits for each thread. They suffice for 4,000 logins a second that take two seconds each.
 const PERMITS_MAX: usize = 8192;
+/// The permits that one admission adds.
+const GROWTH: f64 = 0.5;
+/// The same while most logins wait for a busy cluster.
+const GROWTH_SLOW: f64 = 0.125;
 /// Tasks wait if a new one waits for this time. It is half the delay at which the pacer slows the reads of online users.
 const THREAD_DELAY_MAX: Duration = Duration::from_millis(25);
 /// Online users wait if any node reports this delay.
 const CLUSTER_DELAY_MAX: Duration = Duration::from_millis(150);
 /// The part of a thread's time that logins always get.
 const SHARE_MIN: f64 = 0.25;
-/// The time over which the use of a thread is averaged.
-const AVERAGED_OVER: Duration = Duration::from_millis(500);
+/// The time over which the work before a session is averaged.
+const LOGINS_AVERAGED_OVER: Duration = Duration::from_millis(500);
+/// The same for the first requests of sessions. Their cost comes in few large parts.
+const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
+/// The first requests of a session cause work in its entity, its rooms, and the entities and sockets of its contacts.
+/// That work cannot be attributed, so the time of the socket counts with this factor. It was measured with 50 contacts and five rooms.
+const SESSION_COST_FACTOR: f64 = 40.0;
 /// After this time without an admission, the holders of the permits may be idle.
 const STANDSTILL: Duration = Duration::from_millis(500);
 
 /// The window, and the time that logins have used.
 pub(super) struct Window {
-    halves: usize,
+    permits: f64,
     threads: usize,
     /// The permits when no connections wait.
     initial: usize,
     /// The threads of actors and of HTTP listeners that have worked on logins.
     usage: Vec<(ThreadId, Usage)>,
+    is_idle: bool,
     do_users_wait: bool,
     adapted_at: Duration,
 }
 
-/// A moving average of the part of the time that a thread spends on logins.
+/// The permits in use.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Held {
+    pub(super) all: usize,
+    /// Those whose logins wait for the store or an entity.
+    pub(super) awaiting_server: usize,
+}
+
+impl Held {
+    fn await_clients(self) -> bool {
+        2 * self.awaiting_server < self.all.max(1)
+    }
+}
+
+/// Moving averages of the part of the time that a thread spends on logins, and on the first requests of sessions.
 #[derive(Default)]
 struct Usage {
-    share: f64,
+    logins: f64,
+    sessions: f64,
     at: Duration,
+}
+
+impl Usage {
+    fn share(&self) -> f64 {
+        self.logins + self.sessions
+    }
 }
 
 impl Window {
     pub(super) fn new(threads: usize) -> Self {
         let (threads, initial) = (threads.max(1), PERMITS_IDLE * threads.max(1));
         let (usage, do_users_wait, adapted_at) = Default::default();
-        Self { halves: 2 * initial, threads, initial, usage, do_users_wait, adapted_at }
+        Self { permits: initial as f64, threads, initial, usage, is_idle: true, do_users_wait, adapted_at }
     }
 
     pub(super) fn permits(&self) -> usize {
-        self.halves / 2
+        self.permits as usize
     }
 
     /// Takes the utilization of the node, from 0 to 1, and the longest delay of online users' work on any node.
-    /// `held` counts the permits in use.
-    pub(super) fn set_load(&mut self, utilization: f64, cluster_delay: Duration, held: usize) {
+    pub(super) fn set_load(&mut self, utilization: f64, cluster_delay: Duration, held: Held) {
         self.do_users_wait = cluster_delay > CLUSTER_DELAY_MAX;
-        let is_idle = utilization < 0.5 && !self.do_users_wait;
-        self.initial = self.threads * if is_idle { PERMITS_IDLE } else { PERMITS_INITIAL };
-        self.resize(if is_idle { self.halves.max(2 * self.initial) } else { self.halves }, held);
+        self.is_idle = utilization < 0.5 && !self.do_users_wait;
+        self.initial = self.threads * if self.is_idle { PERMITS_IDLE } else { PERMITS_INITIAL };
+        if self.is_idle {
+            self.permits = self.permits.max(self.initial as f64);
+        }
+        self.resize(0.0, held);
     }
 
-    /// Counts time that this thread has spent on a login.
-    pub(super) fn charge(&mut self, spent: Duration, now: Duration) {
-        self.usage(now).share += spent.div_duration_f64(AVERAGED_OVER);
+    /// Counts time that this thread has spent on a login, or on the first requests of its session.
+    pub(super) fn charge(&mut self, spent: Duration, has_session: bool, now: Duration) {
+        let usage = self.usage(now);
+        match has_session {
+            true => usage.sessions += SESSION_COST_FACTOR * spent.div_duration_f64(SESSIONS_AVERAGED_OVER),
+            false => usage.logins += spent.div_duration_f64(LOGINS_AVERAGED_OVER),
+        }
     }
 
     /// Adapts the window at an admission. `delay` is the queueing delay of this thread.
-    pub(super) fn adapt(&mut self, delay: Duration, held: usize, now: Duration) {
+    pub(super) fn adapt(&mut self, delay: Duration, held: Held, now: Duration) {
         let share = match () {
             () if self.do_users_wait => SHARE_MIN,
-            () if delay > THREAD_DELAY_MAX => 2.0 * SHARE_MIN,
+            () if delay > THREAD_DELAY_MAX => 1.0 - SHARE_MIN,
             () => f64::INFINITY,
         };
-        let halves = if self.usage(now).share > share { self.halves - 2 } else { self.halves + 1 };
-        self.resize(halves, held);
+        let change = match () {
+            () if self.usage(now).share() > share => -1.0,
+            () => self.growth(held),
+        };
+        self.resize(change, held);
         self.adapted_at = now;
     }
 
-    /// Connections wait, and the server keeps up with the admitted ones. Adds a permit if those neither end nor use their share.
-    pub(super) fn note_waiting(&mut self, held: usize, now: Duration) {
-        if now >= self.adapted_at + STANDSTILL && self.usage(now).share < SHARE_MIN {
-            self.resize(self.halves + 2, held);
+    /// Connections wait. Adds a permit if the admitted ones neither end, nor wait for the server, nor use their share.
+    pub(super) fn note_waiting(&mut self, held: Held, now: Duration) {
+        if now >= self.adapted_at + STANDSTILL && held.await_clients() && self.usage(now).share() < SHARE_MIN
+        {
+            self.resize(1.0, held);
             self.adapted_at = now;
         }
     }
 
     /// A login has waited long for the store or an owner. The window shrinks if that happens to over half of the logins.
     /// So one slow node does not stop the logins of the other nodes' accounts.
-    pub(super) fn note_slow_answer(&mut self) {
-        self.halves = self.halves.saturating_sub(2).max(2 * self.threads);
+    pub(super) fn note_slow_answer(&mut self, held: Held) {
+        self.resize(-2.0 * self.growth(held), held);
     }
 
-    fn resize(&mut self, halves: usize, held: usize) {
+    fn growth(&self, held: Held) -> f64 {
+        if self.is_idle || held.await_clients() { GROWTH } else { GROWTH_SLOW }
+    }
+
+    fn resize(&mut self, change: f64, held: Held) {
         // A window that is not used would later admit a burst.
-        let permits_max = (2 * held).clamp(self.initial, PERMITS_MAX * self.threads);
-        self.halves = halves.clamp(2 * self.threads, 2 * permits_max);
+        let permits_max = (2 * held.all).clamp(self.initial, PERMITS_MAX * self.threads);
+        self.permits = (self.permits + change).clamp(self.threads as f64, permits_max as f64);
     }
 
     fn usage(&mut self, now: Duration) -> &mut Usage {
@@ -114,7 +161,9 @@ impl Window {
             self.usage.len() - 1
         });
         let usage = &mut self.usage[index].1;
-        usage.share *= (-now.saturating_sub(usage.at).div_duration_f64(AVERAGED_OVER)).exp();
+        let decay = |over| (-now.saturating_sub(usage.at).div_duration_f64(over)).exp();
+        usage.logins *= decay(LOGINS_AVERAGED_OVER);
+        usage.sessions *= decay(SESSIONS_AVERAGED_OVER);
         usage.at = usage.at.max(now);
         usage
     }
@@ -126,15 +175,20 @@ mod tests {
 
     const MILLISECOND: Duration = Duration::from_millis(1);
 
+    /// All permits are in use, and this percentage of their logins waits for the server.
+    fn full(window: &Window, percent: usize) -> Held {
+        Held { all: window.permits(), awaiting_server: window.permits() * percent / 100 }
+    }
+
     /// The permits after 1,000 admissions into a full window, while logins use this percentage of the time.
-    fn permits(thread_delay: Duration, cluster_delay: Duration, percent: u32) -> usize {
+    fn permits(thread_delay: Duration, cluster_delay: Duration, percent: u32, awaiting: usize) -> usize {
         let mut window = Window::new(1);
-        window.set_load(1.0, cluster_delay, 8);
+        window.set_load(1.0, cluster_delay, full(&window, 0));
         for step in 0..2_000 {
             let now = MILLISECOND * step;
-            window.charge(MILLISECOND * percent / 100, now);
+            window.charge(MILLISECOND * percent / 100, false, now);
             if step >= 1_000 {
-                window.adapt(thread_delay, window.permits(), now);
+                window.adapt(thread_delay, full(&window, awaiting), now);
             }
         }
         window.permits()
@@ -143,34 +197,45 @@ mod tests {
     #[test]
     fn the_window_shrinks_only_if_logins_exceed_their_share() {
         let (none, long) = (Duration::ZERO, Duration::from_secs(1));
-        for (thread_delay, cluster_delay, percent, expected) in [
-            (none, none, 100, 516),
-            (long, none, 45, 516),
-            (long, none, 70, 1),
-            (long, long, 20, 516),
-            (none, long, 35, 1),
+        for (thread_delay, cluster_delay, percent, awaiting, expected) in [
+            (none, none, 100, 0, 516),
+            (long, none, 70, 0, 516),
+            (long, none, 95, 0, 1),
+            (long, long, 20, 30, 516),
+            (long, long, 20, 70, 141),
+            (none, long, 35, 0, 1),
         ] {
-            assert_eq!(permits(thread_delay, cluster_delay, percent), expected, "{thread_delay:?} {percent}");
+            let found = permits(thread_delay, cluster_delay, percent, awaiting);
+            assert_eq!(found, expected, "{thread_delay:?} {percent} {awaiting}");
         }
     }
 
     #[test]
+    fn the_cost_of_a_session_counts_for_some_seconds() {
+        let mut window = Window::new(1);
+        window.charge(MILLISECOND * 50, true, Duration::ZERO);
+        let shares = [2, 4].map(|seconds| window.usage(Duration::from_secs(seconds)).share() > SHARE_MIN);
+        assert_eq!(shares, [true, false]);
+    }
+
+    #[test]
     fn an_unused_window_returns_to_its_initial_size() {
-        for (utilization, halves, permits) in
-            [(0.1, 2_000, PERMITS_IDLE), (0.1, 4, PERMITS_IDLE), (0.9, 2_000, PERMITS_INITIAL)]
+        for (utilization, before, permits) in
+            [(0.1, 1_000.0, PERMITS_IDLE), (0.1, 2.0, PERMITS_IDLE), (0.9, 1_000.0, PERMITS_INITIAL)]
         {
-            let mut window = Window { halves, ..Window::new(2) };
-            window.set_load(utilization, Duration::ZERO, 3);
+            let mut window = Window { permits: before, ..Window::new(2) };
+            window.set_load(utilization, Duration::ZERO, Held { all: 3, awaiting_server: 0 });
             assert_eq!(window.permits(), 2 * permits);
         }
     }
 
     #[test]
-    fn idle_holders_do_not_stop_admissions() {
-        let mut window = Window::new(1);
-        (0..100).for_each(|_| window.note_slow_answer());
-        assert_eq!(window.permits(), 1);
-        (1..=20).for_each(|step| window.note_waiting(window.permits(), STANDSTILL * step / 4));
-        assert_eq!(window.permits(), 6);
+    fn only_idle_holders_cause_further_permits() {
+        for (awaiting, permits) in [(0, 6), (100, 1)] {
+            let mut window = Window::new(1);
+            (0..100).for_each(|_| window.note_slow_answer(Held::default()));
+            (1..=20).for_each(|step| window.note_waiting(full(&window, awaiting), STANDSTILL * step / 4));
+            assert_eq!(window.permits(), permits);
+        }
     }
 }
