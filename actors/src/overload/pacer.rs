@@ -50,7 +50,7 @@ const READS: WorkClass = WorkClass {
 };
 
 /// The longest target delay of reads. The target follows the wait of the readers, because other nodes may cause most of the delay.
-const READS_DELAY_MAX: Duration = Duration::from_millis(200);
+const READS_DELAY_MAX: Duration = Duration::from_millis(400);
 /// The credit of a node that had no bulk work lately.
 const CREDIT_INITIAL: usize = 8;
 /// Credit for bulk work expires after this time, and the next round has half as much.

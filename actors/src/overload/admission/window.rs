@@ -37,8 +37,8 @@ const LOGINS_AVERAGED_OVER: Duration = Duration::from_millis(500);
 /// The same for the first requests of sessions. Their cost comes in few large parts.
 const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
 /// The first requests of a session cause work in its entity, its rooms, and the entities and sockets of its contacts.
-/// That work cannot be attributed, so the time of the socket counts with this factor. It was measured with 50 contacts and five rooms.
-const SESSION_COST_FACTOR: f64 = 40.0;
+/// That work cannot be attributed, so the time of the socket counts with this factor. Both grow with the contacts and the rooms.
+const SESSION_COST_FACTOR: f64 = 64.0;
 /// After this time without an admission, the holders of the permits may be idle.
 const STANDSTILL: Duration = Duration::from_millis(500);
 
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn the_cost_of_a_session_counts_for_some_seconds() {
         let mut window = Window::new(1);
-        window.charge(MILLISECOND * 50, true, Duration::ZERO);
+        window.charge(MILLISECOND * 30, true, Duration::ZERO);
         let shares = [2, 4].map(|seconds| window.usage(Duration::from_secs(seconds)).share() > SHARE_MIN);
         assert_eq!(shares, [true, false]);
     }
