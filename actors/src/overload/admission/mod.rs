@@ -35,8 +35,6 @@ use window::{Held, Window};
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of administrators' addresses that a node remembers.
 const ADMINISTRATORS_MAX: usize = 64;
-/// An answer of the store or an owner is slow after this time.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// The interval at which permits expire while connections wait.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -78,8 +76,8 @@ struct State {
     waiting: Turns<oneshot::Sender<()>>,
     /// The permits by their number.
     held: BTreeMap<u64, Holder>,
-    /// The holders that waited for the server at the last expiry.
-    awaiting_server: usize,
+    /// The kinds of holders at the last expiry.
+    counted: Held,
     /// The last addresses at which administrators have authenticated.
     administrators: VecDeque<IpAddr>,
     last_number: u64,
@@ -94,6 +92,7 @@ struct Holder {
     awaits_server_since: Option<Duration>,
     /// An answer was slow.
     was_slow: bool,
+    has_session: bool,
 }
 
 impl AdmissionQueue {
@@ -103,7 +102,7 @@ impl AdmissionQueue {
             window: Window::new(executors.len()),
             waiting: Turns::default(),
             held: BTreeMap::new(),
-            awaiting_server: 0,
+            counted: Held::default(),
             administrators: VecDeque::new(),
             last_number: 0,
             is_task_running: false,
@@ -178,10 +177,12 @@ impl AdmissionQueue {
         let now = clock::now();
         self.update(now, |state| {
             state.held.retain(|_, holder| holder.expires_at > now);
-            state.awaiting_server = state.held.values().filter(|it| it.awaits_server_since.is_some()).count();
-            let in_use = state.in_use();
+            let awaiting = || state.held.values().filter(|it| it.awaits_server_since.is_some());
+            let sessions = awaiting().filter(|it| it.has_session).count();
+            state.counted = Held { all: state.held.len(), awaiting_server: awaiting().count(), sessions };
+            let (in_use, slow_after) = (state.counted, state.window.slow_after());
             for holder in state.held.values_mut().filter(|it| !it.was_slow) {
-                holder.was_slow = holder.awaits_server_since.is_some_and(|since| now >= since + SLOW_AFTER);
+                holder.was_slow = holder.awaits_server_since.is_some_and(|since| now >= since + slow_after);
                 if holder.was_slow {
                     state.window.note_slow_answer(in_use);
                 }
@@ -233,7 +234,7 @@ impl AdmissionQueue {
 
 impl State {
     fn in_use(&self) -> Held {
-        Held { all: self.held.len(), awaiting_server: self.awaiting_server }
+        Held { all: self.held.len(), ..self.counted }
     }
 
     /// Hands out the free permits.

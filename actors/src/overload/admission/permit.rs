@@ -107,8 +107,8 @@ impl LoginPermit {
         state.window.charge(now.saturating_sub(began), self.has_session, now);
         if state.held.contains_key(&self.entry.number) || awaits_server && expires_at > now {
             let holder = state.held.entry(self.entry.number).or_default();
-            (holder.expires_at, holder.awaits_server_since) =
-                (expires_at, awaits_server.then_some(self.progress_at));
+            (holder.expires_at, holder.has_session) = (expires_at, self.has_session);
+            holder.awaits_server_since = awaits_server.then_some(self.progress_at);
         }
     }
 

@@ -15,8 +15,8 @@ pub(crate) fn fill(queue: &Arc<AdmissionQueue>) -> Vec<impl Sized + use<>> {
     let permits = queue.state.lock().window.permits();
     let entries = Vec::from_iter((0..permits).map(|_| queue.enter(path).0));
     for holder in queue.state.lock().held.values_mut() {
-        *holder =
-            Holder { expires_at: Duration::MAX, awaits_server_since: Some(Duration::ZERO), was_slow: true };
+        (holder.expires_at, holder.was_slow) = (Duration::MAX, true);
+        holder.awaits_server_since = Some(Duration::ZERO);
     }
     entries
 }

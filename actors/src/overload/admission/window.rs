@@ -11,7 +11,7 @@
 //! | tasks of the thread wait | three quarters |
 //! | online users wait, on any node | a quarter |
 //!
-//! More permits help if logins wait for their clients. If they wait for a busy cluster, their cost is still to come, so the window grows slowly.
+//! More permits help if logins wait for their clients. If new sessions wait for a busy cluster, their cost is still to come, so the window grows slowly.
 
 use std::thread::ThreadId;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const PERMITS_IDLE: usize = 16;
 const PERMITS_MAX: usize = 8192;
 /// The permits that one admission adds.
 const GROWTH: f64 = 0.5;
-/// The same while most logins wait for a busy cluster.
+/// The same while a third of the permits belong to new sessions that wait for a busy cluster.
 const GROWTH_SLOW: f64 = 0.125;
 /// Tasks wait if a new one waits for this time. It is half the delay at which the pacer slows the reads of online users.
 const THREAD_DELAY_MAX: Duration = Duration::from_millis(25);
@@ -39,6 +39,8 @@ const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
 /// The first requests of a session cause work in its entity, its rooms, and the entities and sockets of its contacts.
 /// That work cannot be attributed, so the time of the socket counts with this factor. Both grow with the contacts and the rooms.
 const SESSION_COST_FACTOR: f64 = 64.0;
+/// An answer of the store or an owner is slow after the first time. The second applies while online users wait, because each hop then takes longer.
+const SLOW_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 /// After this time without an admission, the holders of the permits may be idle.
 const STANDSTILL: Duration = Duration::from_millis(500);
 
@@ -61,12 +63,8 @@ pub(super) struct Held {
     pub(super) all: usize,
     /// Those whose logins wait for the store or an entity.
     pub(super) awaiting_server: usize,
-}
-
-impl Held {
-    fn await_clients(self) -> bool {
-        2 * self.awaiting_server < self.all.max(1)
-    }
+    /// Those among them that have a new session.
+    pub(super) sessions: usize,
 }
 
 /// Moving averages of the part of the time that a thread spends on logins, and on the first requests of sessions.
@@ -131,11 +129,16 @@ impl Window {
 
     /// Connections wait. Adds a permit if the admitted ones neither end, nor wait for the server, nor use their share.
     pub(super) fn note_waiting(&mut self, held: Held, now: Duration) {
-        if now >= self.adapted_at + STANDSTILL && held.await_clients() && self.usage(now).share() < SHARE_MIN
-        {
+        let await_clients = 2 * held.awaiting_server <= held.all;
+        if now >= self.adapted_at + STANDSTILL && await_clients && self.usage(now).share() < SHARE_MIN {
             self.resize(1.0, held);
             self.adapted_at = now;
         }
+    }
+
+    /// The time after which an answer of the store or an owner is slow.
+    pub(super) fn slow_after(&self) -> Duration {
+        SLOW_AFTER[usize::from(self.do_users_wait)]
     }
 
     /// A login has waited long for the store or an owner. The window shrinks if that happens to over half of the logins.
@@ -145,7 +148,7 @@ impl Window {
     }
 
     fn growth(&self, held: Held) -> f64 {
-        if self.is_idle || held.await_clients() { GROWTH } else { GROWTH_SLOW }
+        if self.is_idle || 3 * held.sessions < held.all.max(1) { GROWTH } else { GROWTH_SLOW }
     }
 
     fn resize(&mut self, change: f64, held: Held) {
@@ -175,9 +178,10 @@ mod tests {
 
     const MILLISECOND: Duration = Duration::from_millis(1);
 
-    /// All permits are in use, and this percentage of their logins waits for the server.
+    /// All permits are in use, and this percentage belongs to sessions that wait for the server.
     fn full(window: &Window, percent: usize) -> Held {
-        Held { all: window.permits(), awaiting_server: window.permits() * percent / 100 }
+        let sessions = window.permits() * percent / 100;
+        Held { all: window.permits(), awaiting_server: sessions, sessions }
     }
 
     /// The permits after 1,000 admissions into a full window, while logins use this percentage of the time.
@@ -224,7 +228,7 @@ mod tests {
             [(0.1, 1_000.0, PERMITS_IDLE), (0.1, 2.0, PERMITS_IDLE), (0.9, 1_000.0, PERMITS_INITIAL)]
         {
             let mut window = Window { permits: before, ..Window::new(2) };
-            window.set_load(utilization, Duration::ZERO, Held { all: 3, awaiting_server: 0 });
+            window.set_load(utilization, Duration::ZERO, Held { all: 3, ..Held::default() });
             assert_eq!(window.permits(), 2 * permits);
         }
     }
