@@ -31,7 +31,7 @@ IMPAIRMENTS := node-disk-full,node-no-descriptors$(if $(filter redis postgres,$(
 long-impaired: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## One node lacks disk space, descriptors, STORE or processor time, for a minute each
 	$(CHAOS) run --muster $(QUICK) --out var/impaired $(EACH_ONCE) --store $(STORE) --fault $(IMPAIRMENTS)
 
-OVERLOADS := kill "kill --rsa" drain slow store logins resume
+OVERLOADS := kill "kill --rsa" drain slow pause store logins resume
 
 .PHONY: long-overload
 long-overload: $(if $(MUSTER),,build) needs-postgres ## Overload four nodes with CPU quotas and 10,000 impatient clients, as root; OVERLOADS= OPTIONS=

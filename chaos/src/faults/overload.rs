@@ -36,6 +36,7 @@ pub(super) const ALL: &[Fault] = &[
     fault("overload-kill", "with CPU quotas and many connections, a node is killed", kill),
     fault("overload-drain", "likewise, a node is stopped (SIGTERM)", drain),
     fault("overload-slow", "likewise, a node has a quarter of its quota for --outage-seconds", slow_node),
+    fault("overload-pause", "likewise, that slow node is suspended during its handover, and returns", pause),
     Fault {
         stores: &[Store::Postgres],
         ..fault(
@@ -96,6 +97,41 @@ fn slow_node(injection: &mut Injection<'_>) -> anyhow::Result<()> {
             format!("the service was normal only {took:.0?} after the repair"),
         );
     }
+    end(injection)
+}
+
+/// The other nodes remove the slow node while its mailboxes are full. None of that work may reach them when it joins again.
+fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let share = begin(injection)?;
+    let node = affect_fullest_node(injection);
+    let (name, peer) = (injection.testbed.nodes[node].name.clone(), injection.another(node));
+    let observer = injection.testbed.nodes[peer].observer.clone();
+    let wait_for = |injection: &mut Injection<'_>, state: &str| {
+        let deadline = injection.now() + 2 * RECOVERY_TIME;
+        let has_state = || {
+            let status = observer.status();
+            status
+                .is_ok_and(|it| it.nodes.iter().any(|it| it.member.node == name && it.member.state == state))
+        };
+        while !has_state() {
+            anyhow::ensure!(injection.now() < deadline, "{name} is not {state}");
+            injection.wait(0.5)?;
+        }
+        Ok(())
+    };
+    injection.step(format!("{name} has a quarter of its quota"));
+    injection.testbed.nodes[node].limit_cpu(Some(share / 4.0))?;
+    wait_for(injection, "draining")?;
+    injection.wait(1.5)?;
+    injection.step(format!("{name} is suspended"));
+    injection.testbed.nodes[node].pause()?;
+    wait_for(injection, "down")?;
+    injection.testbed.nodes[node].resume()?;
+    injection.wait(ADAPTATION.as_secs_f64())?;
+    injection.step(format!("{name} has its whole quota"));
+    injection.testbed.nodes[node].limit_cpu(Some(share))?;
+    wait_for(injection, "up")?;
+    recover(injection)?;
     end(injection)
 }
 
