@@ -233,8 +233,14 @@ impl<'a> MembershipDriver<'a> {
                     Some(Command::Stop) | None => return self.end(ExitReason::Stop),
                 },
             };
+            let was_member = self.is_member();
             if let Some(input) = input {
                 self.step(input);
+            }
+            if !was_member && self.is_member() {
+                // Only now can the node choose its first share.
+                self.check_health();
+                self.step(Input::Tick);
             }
             if self.leaving_since.is_some_and(|since| since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed())
             {
@@ -246,6 +252,10 @@ impl<'a> MembershipDriver<'a> {
                 return self.end(ExitReason::Stop);
             }
         }
+    }
+
+    fn is_member(&self) -> bool {
+        self.membership.view().member_of(self.context.me.incarnation).is_some()
     }
 
     /// Measures this node, and tells [`Membership`] whether it withdraws, and which share of slots it takes.

@@ -50,8 +50,9 @@ impl ShareSteps {
         if self.share.is_none_or(|(before, _)| before != share) {
             self.share = Some((share, now));
         }
+        let Some(own) = own else { return 0 };
         // A slow node gives up its slots at once.
-        if wanted < share || (wanted == share && !self.is_leaving) || !own.is_some_and(Member::can_own) {
+        if wanted < share || (wanted == share && !self.is_leaving) || !own.can_own() {
             return wanted;
         }
         let status = status();
