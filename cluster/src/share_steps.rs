@@ -57,23 +57,24 @@ impl ShareSteps {
         }
         let status = status();
         let step = match self.step(&status) {
-            None if share == 0 && self.age(now) < GOSSIP_WAIT_MAX => return 0,
+            None if share == 0 && self.age(share, now) < GOSSIP_WAIT_MAX => return 0,
             step => step.unwrap_or(Member::SHARE_FULL),
         };
         match self.is_leaving {
-            _ if !self.is_due(share, step, &status, now) => share,
+            _ if !status.register || !self.is_due(share, step, &status, now) => share,
             true if share > step => share - step,
             true => share,
             false => wanted.min(share + step),
         }
     }
 
-    /// The share that a leaving node has before its last step, in percent. Zero: the last step is due.
+    /// The share that a leaving node has before its last step, in percent. Zero: the last step is due, or the store is away.
     pub(crate) fn remaining(&self, status: &Status, now: Duration) -> u8 {
         let is_own = |seen: &&MemberStatus| seen.member.incarnation == status.incarnation;
         let share = owners(status).find(is_own).map_or(0, |seen| seen.member.share_percent);
         let step = self.step(status).unwrap_or(Member::SHARE_FULL);
-        if share <= step && self.is_due(share, step, status, now) { 0 } else { share }
+        let is_last = share <= step && self.is_due(share, step, status, now);
+        if is_last || !status.register { 0 } else { share }
     }
 
     /// The size of a step in percent. `None`: gossip has no report of another owner yet.
@@ -84,7 +85,7 @@ impl ShareSteps {
         // Nodes that all leave at once would only pass their slots around.
         let takes_slots =
             |seen: &&MemberStatus| !self.is_leaving || seen.member.share_percent >= Member::SHARE_FULL;
-        if !status.register || !others.iter().any(takes_slots) {
+        if !others.iter().any(takes_slots) {
             return Some(Member::SHARE_FULL);
         }
         others.iter().find_map(|seen| load_of(seen))?;
@@ -104,12 +105,15 @@ impl ShareSteps {
         }
         let all = |holds: &dyn Fn(Load) -> bool| owners(status).all(|seen| load_of(seen).is_some_and(holds));
         let is_complete = all(&|load| load.is_replicated(status.epoch) && load.arriving == 0);
-        let age = self.age(now);
+        let age = self.age(share, now);
         age >= STEP_TIME_MAX || (is_complete && (age >= PAUSE_MAX || all(&|load| load.keeps_up())))
     }
 
-    fn age(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.share.map_or(now, |(_, since)| since))
+    /// For how long the node has had this share.
+    fn age(&self, share: u8, now: Duration) -> Duration {
+        self.share
+            .filter(|(known, _)| *known == share)
+            .map_or(Duration::ZERO, |(_, since)| now.saturating_sub(since))
     }
 }
 

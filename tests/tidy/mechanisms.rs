@@ -139,7 +139,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/import/", 1),
     ("node/admin/src/", 2),
     ("node/http/src/", 1),
-    ("node/routes/src/", 12),
+    ("node/routes/src/", 13),
     ("node/runtime/src/", 8),
     ("", 0),
 ];

@@ -123,7 +123,8 @@ impl Socket {
         let is_answered_here = match &stanza.to {
             None => stanza.is_request(),
             Some(to) => self.context.options.domains.find(to.domain().as_str()).is_some_and(|(_, host)| {
-                stanza.is_request() && to.is_bare() || is_join && host == HostKind::Rooms
+                stanza.is_request() && to.is_bare()
+                    || is_join && host == HostKind::Rooms && to.node().is_some()
             }),
         };
         if is_answered_here {

@@ -10,11 +10,18 @@ use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::io::{Io, READ_BYTES};
 use super::{Socket, State, ack_coalescing};
+use crate::context::NodeContext;
 use crate::entity::memory::{CLIENT_BYTES, MemoryShare};
 use crate::overload::read_gate::{SocketStatus, WaitReason};
 
 /// A client stays at a node that has withdrawn for slowness while its input waits less than this time.
 const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Whether this node has withdrawn for slowness, and has handed its slots over.
+fn is_slow_without_slots(context: &NodeContext) -> bool {
+    let cause = context.cluster().and_then(|cluster| cluster.withdrawn_for());
+    cause == Some(Fitness::Slow) && context.handovers.leaving_count() == 0
+}
 
 impl Socket {
     /// Parses the rest of the last read, or reads once. Returns whether more input may follow at once.
@@ -57,11 +64,11 @@ impl Socket {
                 && self.io.is_readable(cx),
         };
         let wait = self.gate.check(status, &self.context.overload.pacer, |admitted| {
-            let since = clock::now();
+            let since = is_slow_without_slots(&self.context).then(clock::now);
             ctx.spawn(fut::wrap_future::<_, Self>(admitted).map(move |(), socket, ctx| {
                 socket.gate.admit();
                 socket.wake();
-                if clock::now() >= since + SLOW_NODE_WAIT_MAX {
+                if since.is_some_and(|since| clock::now() >= since + SLOW_NODE_WAIT_MAX) {
                     socket.leave_slow_node(ctx);
                 }
             }));
@@ -72,8 +79,7 @@ impl Socket {
     /// A slow node that has handed its slots over, and still cannot keep up, sends its waiting clients to other nodes.
     /// Only a managed client knows which stanzas it must send again.
     fn leave_slow_node(&mut self, ctx: &mut Context<Self>) {
-        let cause = self.context.cluster().and_then(|cluster| cluster.withdrawn_for());
-        let is_slow = cause == Some(Fitness::Slow) && self.context.handovers.leaving_count() == 0;
+        let is_slow = is_slow_without_slots(&self.context);
         if is_slow && self.state == State::Open && self.stream.is_client() && self.stream.is_managed() {
             let why = "this node is too slow; please connect again";
             self.end(StreamError::with_text(StreamCondition::SystemShutdown, why), ctx);

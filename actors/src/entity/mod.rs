@@ -538,6 +538,8 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
 
     fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match &mut self.state {
+            // A removed node waits for this call, and has no lease with which the entity could finish its start.
+            _ if matches!(envelope.body, Call::Discard(Some(_))) => {}
             State::Loading(envelopes) => return envelopes.push_back(envelope),
             State::Inherited(_, envelopes) if matches!(envelope.body, Call::SocketCopy(..)) => {
                 envelopes.push_front(envelope);

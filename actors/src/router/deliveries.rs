@@ -161,7 +161,13 @@ impl NodeContext {
     ) {
         let context = self.clone();
         let is_urgent = routed.is_awaited(&self.options) || arrival.is_some();
-        let completion = Completion::new(move || context.link(from).confirm(number, is_urgent));
+        let me = self.membership.me();
+        // The links of the next incarnation use the same numbers for other messages.
+        let completion = Completion::new(move || {
+            if context.membership.me() == me {
+                context.link(from).confirm(number, is_urgent);
+            }
+        });
         self.route_message(
             routed,
             DeliveryContext { is_forwarded: true, arrival, ..DeliveryContext::new(completion, key) },

@@ -519,15 +519,15 @@ impl System {
         let barrier =
             || join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier));
         context.apply_table(self.cluster.table(), NodeContext::handle_message);
-        // A thread that has routed a call by the previous table can still start an entity.
+        // During the first round, a call by the previous table or a promoted replica can still start an entity.
         for _ in 0..2 {
             self.discard_state("this node was cut off; please connect again").await;
             barrier().await;
+            context.deliveries.clear();
+            context.handovers.clear();
+            context.kinds.iter().for_each(|registry| registry.replicas.clear());
         }
-        context.deliveries.clear();
         context.diagnostics.logins.clear();
-        context.handovers.clear();
-        context.kinds.iter().for_each(|registry| registry.replicas.clear());
     }
 
     async fn run_periodic_tasks(self) {

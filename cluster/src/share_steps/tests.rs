@@ -89,3 +89,18 @@ fn a_node_leaves_in_steps_if_a_peer_stays() {
         assert_eq!(node.run(100), expected, "{case}");
     }
 }
+
+#[test]
+fn a_node_without_the_store_takes_no_further_slots() {
+    let mut node = Node::new(State::Up, sessions(4_000));
+    (node.status.register, node.status.members[0].member.share_percent) = (false, 34);
+    assert_eq!(node.run(100), []);
+}
+
+#[test]
+fn the_last_step_waits_also_before_the_next_tick() {
+    let mut node = Node::new(State::Up, Load { arriving: 1, ..sessions(2_500) });
+    assert_eq!(node.run(100), []);
+    (node.steps.is_leaving, node.status.members[0].member.share_percent) = (true, 50);
+    assert_eq!(node.steps.remaining(&node.status, node.now), 50);
+}

@@ -21,6 +21,8 @@ const PEER_TIME_MAX: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// They also end after this number of answers.
 const ANSWERS_MAX: u32 = 200;
+/// And they end after this time, so a client cannot keep its permit with a request that gets no answer.
+const SESSION_TIME_MAX: Duration = Duration::from_secs(20);
 /// The batches of stanzas that a new session may send without credit of the pacer.
 const BATCHES_MAX: u8 = 32;
 
@@ -36,7 +38,8 @@ pub struct LoginPermit {
     awaits_server: bool,
     /// The time of all waits for the peer, and its value at the last answer.
     peer_time: (Duration, Duration),
-    has_session: bool,
+    /// When the client got a new session.
+    session_since: Option<Duration>,
     batches: u8,
 }
 
@@ -49,7 +52,7 @@ impl LoginPermit {
             progress_at: now,
             awaits_server: false,
             peer_time: Default::default(),
-            has_session: false,
+            session_since: None,
             batches: 0,
         };
         permit.record(now, false);
@@ -72,7 +75,7 @@ impl LoginPermit {
     /// The client has a new session, and its first requests follow.
     pub(crate) fn begin_session(&mut self) {
         self.end_request();
-        self.has_session = true;
+        self.session_since = Some(clock::now());
     }
 
     /// Counts a further batch of a read. Returns whether the permit covers it.
@@ -85,7 +88,9 @@ impl LoginPermit {
     pub(crate) fn is_over(&self) -> bool {
         let is_stuck = self.awaits_server && clock::now() >= self.progress_at + SERVER_WAIT_MAX;
         let has_paused = self.peer_time.0 - self.peer_time.1 >= PAUSE_MAX;
-        self.has_session && (self.answers >= ANSWERS_MAX || is_stuck || has_paused)
+        self.session_since.is_some_and(|since| {
+            self.answers >= ANSWERS_MAX || is_stuck || has_paused || clock::now() >= since + SESSION_TIME_MAX
+        })
     }
 
     /// Counts the work of this thread for the login from `began` until now, and extends the permit.
@@ -97,17 +102,18 @@ impl LoginPermit {
         } else if !awaits_server {
             self.progress_at = now;
         }
+        let has_session = self.session_since.is_some();
         // Half of the time so far is a few round trips of this client.
-        let silence_max = if self.has_session { self.peer_time.0 / 2 + SILENCE_MIN } else { SILENCE_MAX };
+        let silence_max = if has_session { self.peer_time.0 / 2 + SILENCE_MIN } else { SILENCE_MAX };
         let expires_at = match awaits_server {
             true => self.progress_at + SERVER_WAIT_MAX,
             false => now + silence_max.min(PEER_TIME_MAX.saturating_sub(self.peer_time.0)),
         };
         let mut state = self.entry.queue.state.lock();
-        state.window.charge(now.saturating_sub(began), self.has_session, now);
+        state.window.charge(now.saturating_sub(began), has_session, now);
         if state.held.contains_key(&self.entry.number) || awaits_server && expires_at > now {
             let holder = state.held.entry(self.entry.number).or_default();
-            (holder.expires_at, holder.has_session) = (expires_at, self.has_session);
+            (holder.expires_at, holder.has_session) = (expires_at, has_session);
             holder.awaits_server_since = awaits_server.then_some(self.progress_at);
         }
     }
@@ -121,5 +127,23 @@ impl LoginPermit {
             polled
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{AdmissionQueue, PeerClass};
+    use super::*;
+
+    #[actix::test]
+    async fn a_session_cannot_keep_its_permit_or_its_free_batches() {
+        let (queue, address) = (AdmissionQueue::new(&[]), [192, 0, 2, 1].into());
+        let mut permit = queue.acquire(PeerClass::Client, address, std::future::pending()).await.unwrap();
+        permit.begin_session();
+        permit.begin_request();
+        permit.record(clock::now(), false);
+        assert_eq!((0..1_000).filter(|_| permit.covers_batch()).count(), usize::from(BATCHES_MAX));
+        permit.session_since = clock::now().checked_sub(SESSION_TIME_MAX);
+        assert!(permit.is_over());
     }
 }

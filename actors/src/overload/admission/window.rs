@@ -129,7 +129,9 @@ impl Window {
 
     /// Connections wait. Adds a permit if the admitted ones neither end, nor wait for the server, nor use their share.
     pub(super) fn note_waiting(&mut self, held: Held, now: Duration) {
-        let await_clients = 2 * held.awaiting_server <= held.all;
+        // A session can choose a request that takes long. Such sessions must not stop the logins at an idle node.
+        let awaiting = held.awaiting_server.saturating_sub(if self.is_idle { held.sessions } else { 0 });
+        let await_clients = 2 * awaiting <= held.all;
         if now >= self.adapted_at + STANDSTILL && await_clients && self.usage(now).share() < SHARE_MIN {
             self.resize(1.0, held);
             self.adapted_at = now;
@@ -234,9 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn only_idle_holders_cause_further_permits() {
-        for (awaiting, permits) in [(0, 6), (100, 1)] {
+    fn idle_holders_and_an_idle_node_cause_further_permits() {
+        for (utilization, awaiting, permits) in [(0.9, 0, 6), (0.9, 100, 1), (0.1, 100, 6)] {
             let mut window = Window::new(1);
+            window.set_load(utilization, Duration::ZERO, Held::default());
             (0..100).for_each(|_| window.note_slow_answer(Held::default()));
             (1..=20).for_each(|step| window.note_waiting(full(&window, awaiting), STANDSTILL * step / 4));
             assert_eq!(window.permits(), permits);

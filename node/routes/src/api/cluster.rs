@@ -165,7 +165,11 @@ pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiRe
 }
 
 pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
-    match muster_runtime::drain::drain(&system(&shared)?, &shared.node).await {
+    let system = system(&shared)?;
+    // The drain continues if its caller leaves. Otherwise the node would keep a part of its slots.
+    let drain =
+        actix_web::rt::spawn(async move { muster_runtime::drain::drain(&system, &shared.node).await });
+    match drain.await.unwrap_or_default() {
         true => Ok(Json(DrainResult { drained: true })),
         false => {
             let why = "the drain was cancelled, or stalled for node.drain_seconds_max";
