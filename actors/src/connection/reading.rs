@@ -15,6 +15,7 @@ use crate::entity::memory::{CLIENT_BYTES, MemoryShare};
 use crate::overload::read_gate::{SocketStatus, WaitReason};
 
 /// A client stays at a node that has withdrawn for slowness while its input waits less than this time.
+/// A wait that has begun before the end of the handover may take twice as long.
 const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Whether this node has withdrawn for slowness, and has handed its slots over.
@@ -64,11 +65,12 @@ impl Socket {
                 && self.io.is_readable(cx),
         };
         let wait = self.gate.check(status, &self.context.overload.pacer, |admitted| {
-            let since = is_slow_without_slots(&self.context).then(clock::now);
+            let deadline =
+                clock::now() + SLOW_NODE_WAIT_MAX * if is_slow_without_slots(&self.context) { 1 } else { 2 };
             ctx.spawn(fut::wrap_future::<_, Self>(admitted).map(move |(), socket, ctx| {
                 socket.gate.admit();
                 socket.wake();
-                if since.is_some_and(|since| clock::now() >= since + SLOW_NODE_WAIT_MAX) {
+                if clock::now() >= deadline {
                     socket.leave_slow_node(ctx);
                 }
             }));

@@ -131,12 +131,11 @@ async fn chat_until_closed(mut client: Connection, user: String, closed: Rc<Cell
     closed.set(closed.get() + 1);
 }
 
-#[test]
-fn a_slow_node_sends_away_only_the_clients_that_it_cannot_serve() {
-    const ACTIVE: usize = 1_500;
-    with_crowd(1_000, async |scene, crowd| {
+/// Slows down the node of the idle crowd and of so many active clients. Returns the number of active clients that it disconnects.
+fn slow_down(count: usize) -> usize {
+    with_crowd(1_000, async move |scene, crowd| {
         let (closed, mut active) = (Rc::new(Cell::new(0)), Vec::new());
-        for user in (0..ACTIVE).map(|number| format!("active{number}")) {
+        for user in (0..count).map(|number| format!("active{number}")) {
             let mut client = log_in(&scene, 0, &user).await;
             client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
             wait_for(&mut client, "<enabled").await;
@@ -147,10 +146,16 @@ fn a_slow_node_sends_away_only_the_clients_that_it_cannot_serve() {
         active.into_iter().for_each(|chat| drop(tokio::task::spawn_local(chat)));
         sleep(Duration::from_secs(90)).await;
         assert!(scene.nodes.status(1).unwrap().epoch > epoch, "the node withdraws");
-        assert!((1..ACTIVE).contains(&closed.get()), "{}", closed.get());
         assert_eq!(crowd.resumed.get(), 0, "idle clients stay, so the node has not failed over");
         assert!(scene.nodes.status(0).unwrap().load.delay() < Duration::from_secs(6));
-    });
+        closed.get()
+    })
+}
+
+#[test]
+fn a_slow_node_disconnects_active_clients_only_if_it_cannot_serve_them() {
+    assert_eq!(slow_down(100), 0);
+    assert!(slow_down(1_500) > 750);
 }
 
 #[test]
