@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use muster_cluster::State;
+
 use super::crowds::{Crowd, log_in};
 use super::*;
 use crate::network::Port;
@@ -131,31 +133,28 @@ async fn chat_until_closed(mut client: Connection, user: String, closed: Rc<Cell
     closed.set(closed.get() + 1);
 }
 
-/// Slows down the node of the idle crowd and of so many active clients. Returns the number of active clients that it disconnects.
-fn slow_down(count: usize) -> usize {
-    with_crowd(1_000, async move |scene, crowd| {
-        let (closed, mut active) = (Rc::new(Cell::new(0)), Vec::new());
-        for user in (0..count).map(|number| format!("active{number}")) {
+/// A simulated node has one thread, so a heavier load would also stop its pings. `overload-slow` of `muster-chaos` has such a load.
+#[test]
+fn a_slow_node_keeps_the_clients_that_it_can_serve() {
+    with_crowd(1_000, async |scene, crowd| {
+        let (closed, mut chats) = (Rc::new(Cell::new(0)), Vec::new());
+        for user in (0..150).map(|number| format!("active{number}")) {
             let mut client = log_in(&scene, 0, &user).await;
             client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
             wait_for(&mut client, "<enabled").await;
-            active.push(chat_until_closed(client, user, closed.clone()));
+            chats.push(chat_until_closed(client, user, closed.clone()));
         }
         let epoch = scene.nodes.status(1).unwrap().epoch;
         scene.nodes.cpu(0).limit(1);
-        active.into_iter().for_each(|chat| drop(tokio::task::spawn_local(chat)));
-        sleep(Duration::from_secs(90)).await;
-        assert!(scene.nodes.status(1).unwrap().epoch > epoch, "the node withdraws");
-        assert_eq!(crowd.resumed.get(), 0, "idle clients stay, so the node has not failed over");
-        assert!(scene.nodes.status(0).unwrap().load.delay() < Duration::from_secs(6));
-        closed.get()
-    })
-}
-
-#[test]
-fn a_slow_node_disconnects_active_clients_only_if_it_cannot_serve_them() {
-    assert_eq!(slow_down(100), 0);
-    assert!(slow_down(1_500) > 750);
+        for chat in chats {
+            tokio::task::spawn_local(chat);
+            sleep(Duration::from_millis(40)).await;
+        }
+        sleep(Duration::from_secs(40)).await;
+        let status = scene.nodes.status(1).unwrap();
+        assert_eq!((status.epoch, status.nodes[0].seen.member.state), (epoch + 1, State::Draining));
+        assert_eq!((closed.get(), crowd.resumed.get()), (0, 0));
+    });
 }
 
 #[test]
