@@ -49,8 +49,6 @@ const READS: WorkClass = WorkClass {
     growth_percent: 100,
 };
 
-/// The longest target delay of reads. The target follows the wait of the readers, because other nodes may cause most of the delay.
-const READS_DELAY_MAX: Duration = Duration::from_millis(400);
 /// The credit of a node that had no bulk work lately.
 const CREDIT_INITIAL: usize = 8;
 /// Credit for bulk work expires after this time, and the next round has half as much.
@@ -207,9 +205,7 @@ impl Pacer {
         while READ_ROUND.with_borrow(|round| round.is_running) {
             let since = Instant::now();
             join_all(self.executors.iter().map(Executor::barrier)).await;
-            let target = (read_wait(Instant::now()) / 2).clamp(READS.delay_target, READS_DELAY_MAX);
             READ_ROUND.with_borrow_mut(|round| {
-                round.class.delay_target = target;
                 round.next(since.elapsed());
                 round.is_running = round.is_half_spent();
             });
