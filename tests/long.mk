@@ -25,10 +25,10 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 long-outages: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
-IMPAIRMENTS := node-disk-full,node-no-descriptors$(if $(filter redis postgres,$(STORE)),$(,)node-no-store$(,)node-starved)
+IMPAIRMENTS := node-disk-full,node-no-descriptors,all-starved$(if $(filter redis postgres,$(STORE)),$(,)node-no-store$(,)node-starved)
 
 .PHONY: long-impaired
-long-impaired: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## One node lacks disk space, descriptors, STORE or processor time, for a minute each
+long-impaired: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## One node lacks disk space, descriptors, STORE or processor time, or all lack that time; a minute each
 	$(CHAOS) run --muster $(QUICK) --out var/impaired $(EACH_ONCE) --store $(STORE) --fault $(IMPAIRMENTS)
 
 OVERLOADS := kill "kill --rsa" drain slow pause store logins resume

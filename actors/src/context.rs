@@ -239,6 +239,11 @@ impl NodeContext {
         self.cluster.get()
     }
 
+    /// See [`Cluster::grace`].
+    pub fn grace(&self) -> Duration {
+        self.cluster().map_or(Duration::ZERO, Cluster::grace)
+    }
+
     /// Whether this node has no lease. It must not act as an owner then.
     pub fn is_fenced(&self) -> bool {
         self.lacks_lease() && !sabotage::is_on(sabotage::FENCE_OFF)

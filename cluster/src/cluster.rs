@@ -492,6 +492,12 @@ impl<M: Message> Cluster<M> {
         peers.map(|report| report.load.delay()).max().unwrap_or_default()
     }
 
+    /// The additional time that the removal of a silent member can take. It is zero unless a member has lacked processor time lately.
+    /// Each time limit that relies on such a removal must add it.
+    pub fn grace(&self) -> Duration {
+        self.shared.grace_until.lock().saturating_sub(clock::now())
+    }
+
     /// Reports what the application has measured. After the first call, a node without a call for three seconds counts as stalled.
     pub fn report_fitness(&self, fitness: Fitness) {
         self.shared.meter.lock().report = Some((fitness, clock::now()));

@@ -19,13 +19,13 @@ use crate::health::Advice;
 use crate::link::{self, Event, LinkContext, Receivers, Remote};
 use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
-use crate::membership::{DesiredState, Effect, GossipEntry, Input, Membership};
+use crate::membership::{DesiredState, Effect, GRACE_MAX, GossipEntry, Input, Membership};
 use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Incarnation, Liveness, Member, NodeId, Peer, Roles, RoutingTable, State, View, ViewRegister,
-    metrics,
+    Config, Fitness, GossipReport, Incarnation, Liveness, Member, NodeId, Peer, Roles, RoutingTable, State,
+    View, ViewRegister, metrics,
 };
 use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
@@ -216,6 +216,7 @@ impl<'a> MembershipDriver<'a> {
                     self.refresh_all_peers();
                     self.check_health();
                     self.step(Input::Tick);
+                    self.update_grace();
                     self.update_metrics();
                     None
                 }
@@ -292,6 +293,20 @@ impl<'a> MembershipDriver<'a> {
             tracing::error!(cause = ?fitness, keeps_clients, "this node withdraws: it is impaired, so other nodes take over its work");
         }
         self.membership.set_advice(advice);
+    }
+
+    /// A removal waits for the slowest voter of its majority. A member that reports slowness may have the longest grace.
+    fn update_grace(&self) {
+        let (shared, view) = (&self.resources.shared, self.membership.view());
+        let is_slow = |it: &GossipReport| {
+            it.alive
+                && it.fitness >= Fitness::Slow
+                && view.member_of(it.incarnation).is_some_and(Member::is_active)
+        };
+        let grace =
+            if shared.reports.load().values().any(is_slow) { GRACE_MAX } else { self.membership.grace() };
+        let mut until = shared.grace_until.lock();
+        *until = (crate::clock::now() + grace).max(*until);
     }
 
     fn end(&self, end: ExitReason) -> ExitReason {

@@ -303,13 +303,7 @@ impl Health {
 
 /// The fitness of a member that gossip considers alive.
 fn fitness_of(seen: &MemberStatus) -> Option<Fitness> {
-    let report = seen.gossip.as_ref()?;
-    (report.alive && report.incarnation == seen.member.incarnation).then_some(report.fitness)
-}
-
-/// The last load that a member has reported.
-fn load_of(seen: &MemberStatus) -> Load {
-    seen.gossip.as_ref().map(|report| report.load).unwrap_or_default()
+    seen.report().filter(|it| it.alive).map(|it| it.fitness)
 }
 
 /// The other members, as a node with these roles sees them.
@@ -351,7 +345,7 @@ impl Peers {
     fn permit_growth(&self, load: Load) -> bool {
         load.level() < LEVEL_LOW
             || ((load.has_headroom() || load.keeps_up())
-                && !self.suffice(|seen| load_of(seen).level() < load.level()))
+                && !self.suffice(|seen| seen.load().unwrap_or_default().level() < load.level()))
     }
 
     /// Whether enough peers are better off than a node with this fitness and this load, and a failover would be a single fault.
@@ -364,7 +358,7 @@ impl Peers {
         };
         let is_better_off = |seen: &MemberStatus| {
             fitness_of(seen) == Some(Fitness::Proven)
-                && (fitness != Fitness::Slow || is_faster(load_of(seen)))
+                && (fitness != Fitness::Slow || is_faster(seen.load().unwrap_or_default()))
         };
         self.suffice(is_better_off)
             && self.status.members.iter().all(|seen| !seen.member.voter || seen.link != LinkStatus::Lost)

@@ -24,6 +24,7 @@ use crate::health::Advice;
 use crate::lease::Lease;
 use crate::map::HashSet;
 use crate::{Config, Conflict, Incarnation, Limits, Member, NodeId, State, View};
+pub(crate) use suspicion::GRACE_MAX;
 use suspicion::{MISSING_AFTER, Suspicion};
 
 /// The register is read at this interval even without any news.
@@ -250,6 +251,11 @@ impl Membership {
     pub(crate) fn missing(&self, now: Duration) -> u16 {
         let missing = self.suspicion.missing(&self.view, now, MISSING_AFTER);
         u16::try_from(missing.count()).unwrap_or(u16::MAX)
+    }
+
+    /// The time that this node adds to its limits for the silence of others, because it lacks processor time itself.
+    pub(crate) fn grace(&self) -> Duration {
+        self.suspicion.grace
     }
 
     /// Whether this node left by its own decision.

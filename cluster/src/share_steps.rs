@@ -88,10 +88,10 @@ impl ShareSteps {
         if !others.iter().any(takes_slots) {
             return Some(Member::SHARE_FULL);
         }
-        others.iter().find_map(|seen| load_of(seen))?;
+        others.iter().find_map(|seen| seen.load())?;
         let weight =
             |members: &[&MemberStatus]| members.iter().map(|seen| u64::from(seen.member.weight)).sum::<u64>();
-        let loads = others.iter().chain(&own).filter_map(|seen| load_of(seen));
+        let loads = others.iter().chain(&own).filter_map(|seen| seen.load());
         let all = loads.fold(0_u64, |sum, load| sum.saturating_add(load.sessions).saturating_add(load.rooms));
         let entities = all.saturating_mul(weight(&own)) / (weight(&own) + weight(&others));
         let steps = entities.div_ceil(self.step_entities).clamp(1, STEPS_MAX);
@@ -103,7 +103,7 @@ impl ShareSteps {
         if share == 0 || share >= Member::SHARE_FULL || step >= Member::SHARE_FULL {
             return true;
         }
-        let all = |holds: &dyn Fn(Load) -> bool| owners(status).all(|seen| load_of(seen).is_some_and(holds));
+        let all = |holds: &dyn Fn(Load) -> bool| owners(status).all(|seen| seen.load().is_some_and(holds));
         let is_complete = all(&|load| load.is_replicated(status.epoch) && load.arriving == 0);
         let age = self.age(share, now);
         age >= STEP_TIME_MAX || (is_complete && (age >= PAUSE_MAX || all(&|load| load.keeps_up())))
@@ -123,8 +123,4 @@ fn is_owner(seen: &MemberStatus) -> bool {
 
 fn owners(status: &Status) -> impl Iterator<Item = &MemberStatus> {
     status.members.iter().filter(|seen| is_owner(seen))
-}
-
-fn load_of(seen: &MemberStatus) -> Option<Load> {
-    seen.gossip.as_ref().filter(|it| it.incarnation == seen.member.incarnation).map(|it| it.load)
 }

@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     pub(crate) time: Arc<ClusterClock>,
     /// The number of links that this node lacks, for gossip.
     pub(crate) missing: AtomicU16,
+    /// See [`crate::Cluster::grace`].
+    pub(crate) grace_until: Mutex<Duration>,
 }
 
 impl Shared {
@@ -82,6 +84,7 @@ impl Shared {
             lease: AtomicU64::new(if config.network.is_none() { u64::MAX } else { 0 }),
             time: Arc::new(ClusterClock::new(clock::now())),
             missing: AtomicU16::new(0),
+            grace_until: Mutex::default(),
         })
     }
 

@@ -151,6 +151,16 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// The entry in gossip, unless it belongs to another incarnation of the node.
+    pub(crate) fn report(&self) -> Option<&GossipReport> {
+        self.gossip.as_ref().filter(|it| it.incarnation == self.member.incarnation)
+    }
+
+    /// The last load that the member has reported.
+    pub(crate) fn load(&self) -> Option<Load> {
+        self.report().map(|it| it.load)
+    }
+
     /// Whether [`Cluster::forget`](crate::Cluster::forget) accepts the member.
     pub fn is_removable(&self) -> bool {
         self.member.is_removable(self.link != LinkStatus::Lost)

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::registry::SocketRegistry;
 use crate::context::NodeContext;
 
-/// The time for which a node without a lease keeps its client connections.
+/// The time for which a node without a lease keeps its client connections. The grace of the cluster is added.
 pub const FENCED_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Tracks how long the node has been without a lease.
@@ -45,7 +45,7 @@ impl SocketRegistry {
             }
             return;
         }
-        if since.get_or_insert_with(Instant::now).elapsed() < self.fence.time_max {
+        if since.get_or_insert_with(Instant::now).elapsed() < self.fence.time_max + context.grace() {
             return;
         }
         let (clients, is_first) = (self.count(), !self.fence.closed.swap(true, Ordering::Relaxed));

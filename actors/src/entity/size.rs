@@ -19,7 +19,7 @@ const REQUESTS_EIGHTHS: usize = 6;
 const GROWTH_FACTOR: usize = 3;
 /// The unconfirmed deliveries of a room's messages. A new owner repeats all of them at once.
 const PENDING_RECEIVERS_MAX: usize = 1_000_000;
-/// Inputs wait so long at a limit. A failover of receivers takes less time.
+/// Inputs wait so long at a limit, besides the grace of the cluster. A failover of receivers takes less time.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A full entity is measured again after this time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let is_full = size.bytes > max || self.tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
         size.full_since = is_full.then(|| size.full_since.unwrap_or_else(Instant::now));
-        size.full_since.is_some_and(|since| since.elapsed() < WAIT_MAX)
+        size.full_since.is_some_and(|since| since.elapsed() < WAIT_MAX + self.context.grace())
     }
 
     /// Whether the entity is too large for this input.

@@ -287,11 +287,9 @@ impl NodeContext {
                     return;
                 }
                 arrival.is_starting = false;
-                if arrival
-                    .orphaned
-                    .as_ref()
-                    .is_some_and(|orphaned| orphaned.may_receive_more(self.lowest_applied_epoch()))
-                {
+                if arrival.orphaned.as_ref().is_some_and(|orphaned| {
+                    orphaned.may_receive_more(self.lowest_applied_epoch(), self.grace())
+                }) {
                     reached!("slot-waits-for-repeated-messages");
                     arrival.is_complete = true;
                     return;
@@ -312,7 +310,7 @@ impl NodeContext {
 
     /// Stops waiting for slots that exceed their time limit; their entities are loaded from the store. Called periodically.
     pub fn check_slot_timeouts(self: &Arc<Self>) {
-        let late = self.handovers.late(Instant::now());
+        let late = self.handovers.late(self.grace(), Instant::now());
         if !late.is_empty() {
             tracing::error!(
                 slots = late.len(),

@@ -77,7 +77,7 @@ impl NodeContext {
                 && !arrival
                     .orphaned
                     .as_ref()
-                    .is_some_and(|orphaned| orphaned.may_receive_more(lowest_applied_epoch))
+                    .is_some_and(|orphaned| orphaned.may_receive_more(lowest_applied_epoch, self.grace()))
         };
         let arriving = self.handovers.arriving.lock();
         let here: Vec<SlotKey> =

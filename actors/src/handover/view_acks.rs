@@ -95,7 +95,8 @@ impl NodeContext {
         view_acks.nodes.lock().retain(|node, _| others.contains(node));
         let lowest_applied_epoch = view_acks.lowest_applied_epoch(&others);
         departed.retain(|it| {
-            let waits = lowest_applied_epoch < it.epoch && it.since.elapsed() <= VIEW_ACK_TIME_MAX;
+            let waits =
+                lowest_applied_epoch < it.epoch && it.since.elapsed() <= VIEW_ACK_TIME_MAX + self.grace();
             waits || !self.send_slots_moved(it.role, it.to, &it.slots) && others.contains(&it.to)
         });
     }

@@ -29,7 +29,7 @@ use crate::tasks::Next;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which the other nodes repeat their writes and report their losses. One reload covers all these reports.
 const DELAY: Duration = Duration::from_secs(3);
-/// A node that has died with the store leaves the view within this time after the store's return.
+/// A node that has died with the store leaves the view within this time after the store's return, besides the grace of the cluster.
 const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of entities that end at once.
 const ENTITIES_AT_ONCE: usize = 256;
@@ -65,13 +65,19 @@ struct StoppedWriters {
 
 impl StoppedWriters {
     /// Takes the other members and the beginning of a new rollback. Returns whether writes can be lost.
-    fn observe(&mut self, members: Vec<u64>, rollback: Option<Instant>, now: Instant) -> bool {
+    fn observe(
+        &mut self,
+        members: Vec<u64>,
+        rollback: Option<Instant>,
+        grace: Duration,
+        now: Instant,
+    ) -> bool {
         if self.members.iter().any(|member| !members.contains(member)) {
             self.left_at = Some(now);
         }
         self.members = members;
         if let Some(since) = rollback {
-            self.rollback = Some(since..now + REMOVAL_TIME_MAX);
+            self.rollback = Some(since..now + REMOVAL_TIME_MAX + grace);
         }
         let period = self.rollback.as_ref();
         self.left_at.take_if(|at| period.is_some_and(|period| period.contains(&*at))).is_some()
@@ -92,7 +98,12 @@ pub(super) fn start(node: &Arc<NodeContext>) {
     let mut stopped = StoppedWriters::default();
     node.tasks.every("store-losses", INTERVAL, async move || {
         let now = tokio::time::Instant::now().into_std();
-        let lacks_writer = stopped.observe(context.membership.others(), context.storage.take_rollback(), now);
+        let lacks_writer = stopped.observe(
+            context.membership.others(),
+            context.storage.take_rollback(),
+            context.grace(),
+            now,
+        );
         if lacks_writer {
             muster_storage::muster_storage_missing_writes_total("lost").increment(1);
             tracing::error!(
@@ -175,7 +186,7 @@ mod tests {
             let mut stopped = StoppedWriters::default();
             let is_loss = |second: &u64| {
                 let members = if *second < leaves { vec![1, 2] } else { vec![1] };
-                stopped.observe(members, (*second == 20).then(|| at(10)), at(*second))
+                stopped.observe(members, (*second == 20).then(|| at(10)), Duration::ZERO, at(*second))
             };
             assert_eq!(Vec::from_iter((0..40).filter(is_loss)), reported, "{leaves}");
         }

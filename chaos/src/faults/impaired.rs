@@ -89,10 +89,7 @@ fn observe(
 ) -> anyhow::Result<()> {
     let (peer, name) = (injection.another(node), injection.testbed.nodes[node].name.clone());
     let observer = injection.testbed.nodes[peer].observer.clone();
-    let is_up = || {
-        let status = observer.status().ok()?;
-        Some(status.nodes.iter().any(|it| it.member.node == name && it.member.state == "up"))
-    };
+    let is_up = || observer.status().ok().map(|status| status.has(&name, "up"));
     let deadline = injection.now() + WITHDRAWAL_TIME_MAX + grace + injection.latency_max;
     let end = deadline + Duration::from_secs_f64(injection.outage_seconds);
     let mut has_withdrawn = false;

@@ -21,6 +21,7 @@ mod rolling;
 mod rotate;
 mod sites;
 mod slow;
+mod starve_all;
 mod store_failover;
 mod store_hung;
 mod store_killed;
@@ -113,6 +114,7 @@ const BY_NAME: &[Fault] = &[
     impaired::NO_DESCRIPTORS,
     impaired::NO_STORE,
     impaired::STARVED,
+    starve_all::ALL_STARVED,
     crash_all::CRASH_ALL,
     rotate::ROTATE,
     POISON,

@@ -108,12 +108,7 @@ fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let observer = injection.testbed.nodes[peer].observer.clone();
     let wait_for = |injection: &mut Injection<'_>, state: &str| {
         let deadline = injection.now() + 2 * RECOVERY_TIME;
-        let has_state = || {
-            let status = observer.status();
-            status
-                .is_ok_and(|it| it.nodes.iter().any(|it| it.member.node == name && it.member.state == state))
-        };
-        while !has_state() {
+        while !observer.status().is_ok_and(|status| status.has(&name, state)) {
             anyhow::ensure!(injection.now() < deadline, "{name} is not {state}");
             injection.wait(0.5)?;
         }

@@ -36,7 +36,8 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
         for remote in context.remotes.load_full().values() {
             send_pong(&context, remote);
             ping(&context, remote);
-            if remote.outbox.is_stuck(remote.is_up(), context.now(), stuck_time_max) {
+            let answers = remote.is_up() && !ignores_pings(&context, remote);
+            if remote.outbox.is_stuck(answers, context.now(), stuck_time_max) {
                 tracing::warn!(peer = %remote.peer.node, "a node answers pings but accepts no messages; the link is opened again");
                 remote.reset();
             }

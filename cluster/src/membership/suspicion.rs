@@ -1,4 +1,7 @@
 //! Tracks which members this node has lost, which other nodes agree, and which members it may therefore remove.
+//!
+//! A node that lacks processor time distrusts the silence of others, as in Lifeguard (Dadgar et al., 2018). Its late ticks add a *grace*
+//! to each time limit. Otherwise the nodes of an overloaded machine would remove each other, faster than they repair their replicas.
 
 use std::time::Duration;
 
@@ -30,13 +33,21 @@ const LARGE_CLUSTER_BROKEN_AFTER: Duration = Duration::from_millis(3500);
 const GATHER_TIME_MAX: Duration = Duration::from_secs(1);
 /// If the link to another peer broke within this time, that peer may have failed as well.
 const BROKEN_JUST_NOW: Duration = Duration::from_millis(200);
-/// If the clock jumps by more than this between two ticks, this node itself was suspended.
+/// If the clock jumps by more than this between two ticks, this node itself was suspended. The longer time is no silence of others.
 const STALL: Duration = Duration::from_millis(700);
+/// A tick is late after this time, which is three intervals.
+const TICK_LATE: Duration = Duration::from_millis(300);
+/// A late tick adds its gap and this time to the grace. All other time reduces the grace.
+const GRACE_STEP: Duration = Duration::from_secs(1);
+/// The limit of the grace, so that such nodes still remove a frozen machine.
+pub(crate) const GRACE_MAX: Duration = Duration::from_secs(15);
 
 /// Information about all other members that are not down.
 #[derive(Debug)]
 pub(super) struct Suspicion {
-    silence_max: Duration,
+    /// The limit of silence without a grace.
+    usual_silence_max: Duration,
+    pub(super) grace: Duration,
     peers: HashMap<Incarnation, PeerState>,
     ticked: Duration,
     voters: Vec<Incarnation>,
@@ -85,13 +96,18 @@ enum Link {
 impl Suspicion {
     pub(super) fn new(silence_max: Duration) -> Suspicion {
         Suspicion {
-            silence_max,
+            usual_silence_max: silence_max,
+            grace: Duration::ZERO,
             peers: HashMap::default(),
             ticked: Duration::ZERO,
             voters: Vec::new(),
             changed: None,
             first_majority_at: None,
         }
+    }
+
+    fn silence_max(&self) -> Duration {
+        self.usual_silence_max + self.grace
     }
 
     /// Keeps an entry for each member of the view that is not down.
@@ -134,11 +150,11 @@ impl Suspicion {
     }
 
     pub(super) fn lost(&mut self, peer: Incarnation, now: Duration) {
-        let are_many = self.is_large_cluster();
+        let (are_many, silence_max) = (self.is_large_cluster(), self.silence_max());
         if let Some(PeerState { link, .. }) = self.peers.get_mut(&peer)
             && let Link::Up { heard } = *link
         {
-            let silent = now.saturating_sub(heard) >= self.silence_max;
+            let silent = now.saturating_sub(heard) >= silence_max;
             // A peer that receives nothing breaks the link itself, and was lost before.
             let since = if silent || are_many { now } else { heard };
             *link = Link::Lost { since, heard, gone: false, silent };
@@ -161,11 +177,12 @@ impl Suspicion {
         now: Duration,
         out: &mut Vec<Effect>,
     ) {
+        let silence_max = self.silence_max();
         let Some(state) = self.peers.get_mut(&peer) else { return };
         state.gossiped = gossiped;
         let (Link::Up { heard } | Link::Lost { heard, .. }) = &mut state.link;
         *heard = (*heard).max(last);
-        let silent = now.saturating_sub(*heard) >= self.silence_max;
+        let silent = now.saturating_sub(*heard) >= silence_max;
         if silent && matches!(state.link, Link::Up { .. }) {
             out.push(Effect::Reset(peer));
         }
@@ -185,15 +202,20 @@ impl Suspicion {
     pub(super) fn tick(&mut self, now: Duration) {
         let gap = now.saturating_sub(self.ticked);
         self.ticked = now;
+        self.grace = match gap >= TICK_LATE && !self.peers.is_empty() {
+            true => GRACE_MAX.min(self.grace + gap + GRACE_STEP),
+            false => self.grace.saturating_sub(gap),
+        };
         if gap < STALL || self.peers.is_empty() {
             return;
         }
         crate::metrics::muster_cluster_stalls_total().increment(1);
+        let postpone = |time: &mut Duration| *time = now.min(*time + (gap - STALL));
         for state in self.peers.values_mut() {
             match &mut state.link {
-                Link::Up { heard } => *heard = now,
+                Link::Up { heard } => postpone(heard),
                 Link::Lost { since, heard, gone, .. } => {
-                    (*since, *heard) = (now, now);
+                    [since, heard].into_iter().for_each(postpone);
                     *gone = false;
                 }
             }
@@ -208,13 +230,13 @@ impl Suspicion {
 
     /// Whether the link is established and has received something recently.
     pub(super) fn is_heard(&self, peer: Incarnation, now: Duration) -> bool {
-        let is_late = |heard: Duration| now.saturating_sub(heard) >= self.silence_max;
+        let is_late = |heard: Duration| now.saturating_sub(heard) >= self.silence_max();
         matches!(self.peers.get(&peer), Some(PeerState { link: Link::Up { heard }, .. }) if !is_late(*heard))
     }
 
     /// How long a member may be silent before it counts as missing.
     pub(super) fn broken_after(&self) -> Duration {
-        if self.is_large_cluster() { LARGE_CLUSTER_BROKEN_AFTER } else { BROKEN_AFTER }
+        self.grace + if self.is_large_cluster() { LARGE_CLUSTER_BROKEN_AFTER } else { BROKEN_AFTER }
     }
 
     fn is_large_cluster(&self) -> bool {
@@ -254,11 +276,11 @@ impl Suspicion {
     /// Whether no promise of this node protects the peer: its process is dead, or it has been silent longer than a
     /// promise lasts.
     fn has_no_promise(&self, state: &PeerState, now: Duration) -> bool {
-        let long_ago = |at: Duration| now.saturating_sub(at) >= self.silence_max.max(PROMISE);
+        let long_ago = |at: Duration| now.saturating_sub(at) >= self.usual_silence_max.max(PROMISE);
         match state.link {
             Link::Lost { gone: true, .. } => true,
             Link::Up { heard } | Link::Lost { heard, .. } => {
-                long_ago(heard) && self.changed.is_none_or(long_ago)
+                long_ago(heard + self.grace) && self.changed.is_none_or(long_ago)
             }
         }
     }
@@ -277,7 +299,7 @@ impl Suspicion {
         if !view.member_of(me).is_some_and(|m| m.voter) {
             return verdict;
         }
-        let is_suspect = |c: &PeerState| c.is_suspect(self.silence_max, now) && self.has_no_promise(c, now);
+        let is_suspect = |c: &PeerState| c.is_suspect(self.silence_max(), now) && self.has_no_promise(c, now);
         let mut suspects: Vec<Incarnation> =
             self.peers.iter().filter(|(_, c)| is_suspect(c)).map(|(i, _)| *i).collect();
         suspects.sort();
@@ -332,7 +354,7 @@ impl Suspicion {
         let since = *self.first_majority_at.get_or_insert(now);
         let may_follow = |peer: &Incarnation| {
             let state = self.peers.get(peer).filter(|_| !lost.contains(peer));
-            state.is_some_and(|c| c.may_be_lost(self.silence_max, self.changed, now))
+            state.is_some_and(|c| c.may_be_lost(self.silence_max(), self.changed, now))
         };
         let is_heard = |peer: Incarnation| peer == me || (self.is_linked(peer) && !may_follow(&peer));
         let heard = view.voters().filter(|m| is_heard(m.incarnation)).count();

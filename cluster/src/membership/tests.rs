@@ -40,6 +40,28 @@ fn a_dead_process_is_down_within_half_a_second() {
     assert_eq!(world.acting(), [1, 3]);
 }
 
+#[test]
+fn nodes_with_late_ticks_wait_longer_for_a_silent_one_but_not_for_ever() {
+    let mut world = three();
+    // One round takes three seconds.
+    let starve = |world: &mut World, rounds: usize| {
+        for pause in [400, 400, 400, 400, 900].repeat(rounds) {
+            [1, 3].into_iter().for_each(|node| world.pause(node));
+            world.run(Duration::from_millis(pause));
+            [1, 3].into_iter().for_each(|node| world.wake(node));
+            world.run(Duration::from_millis(100));
+        }
+    };
+    starve(&mut world, 1);
+    world.pause(2);
+    starve(&mut world, 5);
+    assert_eq!(world.state(2), Some(State::Up));
+    starve(&mut world, 10);
+    assert_eq!(world.state(2), Some(State::Down));
+    world.run(Duration::from_secs(16));
+    assert_eq!(world.nodes[&1].grace(), Duration::ZERO);
+}
+
 fn fourteen() -> World {
     of(&"a b c d e f g h i j k l m n".split(' ').zip(1..).collect::<Vec<_>>())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_cluster::{Fitness, Member, State};
 use muster_proto::store::StoreError;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::environment::set_clock_error;
 use crate::history::History;
@@ -41,6 +41,8 @@ pub enum Fault {
     StoreCut(HostId),
     /// A process runs for only 100 ms in each 600 ms.
     Starve(HostId),
+    /// A process runs only for moments, between random pauses of up to four seconds.
+    StarveAtRandom(HostId),
     /// A process reports a lack of descriptors or disk space.
     Exhaust(HostId, Fitness),
     /// The register loses its newest views.
@@ -150,7 +152,7 @@ pub fn fault(nodes: usize, rng: &mut Rng) -> Fault {
         12 => Fault::CutOneWay(one, other),
         13..15 => Fault::Slow(one, other, rng.millis(20, 400)),
         15..17 => Fault::Drop(one, other),
-        // Only scenes use `StoreCut`, `Starve`, `Exhaust` and `KillAll`.
+        // Only scenes use `StoreCut`, `Starve`, `StarveAtRandom`, `Exhaust` and `KillAll`.
         17 if one < other => Fault::DiskFull,
         17 => Fault::StoreAway,
         18 => Fault::RollBack(1 + rng.below(3)),
@@ -210,6 +212,7 @@ impl ScheduledFault {
             }
             Fault::StoreCut(place) => for_a_time(self.lasts, |is_on| store.cut(place, is_on)).await,
             Fault::Starve(place) => starve(nodes, place, self.lasts).await,
+            Fault::StarveAtRandom(place) => starve_at_random(nodes, place, self.lasts, rng).await,
             Fault::Exhaust(place, fitness) => exhaust(nodes, place, fitness, self.lasts).await,
             Fault::RollBack(most) => {
                 let lost = store.roll_back(most);
@@ -243,10 +246,7 @@ async fn cut(network: &Network, ways: &[(HostId, HostId)], lasts: Duration) {
 async fn starve(nodes: &Nodes, place: HostId, lasts: Duration) {
     for _ in 0..lasts.as_millis() / 600 {
         for_a_time(Duration::from_millis(500), |is_on| nodes.pause(place, is_on)).await;
-        // The runner polls a continued node only when a timer fires.
-        for _ in 0..10 {
-            sleep(Duration::from_millis(10)).await;
-        }
+        let_run(10).await;
     }
     // The fault includes the slow start, so clients send while the slots return.
     for _ in 0..60 {
@@ -258,6 +258,22 @@ async fn starve(nodes: &Nodes, place: HostId, lasts: Duration) {
             return;
         }
         sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn starve_at_random(nodes: &Nodes, place: HostId, lasts: Duration, mut rng: Rng) {
+    let began = Instant::now();
+    while began.elapsed() < lasts {
+        let pause = if rng.one_in(10) { rng.millis(600, 4_000) } else { rng.millis(200, 600) };
+        for_a_time(pause, |is_on| nodes.pause(place, is_on)).await;
+        let_run(1 + rng.below(4)).await;
+    }
+}
+
+/// Waits for so many periods of 10 ms. The runner polls a continued node only when a timer fires.
+async fn let_run(periods: usize) {
+    for _ in 0..periods {
+        sleep(Duration::from_millis(10)).await;
     }
 }
 

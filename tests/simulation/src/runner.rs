@@ -52,6 +52,8 @@ const SERVICE_TIME_MAX: Duration = Duration::from_secs(10);
 const REST: Duration = Duration::from_secs(14);
 /// The time limit for the orderly stop of a node without other faults.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
+/// The same for a handover in steps. A step that waited for its own time limit would exceed it.
+const STEPPED_DRAIN_TIME_MAX: Duration = Duration::from_secs(14);
 
 /// The result of a history.
 pub struct Outcome {
@@ -341,7 +343,8 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let is_well = acts.iter().all(|act| act.fault.is_wanted());
     inject_faults(acts, &scene, &mut rng).await;
     let has_steps = script.limits.handover_step_entities < Limits::default().handover_step_entities;
-    if is_well && !has_steps && nodes.longest_drain() > DRAIN_TIME_MAX {
+    let drain_time_max = if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX };
+    if is_well && nodes.longest_drain() > drain_time_max {
         oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
     }
     sleep(rng.millis(500, 2_000)).await;

@@ -37,6 +37,14 @@ pub struct Status {
     pub nodes: Vec<MemberStatus>,
 }
 
+impl Status {
+    /// Whether the view has this node in this state, such as `up`.
+    #[must_use]
+    pub fn has(&self, node: &str, state: &str) -> bool {
+        self.nodes.iter().any(|it| it.member.node == node && it.member.state == state)
+    }
+}
+
 /// The fields of a member's status that the harness reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberStatus {

@@ -170,10 +170,12 @@ fn can_run_inbox(local: &LocalSite) -> bool {
 
 impl InboxTask {
     async fn run(&self, connection: SiteConnection) -> io::Result<()> {
-        self.local
-            .requests
-            .ask_each(self.local.membership.others(), &CloseInbox(self.site, self.partition))
-            .await;
+        let (others, close) = (self.local.membership.others(), CloseInbox(self.site, self.partition));
+        let closed = self.local.requests.ask_each(others, &close).await;
+        // Without a grace, a node that has been silent for so long is removed.
+        if closed.iter().any(Result::is_err) && !self.local.cluster.grace().is_zero() {
+            return Err(io::Error::other("a slow node may still run this inbox"));
+        }
         let stored = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
         let inbox = stored.map_err(io::Error::other)?;
         let first = Confirmation { cursors: inbox.cursors().to_vec() };

@@ -16,6 +16,7 @@ use crate::message::call::Call;
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
 /// Replaces [`ARRIVAL_TIME_MAX`] while the previous owner is a member but has not applied the view that moved the slot.
+/// It also applies during a grace of the cluster, because the entities may wait in the queues of a slow node.
 const OWNER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Parked calls. Each names the sender whose death discards it.
@@ -75,8 +76,8 @@ pub(crate) enum ReceivedPart {
 impl OrphanedSlot {
     /// Whether earlier messages may still arrive, given the lowest epoch that the other nodes have applied. The wait is
     /// limited.
-    pub(crate) fn may_receive_more(&self, lowest_applied_epoch: u64) -> bool {
-        self.since.elapsed() <= VIEW_ACK_TIME_MAX && lowest_applied_epoch < self.epoch
+    pub(crate) fn may_receive_more(&self, lowest_applied_epoch: u64, grace: Duration) -> bool {
+        self.since.elapsed() <= VIEW_ACK_TIME_MAX + grace && lowest_applied_epoch < self.epoch
     }
 }
 
@@ -260,7 +261,7 @@ impl Handovers {
     }
 
     /// Slots that exceed their time limit. After the last arrival, this call frees the table.
-    pub(crate) fn late(&self, now: Instant) -> Vec<SlotKey> {
+    pub(crate) fn late(&self, grace: Duration, now: Instant) -> Vec<SlotKey> {
         let (mut arriving, mut last_received) = (self.arriving.lock(), self.last_received.lock());
         if arriving.is_empty() {
             last_received.clear();
@@ -268,7 +269,7 @@ impl Handovers {
         }
         let is_late = |arrival: &Arrival| {
             let OwnershipPeriod { from, epoch, .. } = arrival.last();
-            let time_max = if self.view_acks.has_applied(*from, *epoch) {
+            let time_max = if self.view_acks.has_applied(*from, *epoch) && grace.is_zero() {
                 ARRIVAL_TIME_MAX
             } else {
                 // The previous owner may not know yet that it has lost the slot.
@@ -366,9 +367,20 @@ mod tests {
         }
         let (last, second) = (begin + OWNER_TIME_MAX, Duration::from_secs(1));
         handovers.last_received.lock().insert(1, last);
-        assert_eq!(handovers.late(last), []);
-        assert_eq!(handovers.late(last + second), [(Role::Sessions, 12)]);
-        assert_eq!(handovers.late(last + OWNER_TIME_MAX), [(Role::Sessions, 12)]);
-        assert_eq!(handovers.late(last + OWNER_TIME_MAX + second).len(), 2);
+        assert_eq!(handovers.late(Duration::ZERO, last), []);
+        assert_eq!(handovers.late(Duration::ZERO, last + second), [(Role::Sessions, 12)]);
+        assert_eq!(handovers.late(Duration::ZERO, last + OWNER_TIME_MAX), [(Role::Sessions, 12)]);
+        assert_eq!(handovers.late(Duration::ZERO, last + OWNER_TIME_MAX + second).len(), 2);
+    }
+
+    #[test]
+    fn a_slot_has_more_time_while_a_member_is_slow() {
+        let (handovers, begin) = (Handovers::default(), Instant::now());
+        let arrival = Arrival { since: begin, ..Arrival::new(SlotSource::owner(1, None), 7) };
+        handovers.arriving.lock().insert((Role::Sessions, 11), arrival);
+        handovers.view_acks.nodes.lock().insert(1, 7);
+        let late =
+            |grace, after| handovers.late(Duration::from_secs(grace), begin + Duration::from_secs(after));
+        assert_eq!([late(0, 10), late(0, 11), late(1, 60), late(1, 61)].map(|it| it.len()), [0, 1, 0, 1]);
     }
 }

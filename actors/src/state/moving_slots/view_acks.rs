@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::state::moving_slots::SlotKey;
 
-/// How long a moved slot waits for nodes that do not report their view. Silent nodes are removed from the view before
-/// that.
+/// How long a moved slot waits for nodes that do not report their view, besides the grace of the cluster. Silent nodes are
+/// removed from the view before that.
 pub(crate) const VIEW_ACK_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// The view that each node has applied, and the slots that wait for these acknowledgements.

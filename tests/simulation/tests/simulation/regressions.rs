@@ -283,6 +283,20 @@ fn a_handover_in_steps_loses_nothing() {
     }
 }
 
+/// Regression: the nodes removed each other in turn, before the replicas were complete again.
+#[test]
+fn nodes_that_all_lack_processor_time_remove_nobody_and_lose_nothing() {
+    let plans = [(None, 0), (Some(Fault::Join), 2), (Some(Fault::Drain(1)), 4)];
+    for (seed, (planned, views)) in (0..).zip(plans.iter().cycle().take(6)) {
+        let nodes = 3 + seed as usize % 2;
+        let starved = (0..nodes).map(|place| (1_000, 60_000, Fault::StarveAtRandom(place)));
+        let faults = Vec::from_iter(starved.chain(planned.clone().map(|it| (6_000, 1_000, it))));
+        let outcome = hold(seed, crowded(nodes, 8, 1_000, &faults));
+        // Each start takes two views.
+        assert_eq!(outcome.epoch, 2 * nodes as u64 + views, "{}", outcome.history);
+    }
+}
+
 /// Regression: neither node could write the view in which one of them leaves. A third node, which reaches the store,
 /// writes it.
 #[test]
