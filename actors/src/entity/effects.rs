@@ -1,6 +1,6 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -8,7 +8,7 @@ use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
 use muster_cluster::{hash64, reached, simulation};
 use muster_proto::accounts::references::is_local;
-use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
+use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Facts, Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
@@ -386,6 +386,18 @@ impl<M: EntityKind> EntityActor<M> {
                 self.step(ctx, DeliveryContext::default(), |machine, step| then(machine, (), step));
             }
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
+            self.report_dead_socket_nodes();
+        }
+    }
+
+    /// A machine that was between two owners has missed the deaths of that time. It would write to a lost connection for ever,
+    /// because another server does not resume.
+    fn report_dead_socket_nodes(&self) {
+        let (true, State::Ready(machine)) = (M::SHARES_CONNECTIONS, &self.state) else { return };
+        let nodes = BTreeSet::from_iter(machine.peers().iter().map(|peer| peer.socket.node));
+        for node in nodes.into_iter().filter(|node| self.context.membership.is_dead(*node)) {
+            let lost = Call::Input(Input::NodeLost(node), DeliveryContext::default());
+            self.context.call_if_running(M::ID, &self.address, lost);
         }
     }
 

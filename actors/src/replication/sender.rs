@@ -346,6 +346,7 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.holder.is_none() {
             self.log.add_backup(committed);
         }
+        reached!("incomplete-replica-is-replaced", if !self.is_complete && self.holder.is_some_and(|it| it != backup));
         self.retire_holder();
         self.old_holders.retain(|former| *former != backup);
         (self.holder, self.snapshot_lsn, self.failure) = (Some(backup), lsn, None);

@@ -236,7 +236,7 @@ impl Suspicion {
 
     /// How long a member may be silent before it counts as missing.
     pub(super) fn broken_after(&self) -> Duration {
-        self.grace + if self.is_large_cluster() { LARGE_CLUSTER_BROKEN_AFTER } else { BROKEN_AFTER }
+        if self.is_large_cluster() { LARGE_CLUSTER_BROKEN_AFTER } else { BROKEN_AFTER }
     }
 
     fn is_large_cluster(&self) -> bool {
@@ -252,7 +252,8 @@ impl Suspicion {
         self.peers.iter().filter(|(_, c)| writes(c)).map(|(peer, _)| *peer).min()
     }
 
-    /// Members that other nodes hear and that have been silent to this node for so long, with their entries in gossip.
+    /// Members that other nodes hear and that have been silent to this node for so long and its grace, with their entries in gossip.
+    /// So a slow node reports no missing link, and no healthy peer leaves in its place.
     pub(super) fn missing<'a>(
         &'a self,
         view: &'a View,
@@ -264,7 +265,7 @@ impl Suspicion {
             let PeerState { link, gossiped, .. } = self.peers.get(&member.incarnation)?;
             let (Link::Up { heard } | Link::Lost { heard, gone: false, .. }) = link else { return None };
             let gossiped = gossiped.filter(|gossiped| gossiped.alive)?;
-            (now.saturating_sub(*heard) >= silent).then_some((member, gossiped))
+            (now.saturating_sub(*heard) >= silent + self.grace).then_some((member, gossiped))
         })
     }
 

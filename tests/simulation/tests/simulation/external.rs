@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_simulation::{Fault, ScheduledFault, Script, aloud, play_script};
+use muster_simulation::{Fault, ScheduledFault, Script, aloud, play_script, races};
 
 use crate::number;
 
@@ -43,5 +43,14 @@ fn invariants_hold_under_random_faults() {
     let partitions = |seed: u64| if seed % 3 == 2 { 4 } else { 1 };
     hold(seeds.map(|seed| {
         (seed, Script { paired: seed % 4 == 3, partitions: partitions(seed), ..Script::default() })
+    }));
+}
+
+/// Regression: the entity of the other server moved on while the node of its connection was removed. It never learned of that.
+#[test]
+fn a_domain_that_moves_during_a_failover_connects_again() {
+    hold((0..3).flat_map(|dead| [1, 2].map(|step| (dead, (dead + step) % 3))).map(|(dead, draining)| {
+        let faults = [(2_000, 6_000, Fault::CutOff(dead, false)), (2_700, 2_000, Fault::Drain(draining))];
+        (dead as u64, Script { partitions: 4, ..races::script(3, &faults) })
     }));
 }

@@ -45,9 +45,11 @@ fn a_list_that_waits_for_a_room_is_answered_after_a_handover() {
     reach("leaving-entity-waits-for-answer", &Script { platform: true, ..races::script(4, &faults) });
 }
 
-/// The default seed moves an account and a room.
 #[test]
 fn invariants_hold_among_sites() {
+    let acts = Plan::of_seed(7).acts;
+    let moves = acts.iter().filter(|act| matches!(act.fault, sites::SiteFault::Move(..)));
+    assert!(moves.count() >= 2, "the default seed must move an account and a room: {acts:?}");
     hold(7..8, |seed, loud| sites::play_plan(seed, Plan { platform: true, ..Plan::of_seed(seed) }, loud));
 }
 

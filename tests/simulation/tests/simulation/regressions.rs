@@ -125,14 +125,17 @@ fn a_missed_view_takes_effect() {
         (3_500, 6_300, Fault::Kill(2, true)),
         (5_000, 2_550, Fault::Kill(1, false)),
     ];
-    scenes(3, &faults);
+    reach("missed-view", &script(3, &faults));
+    let faults =
+        [(1_000, 1_800, Fault::Pause(2)), (1_100, 3_000, Fault::Drain(0)), (1_400, 3_000, Fault::Drain(1))];
+    reach("missed-view", &crowded(4, 8, 300, &faults));
 }
 
 /// Regression: a machine that was handed over waited for a confirmation by its former backup, which was dead.
 #[test]
 fn a_handover_does_not_wait_for_a_dead_backup() {
     let faults = [(2_500, 6_500, Fault::CutOneWay(2, 1)), (3_800, 1_425, Fault::Kill(3, false))];
-    scenes(4, &faults);
+    reach("backup-dies-during-handover", &script(4, &faults));
 }
 
 /// Regression: the new owner of a room handled new messages before it repeated the unconfirmed effects of the former
@@ -186,22 +189,25 @@ fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
 /// delete it, and waited for this order.
 #[test]
 fn two_nodes_can_stop_at_the_same_time() {
-    let millis = Duration::from_millis;
-    let drain =
-        |at, place| ScheduledFault { at: millis(at), lasts: millis(8_000), fault: Fault::Drain(place) };
-    for seed in 0..24 {
-        let acts = Some(vec![drain(1_000, 0), drain(1_040, 1)]);
-        let script = Script { nodes: Some(5), acts, slow: millis(150), ..Script::default() };
-        hold(seed, script);
-    }
+    let faults = [(1_000, 8_000, Fault::Drain(0)), (1_040, 8_000, Fault::Drain(1))];
+    reach(
+        "incomplete-replica-is-replaced",
+        &Script { slow: Duration::from_millis(150), ..script(5, &faults) },
+    );
 }
 
 /// Regression: messages that the connections of a node had sent for its former incarnation were never confirmed. So the
 /// node waited for these confirmations when it was stopped.
 #[test]
 fn a_node_that_rejoins_has_no_old_deliveries() {
-    scene(3, 1_000, 3_000, Fault::CutLink(0, 1));
-    scene(4, 1_000, 4_000, Fault::CutOff(2, false));
+    for (nodes, fault) in
+        [(3, (1_000, 3_000, Fault::CutLink(0, 1))), (4, (1_000, 4_000, Fault::CutOff(2, false)))]
+    {
+        // Each start takes two views, so further views show a removal.
+        let rejoins =
+            (0..12).filter(|seed| play(*seed, nodes, std::slice::from_ref(&fault)) > 2 * nodes as u64);
+        assert!(rejoins.count() >= REACHING_HISTORIES, "{fault:?}");
+    }
 }
 
 /// Regression: the old owner used a view in which a node was dead. The new owner did not know that view, and took the
