@@ -181,13 +181,33 @@ fn a_hung_filter_gets_no_further_messages_until_it_answers_a_probe() {
     muster_kit::wait_until(|| send() == "new");
 }
 
-/// Answers the next request, which must contain this text.
-fn answer(service: &mut Client, expected: &str, content: &str) {
-    let request = std::iter::repeat_with(|| service.until("</iq>")).find(|it| it.contains(PUBSUB)).unwrap();
-    assert!(request.contains(expected), "{request}");
+fn next_request(service: &mut Client) -> String {
+    std::iter::repeat_with(|| service.until("</iq>")).find(|it| it.contains(PUBSUB)).unwrap()
+}
+
+fn respond(service: &mut Client, request: &str, kind: &str, content: &str) {
     let [to, id] =
         [" from='", " id='"].map(|name| request.split(name).nth(1).unwrap().split('\'').next().unwrap());
-    service.say(&format!("<iq type='result' from='{OTHER}' to='{to}' id='{id}'><pubsub xmlns='{PUBSUB}'>{content}</pubsub></iq>"));
+    service.say(&format!("<iq type='{kind}' from='{OTHER}' to='{to}' id='{id}'>{content}</iq>"));
+}
+
+/// Answers the next request, which must contain this text.
+fn answer(service: &mut Client, expected: &str, content: &str) {
+    let request = next_request(service);
+    assert!(request.contains(expected), "{request}");
+    respond(service, &request, "result", &format!("<pubsub xmlns='{PUBSUB}'>{content}</pubsub>"));
+}
+
+/// Accepts a subscription. An earlier one can have failed before the service connected. Its fetch is refused, so the server begins again.
+fn accept_subscription(service: &mut Client) {
+    let request = next_request(service);
+    if !request.contains("<subscribe") {
+        let error =
+            "<error type='wait'><service-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>";
+        respond(service, &request, "error", error);
+        return answer(service, "<subscribe", "");
+    }
+    respond(service, &request, "result", &format!("<pubsub xmlns='{PUBSUB}'/>"));
 }
 
 /// Waits until the messages of a user are refused by a rule, or until they no longer are.
@@ -204,7 +224,7 @@ fn a_block_list_follows_only_its_service_spares_members_and_survives_a_restart()
     let mut scene = Scene::new(&list, json!([{ "name": "a", "on_list": ["l"], "action": "refuse" }]));
     let (mut juliet, mut other) = (scene.user("juliet"), scene.other());
     let hash = data_encoding::HEXLOWER.encode(&openssl::sha::sha256(b"tybalt@other.lit"));
-    answer(&mut other, "<subscribe", "");
+    accept_subscription(&mut other);
     answer(
         &mut other,
         "<items",
