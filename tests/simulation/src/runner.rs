@@ -343,8 +343,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let is_well = acts.iter().all(|act| act.fault.is_wanted());
     inject_faults(acts, &scene, &mut rng).await;
     let has_steps = script.limits.handover_step_entities < Limits::default().handover_step_entities;
-    let drain_time_max = if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX };
-    if is_well && nodes.longest_drain() > drain_time_max {
+    if is_well && nodes.longest_drain() > if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX } {
         oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
     }
     sleep(rng.millis(500, 2_000)).await;
