@@ -40,8 +40,14 @@ fn hold(seed: u64, script: Script) -> Outcome {
 
 /// Plays the script with one seed after the other, until enough histories have reached the mark. None may have a violation.
 pub fn reach(mark: &str, script: &Script) {
-    let reaching = (0..SEEDS_MAX).filter(|seed| hold(*seed, script.clone()).marks[mark] > 0);
-    let count = reaching.take(REACHING_HISTORIES).count();
+    reach_after(0, mark, script);
+}
+
+/// As [`reach`], but plays at least this number of seeds.
+fn reach_after(seeds_min: u64, mark: &str, script: &Script) {
+    let reaches = |seed: &u64| hold(*seed, script.clone()).marks[mark] > 0;
+    let first = (0..seeds_min).filter(reaches).count().min(REACHING_HISTORIES);
+    let count = first + (seeds_min..SEEDS_MAX).filter(reaches).take(REACHING_HISTORIES - first).count();
     assert_eq!(count, REACHING_HISTORIES, "too few of {SEEDS_MAX} histories reach {mark}");
 }
 
@@ -125,7 +131,7 @@ fn a_missed_view_takes_effect() {
         (3_500, 6_300, Fault::Kill(2, true)),
         (5_000, 2_550, Fault::Kill(1, false)),
     ];
-    reach("missed-view", &script(3, &faults));
+    reach_after(12, "missed-view", &script(3, &faults));
     let faults =
         [(1_000, 1_800, Fault::Pause(2)), (1_100, 3_000, Fault::Drain(0)), (1_400, 3_000, Fault::Drain(1))];
     reach("missed-view", &crowded(4, 8, 300, &faults));
@@ -135,7 +141,7 @@ fn a_missed_view_takes_effect() {
 #[test]
 fn a_handover_does_not_wait_for_a_dead_backup() {
     let faults = [(2_500, 6_500, Fault::CutOneWay(2, 1)), (3_800, 1_425, Fault::Kill(3, false))];
-    reach("backup-dies-during-handover", &script(4, &faults));
+    reach_after(12, "backup-dies-during-handover", &script(4, &faults));
 }
 
 /// Regression: the new owner of a room handled new messages before it repeated the unconfirmed effects of the former
@@ -190,7 +196,8 @@ fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
 #[test]
 fn two_nodes_can_stop_at_the_same_time() {
     let faults = [(1_000, 8_000, Fault::Drain(0)), (1_040, 8_000, Fault::Drain(1))];
-    reach(
+    reach_after(
+        24,
         "incomplete-replica-is-replaced",
         &Script { slow: Duration::from_millis(150), ..script(5, &faults) },
     );
