@@ -23,6 +23,7 @@ use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::input::is_response;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
+use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
 use crate::runtime::mailbox::later;
 use crate::storage::Retry;
@@ -394,7 +395,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// because another server does not resume.
     fn report_dead_socket_nodes(&self) {
         let (true, State::Ready(machine)) = (M::SHARES_CONNECTIONS, &self.state) else { return };
-        let nodes = BTreeSet::from_iter(machine.peers().iter().map(|peer| peer.socket.node));
+        let nodes = BTreeSet::from_iter(machine.socket_nodes());
         for node in nodes.into_iter().filter(|node| self.context.membership.is_dead(*node)) {
             let lost = Call::Input(Input::NodeLost(node), DeliveryContext::default());
             self.context.call_if_running(M::ID, &self.address, lost);

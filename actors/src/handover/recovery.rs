@@ -71,13 +71,13 @@ impl NodeContext {
         if self.handovers.arriving_count() == 0 {
             return;
         }
-        let lowest_applied_epoch = self.lowest_applied_epoch();
+        let (lowest_applied_epoch, grace) = (self.lowest_applied_epoch(), self.grace());
         let is_here = |arrival: &Arrival| {
             arrival.is_complete
                 && !arrival
                     .orphaned
                     .as_ref()
-                    .is_some_and(|orphaned| orphaned.may_receive_more(lowest_applied_epoch, self.grace()))
+                    .is_some_and(|orphaned| orphaned.may_receive_more(lowest_applied_epoch, grace))
         };
         let arriving = self.handovers.arriving.lock();
         let here: Vec<SlotKey> =
