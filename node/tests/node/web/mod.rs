@@ -26,10 +26,15 @@ fn write_certificate(folder: &std::path::Path) {
 
 /// A node with an HTTP listener in the clear, and one with TLS.
 fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
+    node_with_threads(folder, 2)
+}
+
+/// The same, with this number of threads for the first listener.
+fn node_with_threads(folder: &std::path::Path, threads: usize) -> (Running, SocketAddr, SocketAddr) {
     write_certificate(folder);
     let text = format!(
         "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\nanonymous = true\n\
-         [[listener]]\nkind = \"http\"\naddress = \"{}\"\nthreads = 2\norigins = [\"https://friar.example\"]\n\
+         [[listener]]\nkind = \"http\"\naddress = \"{}\"\nthreads = {threads}\norigins = [\"https://friar.example\"]\n\
          websockets = [\"wss://b.example/xmpp-websocket\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\ntls = \"direct\"\nserves = [\"websocket\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\nserves = [\"dashboard\"]\n\
@@ -214,7 +219,8 @@ impl BoshClient {
 #[test]
 fn bosh_loses_nothing_when_a_held_request_is_closed() {
     let folder = tempfile::tempdir().unwrap();
-    let (running, clear, _) = node(folder.path());
+    // A thread closes the socket just before it drops the request. A second thread could answer that request in between.
+    let (running, clear, _) = node_with_threads(folder.path(), 1);
     let mut sender = BoshClient::login(clear);
     for (is_managed, repeats) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut client = BoshClient::login(clear);
