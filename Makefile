@@ -194,11 +194,11 @@ t: needs web ## Run the tests whose names contain T in the crates IN, without li
 needs-all: needs web manifests check-format check-upgrades
 
 # The records between nodes, and the stored data. A change of these files needs the long test of upgrades, which writes their sums.
-GOLDEN := sha256sum actors/src/testing/golden/*.txt proto/features/src/tests/golden/*.txt
+GOLDEN_SUMS := sha256sum actors/src/testing/golden/*.txt proto/features/src/tests/golden/*.txt
 
 .PHONY: check-upgrades
 check-upgrades:
-	@$(GOLDEN) | cmp -s - tests/upgrades.sha256 || \
+	@$(GOLDEN_SUMS) | cmp -s - tests/upgrades.sha256 || \
 	  { echo "A golden file has changed. Run make test-long T=upgrades, and commit tests/upgrades.sha256." >&2; exit 1; }
 
 .PHONY: needs-clients

@@ -8,7 +8,7 @@ next-version: needs web
 long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and play SEEDS=20 histories with two versions
 	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
 	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades::
-	$(GOLDEN) >tests/upgrades.sha256
+	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
 .PHONY: long-package
 long-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root.

@@ -1,6 +1,6 @@
 //! Related messages for one node, with their common parts stated once.
 //!
-//! A batch has outputs that share sockets or stanzas, or stanzas for one entity, or events of one socket.
+//! A batch has outputs that share sockets or stanzas, or stanzas for one entity.
 //! The receiver restores the single messages in their order, so keys, numbers and views apply as without a batch.
 
 use jid::BareJid;
@@ -77,16 +77,14 @@ pub type BatchHead = (Acks, Vec<SocketId>, Vec<u64>);
 #[derive(Default, Serialize, Deserialize)]
 pub struct Batch {
     pub(crate) acks: Acks,
-    /// The receivers of `outputs`, or the sender of `events`.
+    /// The receivers of `outputs`.
     sockets: Vec<SocketId>,
     /// The delivery number of each of `stanzas`.
     numbers: Vec<u64>,
     outputs: Vec<Output>,
-    /// The epoch of the sender's view, and the receiver of `stanzas` or `events`.
+    /// The epoch of the sender's view, and the receiver of `stanzas`.
     entity: Option<(u64, KindId, BareJid)>,
     stanzas: Vec<(Option<IdempotencyKey>, Stanza)>,
-    /// Each event has its number at the socket, and its session.
-    events: Vec<(Option<u64>, u64, SmEvent)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -132,18 +130,13 @@ impl Batch {
                 arrival: None,
                 ..
             } => Some(stanza.bytes()),
-            NodeMessage::Input { input: Input::SmEvent { event, .. }, .. } => match event {
-                SmEvent::Stanza(_, stanza) => Some(stanza.bytes()),
-                SmEvent::Acked(_) | SmEvent::AckRequested(_) | SmEvent::Active(_) => Some(0),
-                _ => None,
-            },
             _ => None,
         }
     }
 
     /// The number of messages, without the acknowledgements.
     pub(super) fn count(&self) -> usize {
-        self.outputs.len() + self.stanzas.len() + self.events.len()
+        self.outputs.len() + self.stanzas.len()
     }
 
     /// Adds a message. Gives the message back if it shares nothing with the others.
@@ -166,21 +159,6 @@ impl Batch {
                 self.entity = Some((epoch, kind, address));
                 self.numbers.push(number);
                 self.stanzas.push((key, stanza));
-                None
-            }
-            NodeMessage::Input {
-                epoch,
-                origin,
-                kind,
-                address,
-                input: Input::SmEvent { sid, socket, event },
-            } if self.count() == self.events.len()
-                && self.sockets.iter().copied().chain(origin.map(|it| it.0)).all(|it| it == socket)
-                && is_for(epoch, kind, &address) =>
-            {
-                self.entity = Some((epoch, kind, address));
-                self.sockets.resize(1, socket);
-                self.events.push((origin.map(|it| it.1), sid, event));
                 None
             }
             message => Some(message),
@@ -225,12 +203,7 @@ impl Batch {
         for Output { socket, message, .. } in self.outputs.drain(..) {
             take(NodeMessage::Socket { socket: *self.sockets.get(socket)?, message });
         }
-        let mut entities = std::iter::repeat_n(self.entity.take(), self.count());
-        for (number, sid, event) in self.events.drain(..) {
-            let ((epoch, kind, address), socket) = (entities.next()??, *self.sockets.first()?);
-            let (origin, input) = (number.map(|it| (socket, it)), Input::SmEvent { sid, socket, event });
-            take(NodeMessage::Input { epoch, origin, kind, address, input });
-        }
+        let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
         for (index, ((key, stanza), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
             let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
             let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
@@ -256,7 +229,6 @@ impl Batch {
         self.numbers.clear();
         self.outputs.clear();
         self.stanzas.clear();
-        self.events.clear();
     }
 }
 
@@ -314,25 +286,6 @@ mod tests {
         assert!(bench::payload(&batch).unwrap().starts_with(&bench::payload(&head).unwrap()));
         for other in [delivery(2, 8, "a@b"), delivery(1, 8, "c@b"), output(1, "a")] {
             assert!(batch.add(other).is_some());
-        }
-    }
-
-    #[test]
-    fn events_are_merged_only_for_one_socket() {
-        let event = |number, at_socket: Option<u64>| {
-            let (socket, address) = (SocketId { node: 7, number }, BareJid::new("a@b").unwrap());
-            let input = Input::SmEvent { sid: 4, socket, event: SmEvent::Acked(9) };
-            NodeMessage::Input {
-                epoch: 1,
-                origin: at_socket.map(|it| (socket, it)),
-                kind: KindId(0),
-                address,
-                input,
-            }
-        };
-        let mut batch = merged(vec![event(1, Some(5)), event(1, None), event(1, Some(6))]);
-        for other in [event(2, None), delivery(1, 8, "a@b"), output(1, "a")] {
-            assert!(merged(vec![batch.add(other).unwrap()]).add(event(1, None)).is_some());
         }
     }
 

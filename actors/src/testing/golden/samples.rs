@@ -504,13 +504,6 @@ fn without_body() -> Vec<NodeMessage> {
             socket: SocketId { number, ..SOCKET },
             message: ToSocket::Stanza(message()),
         }),
-        batch(|number| NodeMessage::Input {
-            epoch,
-            origin: Some((SOCKET, number)),
-            kind,
-            address: address(),
-            input: Input::SmEvent { sid: 3, socket: SOCKET, event: SmEvent::Acked(300) },
-        }),
         batch(|number| NodeMessage::Delivery {
             epoch,
             number,
