@@ -61,10 +61,10 @@ pub mod extension {
     pub use crate::context::{Lifecycle, NodeContext};
     pub use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
     pub use crate::delivery::input::must_be_delivered;
+    pub use crate::delivery::key_source::KeySource;
     pub use crate::delivery::store_outage::StoreOutage;
     pub use crate::message::call::{Call, Inspector};
     pub use crate::overload::Overload;
-    pub use crate::router::REFUSED;
     pub use crate::router::entity_requests::until_safe;
     pub use crate::runtime::executor::Executor;
     pub use crate::runtime::membership::{Membership, slot_of_name};

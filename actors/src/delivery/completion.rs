@@ -17,6 +17,7 @@ use muster_proto::machine::{Arrival, SocketId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::key_source::KeySource;
 use crate::poison::Fingerprint;
 
 /// Sources that have the same quotient by this number are adjacent. A tracker can keep them in one entry.
@@ -33,13 +34,14 @@ pub struct IdempotencyKey {
 
 impl IdempotencyKey {
     /// The key of a message that an actor or its client sends.
-    pub fn new(name: u64, kind: u64, number: u32) -> Self {
+    pub fn new(source: KeySource, number: u32) -> Self {
+        let (name, kind) = source.numbers();
         Self { source: mix(name, kind), number }
     }
 
     /// The key of a message that is the only one of its source.
     pub fn single(name: u64) -> Self {
-        Self::new(name, 0, 1)
+        Self::new(KeySource::Single(name), 1)
     }
 
     /// Whether the key can come from [`IdempotencyKey::single`].
@@ -57,10 +59,11 @@ impl IdempotencyKey {
         self.number == 0
     }
 
-    /// The key of an effect that this actor performs for the message.
+    /// The key of an effect of the message, or of a record about it.
     ///
     /// Adjacent names give adjacent sources. The stanzas of one step for one receiver have such names.
-    pub fn for_effect(self, actor: u64, name: u64) -> Self {
+    pub fn derive(self, source: KeySource) -> Self {
+        let (actor, name) = source.numbers();
         // Actors can differ only in their lowest bits too. The rotation keeps both differences apart.
         let hash = mix(self.source.rotate_left(32) ^ actor, name / ADJACENT_SOURCES);
         Self { source: hash ^ (name % ADJACENT_SOURCES), number: self.number }
@@ -116,13 +119,14 @@ impl DeliveryContext {
         self.arrival.as_ref().is_some_and(|arrival| arrival.is_replay)
     }
 
-    /// The context of an effect that this actor performs for the input.
-    pub fn for_effect(&self, actor: u64, name: u64) -> Self {
-        self.clone().into_effect(actor, name)
+    /// The context of an effect of the input.
+    pub fn for_effect(&self, source: KeySource) -> Self {
+        self.clone().into_effect(source)
     }
 
     /// The context of the only or last effect. It takes over the completion.
-    pub fn into_effect(self, actor: u64, name: u64) -> Self {
+    pub fn into_effect(self, source: KeySource) -> Self {
+        let (actor, name) = source.numbers();
         let mut name = name.wrapping_add(u64::from(self.replies) << 32);
         if let Some(uses) = &self.name_uses {
             let mut uses = uses.lock();
@@ -130,12 +134,12 @@ impl DeliveryContext {
             name = name.wrapping_add(*count << 48);
             *count += 1;
         }
-        Self::new(self.completion, self.key.map(|key| key.for_effect(actor, name)))
+        Self::new(self.completion, self.key.map(|key| key.derive(KeySource::Effect { actor, name })))
     }
 
     /// The context of a copy for one of many receivers.
     pub fn copy_for(&self, receiver: &Jid) -> Self {
-        let name = |key: IdempotencyKey| key.for_effect(hash64(receiver.as_str().as_bytes()), 0);
+        let name = |key: IdempotencyKey| key.derive(KeySource::at(receiver.as_str()));
         let (is_forwarded, arrival) = (self.is_forwarded, self.arrival.clone());
         Self { is_forwarded, arrival, ..Self::new(self.completion.clone(), self.key.map(name)) }
     }
@@ -249,6 +253,10 @@ impl Drop for Completion {
 mod tests {
     use super::*;
 
+    fn effect(actor: u64, name: u64) -> KeySource {
+        KeySource::Effect { actor, name }
+    }
+
     #[test]
     fn a_completion_is_settled_when_all_its_clones_are() {
         let told = Arc::new(AtomicUsize::new(0));
@@ -295,23 +303,28 @@ mod tests {
 
     #[test]
     fn effects_of_a_repeated_input_have_the_same_idempotency_keys() {
-        let key = IdempotencyKey::new(7, 1, 9);
-        assert_eq!(key.for_effect(3, 0), key.for_effect(3, 0));
-        assert_ne!(key.for_effect(3, 0), key.for_effect(3, 1));
-        assert_ne!(key.for_effect(3, 0), key.for_effect(4, 0));
-        assert_ne!(key.for_effect(3, 0).for_effect(1, 0), key.for_effect(3, 1).for_effect(0, 0));
-        assert_eq!(key.for_effect(3, 0).number, 9);
+        let key = IdempotencyKey::new(KeySource::Single(7), 9);
+        assert_eq!(key.derive(effect(3, 0)), key.derive(effect(3, 0)));
+        assert_ne!(key.derive(effect(3, 0)), key.derive(effect(3, 1)));
+        assert_ne!(key.derive(effect(3, 0)), key.derive(effect(4, 0)));
+        assert_ne!(
+            key.derive(effect(3, 0)).derive(effect(1, 0)),
+            key.derive(effect(3, 1)).derive(effect(0, 0))
+        );
+        assert_eq!(key.derive(effect(3, 0)).number, 9);
         let delivery = DeliveryContext::new(Completion::default(), Some(key));
-        assert_ne!(delivery.for_effect(3, 0).key, delivery.for_reply().for_effect(3, 0).key);
+        assert_ne!(delivery.for_effect(effect(3, 0)).key, delivery.for_reply().for_effect(effect(3, 0)).key);
     }
 
     #[test]
     fn concurrent_continuations_give_their_effects_different_keys() {
         let keys = || {
-            let mut delivery =
-                DeliveryContext::new(Completion::default(), Some(IdempotencyKey::new(7, 1, 9)));
+            let mut delivery = DeliveryContext::new(
+                Completion::default(),
+                Some(IdempotencyKey::new(KeySource::Single(7), 9)),
+            );
             delivery.fork();
-            [(); 2].map(|()| delivery.for_reply().for_effect(3, 0).key)
+            [(); 2].map(|()| delivery.for_reply().for_effect(effect(3, 0)).key)
         };
         assert_ne!(keys()[0], keys()[1]);
         assert_eq!(keys(), keys());

@@ -9,13 +9,16 @@ use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
 use muster_proto::machine::{Input, SocketId, Step, ToSocket};
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Condition, ErrorType, Stanza};
 use muster_proto::stream::StreamError;
 use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, State, input};
-use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
+use crate::context::NodeContext;
+use crate::delivery::completion::{Completion, CompletionState, DeliveryContext};
+use crate::delivery::exactly_once::{self, Connection, EffectNumbering, Treatment, Turn};
 use crate::delivery::input::ClientInput;
+use crate::delivery::tracker::TrackerTime;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
 use crate::runtime::mailbox::later;
 
@@ -39,24 +42,21 @@ impl<M: EntityKind> EntityActor<M> {
         if input::is_relocation(&input) {
             return self.relocate(input, delivery, ctx);
         }
-        if self.is_relocating() && ClientInput::of(&input) != ClientInput::Other {
-            return self.resuming.push((input, delivery));
-        }
-        match (ClientInput::of(&input), delivery.origin) {
-            (ClientInput::Event { sid, .. } | ClientInput::AckRequest { sid }, Some((socket, _))) if matches!(&self.state, State::Ready(machine) if !machine.has_connection(sid)) =>
-            {
-                // Otherwise the connection would stay open, and everything that it sends would be lost.
+        let (kind, connection) = (ClientInput::of(&input), self.connection_of(&input, &delivery));
+        let turn = exactly_once::turn(kind, connection, self.is_relocating(), || self.unacked.is_clear());
+        match (turn, kind, delivery.origin) {
+            (Turn::AfterRelocation, ..) => self.resuming.push((input, delivery)),
+            (Turn::Never, _, Some((socket, _))) => {
                 self.context.send_to_socket(socket, ToSocket::Interrupt(StreamError::session_ended()));
             }
-            // The machine requests a repetition. A report of this event would make the socket discard the missing ones.
-            (_, Some(_)) if self.follows_gap(&input) => {
+            (Turn::AfterRepetition, ..) => {
                 reached!("client-event-after-gap");
                 self.feed(input, DeliveryContext::default(), false, ctx)
             }
-            (ClientInput::Event { sid, number, needs_dedup }, Some(origin)) => {
-                self.handle_client_event(input, sid, number, needs_dedup, origin, ctx);
+            (Turn::NowForSocket, ClientInput::Event { sid, number, .. }, Some(origin)) => {
+                self.handle_client_event(input, sid, number, origin, ctx);
             }
-            (ClientInput::AckRequest { sid }, Some(origin)) => {
+            (Turn::AfterOwnInputs, ClientInput::AckRequest { sid }, Some(origin)) => {
                 let index = self.unacked.wait(sid, origin, input);
                 self.advance_session(sid, ctx);
                 self.extend_window(sid, ctx);
@@ -65,7 +65,7 @@ impl<M: EntityKind> EntityActor<M> {
                     self.start_ack_timer(ctx);
                 }
             }
-            (ClientInput::Resumption, _) if !self.unacked.is_clear() => {
+            (Turn::AfterAllInputs, ..) => {
                 reached!("resumption-waits-for-inputs");
                 self.resuming.push((input, delivery));
                 self.await_all();
@@ -76,32 +76,44 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                 });
             }
-            _ => {
-                self.needs_keys =
-                    self.needs_keys || delivery.key.is_some() && input::outlasts_sessions(&input);
-                if delivery.key.is_some_and(|key| {
-                    self.tracker.record(
-                        key,
-                        self.context.store_outage.tracker_time(self.context.now()).with_fanout(M::FANS_OUT),
-                    )
-                }) && !matches!((&self.state, &input), (State::Ready(it), Input::Stanza(stanza)) if it.is_new_attempt(stanza))
-                {
-                    crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
-                    reached!("account-drops-repeated-room-message", if M::IS_ACCOUNT && input::is_groupchat(&input));
-                    reached!("duplicate-of-unsafe-input", if self.replica.is_in_flight() || self.writes.is_some());
-                    return self.confirm_duplicate(delivery, ctx);
-                }
-                self.feed(input, delivery, true, ctx);
-            }
+            _ => self.handle_routed(input, delivery, ctx),
         }
     }
 
-    /// Whether the input is an event of a managed stream whose earlier stanzas are missing.
-    fn follows_gap(&self, input: &Input) -> bool {
-        let (State::Ready(machine), Input::SmEvent { sid, event, .. }) = (&self.state, input) else {
-            return false;
+    /// What the machine knows of the connection that has sent an input.
+    fn connection_of(&self, input: &Input, delivery: &DeliveryContext) -> Connection {
+        let (Some(_), Input::Client { sid, .. } | Input::SmEvent { sid, .. }) = (delivery.origin, input)
+        else {
+            return Connection::None;
         };
-        machine.queue(*sid).is_some_and(|queue| queue.has_gap(event.earlier_stanza()))
+        let State::Ready(machine) = &self.state else { return Connection::InOrder };
+        match input {
+            _ if !machine.has_connection(*sid) => Connection::Unknown,
+            Input::SmEvent { event, .. }
+                if machine.queue(*sid).is_some_and(|queue| queue.has_gap(event.earlier_stanza())) =>
+            {
+                Connection::AfterGap
+            }
+            _ => Connection::InOrder,
+        }
+    }
+
+    /// Handles an input that no socket has numbered.
+    fn handle_routed(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        let Some(key) = delivery.key else { return self.feed(input, delivery, true, ctx) };
+        self.needs_keys = self.needs_keys || input::outlasts_sessions(&input);
+        let is_new_attempt = || match (&self.state, &input) {
+            (State::Ready(machine), Input::Stanza(stanza)) => machine.is_new_attempt(stanza),
+            _ => false,
+        };
+        let time = tracker_time::<M>(&self.context);
+        if exactly_once::treat_routed(key, &mut self.tracker, time, is_new_attempt) != Treatment::Skip {
+            return self.feed(input, delivery, true, ctx);
+        }
+        crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
+        reached!("account-drops-repeated-room-message", if M::IS_ACCOUNT && input::is_groupchat(&input));
+        reached!("duplicate-of-unsafe-input", if self.replica.is_in_flight() || self.writes.is_some());
+        self.confirm_duplicate(delivery, ctx);
     }
 
     /// Ends the streams of a moving account when all handled inputs are safe. Later inputs of clients wait behind the order.
@@ -134,7 +146,6 @@ impl<M: EntityKind> EntityActor<M> {
         input: Input,
         sid: u64,
         number: Option<u32>,
-        counts: bool,
         origin: (SocketId, u64),
         ctx: &mut Context<Self>,
     ) {
@@ -150,33 +161,25 @@ impl<M: EntityKind> EntityActor<M> {
         let bytes = input::stanza(&input).map_or(0, Stanza::content_bytes);
         self.unacked.open(sid, origin, number, bytes, open);
         let mut delivery = DeliveryContext { origin: Some(origin), ..DeliveryContext::new(completion, None) };
-        if !is_alone && counts {
-            let (kind, number) = match number {
-                Some(number) => (sid << 1 | 1, number),
-                None => (sid << 1, u32::try_from(origin.1 & u64::from(u32::MAX)).unwrap_or_default()),
-            };
-            delivery.key = Some(IdempotencyKey::new(self.name_hash, kind, number));
-            delivery.is_request = input::stanza(&input).is_some_and(|stanza| stanza.is_request());
+        let mut treatment = Treatment::Run;
+        if !is_alone
+            && let Some(key) = exactly_once::event_key(self.name_hash, ClientInput::of(&input), origin.1)
+        {
+            delivery.key = Some(key);
+            delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
+            let time = || tracker_time::<M>(&self.context);
+            treatment = exactly_once::treat_event(&input, key, &mut self.tracker, time);
         }
-        let is_finished = self.skip_finished_request(&input, origin.0, &delivery);
-        // An unfinished request is handled again, because its continuation was lost. After an outage of the
-        // store, inputs can be older than the tracker's records. The room knows whether it has got such a message.
-        let is_handled_again = match delivery.key.is_some_and(|key| self.tracker.is_below_window(key)) {
-            true => input::is_groupchat(&input),
-            false => delivery.is_request && !is_finished,
-        };
-        let is_known = is_finished
-            || delivery.key.is_some_and(|key| match number {
-                // The machine knows the stanzas that it has counted. The tracker knows the inputs that a previous owner
-                // handled.
-                Some(_) => self.tracker.contains(key),
-                None => self.tracker.record(
-                    key,
-                    self.context.store_outage.tracker_time(self.context.now()).with_fanout(M::FANS_OUT),
-                ),
-            });
-        delivery.is_repeated = is_known;
-        if is_known && let Some(newest) = self.tracker.all_pending().next_back() {
+        if treatment == Treatment::ReportLoss
+            && let Some(error) = input::stanza(&input).and_then(lost_response)
+        {
+            // The error has the key of the response, so the socket writes only one of them.
+            self.send_keyed(origin.0, ToSocket::Stanza(error), &delivery, &mut EffectNumbering::default());
+        }
+        delivery.is_repeated = treatment != Treatment::Run;
+        if delivery.is_repeated
+            && let Some(newest) = self.tracker.all_pending().next_back()
+        {
             reached!("repeated-client-event-waits-for-effects");
             let repeated = &mut self.repeated.get_or_insert_default().0;
             // Inputs are acknowledged in order, so the first one holds back the others.
@@ -184,7 +187,8 @@ impl<M: EntityKind> EntityActor<M> {
                 repeated.push_back(((newest.number, sid), delivery.completion.clone()));
             }
         }
-        match if is_known && !is_handled_again { input::without_stanza(input) } else { Some(input) } {
+        let runs = matches!(treatment, Treatment::Run | Treatment::RunAgain);
+        match if runs { Some(input) } else { input::without_stanza(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.confirm_duplicate(delivery, ctx),
         }
@@ -356,6 +360,15 @@ impl<M: EntityKind> EntityActor<M> {
             });
         }
     }
+}
+
+fn tracker_time<M: EntityKind>(context: &NodeContext) -> TrackerTime {
+    context.store_outage.tracker_time(context.now()).with_fanout(M::FANS_OUT)
+}
+
+fn lost_response(request: &Stanza) -> Option<Stanza> {
+    let text = "The server has handled this request, but its response was lost in a failure.";
+    request.error(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
 }
 
 /// Reports safe inputs to the machine and, if requested, to the socket.

@@ -1,68 +1,32 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
-use muster_cluster::{hash64, reached, simulation};
+use muster_cluster::{reached, simulation};
 use muster_proto::accounts::references::is_local;
-use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
+use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, ToSocket};
 use muster_proto::push::PushFailure;
-use muster_proto::stanza::{Facts, Kind, MessageType};
+use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 use tokio::time::Instant;
 
-use super::client_requests::has_continuation;
 use super::socket_copies::REQUEST_RETRY;
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
-use crate::delivery::input::is_response;
+use crate::delivery::exactly_once::{EffectNumbering, has_continuation};
+use crate::delivery::key_source::KeySource;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
 use crate::runtime::mailbox::later;
 use crate::storage::Retry;
-
-/// The kind of idempotency keys for effects of a step.
-const PENDING_EFFECTS: u64 = u64::MAX;
-
-/// The number of names that [`EffectNumbering`] searches linearly.
-const LINEAR_NAMES_MAX: usize = 256;
-
-/// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
-/// the step is repeated.
-#[derive(Default)]
-pub(super) struct EffectNumbering {
-    /// The name of each of the first effects.
-    first: Vec<u64>,
-    /// The number of later uses of each name. A room that ends sends one stanza to each of its occupants.
-    later: BTreeMap<u64, u64>,
-}
-
-impl EffectNumbering {
-    fn next(&mut self, delivery: &DeliveryContext, receiver: Option<&str>) -> u64 {
-        let (Some(receiver), true) = (receiver, delivery.key.is_some()) else { return 0 };
-        self.count(hash64(receiver.as_bytes()))
-    }
-
-    /// The name plus the number of its earlier uses.
-    fn count(&mut self, name: u64) -> u64 {
-        let mut times = self.first.iter().filter(|known| **known == name).count() as u64;
-        if self.first.len() < LINEAR_NAMES_MAX {
-            self.first.push(name);
-        } else {
-            let uses = self.later.entry(name).or_default();
-            times += *uses;
-            *uses += 1;
-        }
-        name.wrapping_add(times)
-    }
-}
 
 /// Whether the effect sends a message that its receiver may store.
 fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
@@ -165,7 +129,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Performs the effects of one step.
     pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
         let UncommittedEffects { effects, mut delivery, pending, commits, .. } = held;
-        if effects.iter().filter(|effect| has_continuation(effect)).nth(1).is_some() {
+        if effects.iter().filter(|effect| has_continuation(effect, M::IS_ACCOUNT)).nth(1).is_some() {
             delivery.fork();
         }
         if commits {
@@ -206,19 +170,15 @@ impl<M: EntityKind> EntityActor<M> {
                 }
                 _ => own.as_ref().unwrap_or(&delivery),
             };
-            let name = names.next(effect_delivery, Item::receiver_of(&effect));
+            let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
             match effect {
                 // This is the only effect, so it takes over the responsibility.
                 Effect::Route(stanza) if own.is_none() && effects.as_slice().is_empty() => {
-                    return self.context.route(stanza, delivery.into_effect(self.name_hash, name));
+                    return self.context.route(stanza, delivery.into_effect(source));
                 }
-                effect => self.perform(
-                    effect,
-                    effect_delivery.for_effect(self.name_hash, name),
-                    &delivery,
-                    &mut held_bytes,
-                    ctx,
-                ),
+                effect => {
+                    self.perform(effect, effect_delivery.for_effect(source), &delivery, &mut held_bytes, ctx)
+                }
             }
         }
         fanouts.into_iter().chain(own).for_each(|own| own.completion.settle());
@@ -233,23 +193,15 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: &DeliveryContext,
         names: &mut EffectNumbering,
     ) {
-        let message = match (message, delivery.key) {
-            (ToSocket::Stanza(stanza), Some(key)) if !self.context.membership.is_alone() => {
-                let mut name = hash64([socket.node, socket.number].map(u64::to_be_bytes).as_flattened());
-                // A repeated step can write other stanzas as well. Those of another kind or sender shift no key.
-                if !(delivery.is_request && is_response(&stanza)) {
-                    name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
-                    name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
+        let message = match message {
+            ToSocket::Stanza(stanza) if !self.context.membership.is_alone() => {
+                match names.stanza_key(self.name_hash, delivery, (socket, &stanza), self.tracker.failovers())
+                {
+                    Some(key) => ToSocket::KeyedStanza(key, stanza),
+                    None => ToSocket::Stanza(stanza),
                 }
-                let IdempotencyKey { source, number } = key.for_effect(self.name_hash, names.count(name));
-                // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
-                let has_unique_key =
-                    delivery.replies == 0 || is_response(&stanza) || stanza.facts.contains(Facts::RESULT);
-                let is_repeated = delivery.is_request && delivery.is_repeated && has_unique_key;
-                let failovers = if is_repeated { StanzaKey::REPEATED } else { self.tracker.failovers() };
-                ToSocket::KeyedStanza(StanzaKey { source, number, failovers }, stanza)
             }
-            (message, _) => message,
+            message => message,
         };
         self.context.send_to_socket(socket, message);
     }
@@ -274,7 +226,8 @@ impl<M: EntityKind> EntityActor<M> {
             drop(mailbox.send(Call::EffectsSafe(number), usize::MAX));
             input.settle();
         });
-        DeliveryContext::new(completion, Some(IdempotencyKey::new(self.name_hash, PENDING_EFFECTS, number)))
+        let key = IdempotencyKey::new(KeySource::PendingEffects { entity: self.name_hash }, number);
+        DeliveryContext::new(completion, Some(key))
     }
 
     /// The context of the long fan-outs among pending effects. A new owner does not repeat them only because a write is pending.
@@ -416,7 +369,7 @@ impl<M: EntityKind> EntityActor<M> {
                     _ => &delivery,
                 };
                 let effect_delivery =
-                    parent.for_effect(self.name_hash, names.next(&delivery, item.receiver()));
+                    parent.for_effect(names.next(self.name_hash, &delivery, item.receiver()));
                 match item {
                     Item::Route(stanza) => self.context.route(stanza, effect_delivery),
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),

@@ -6,7 +6,6 @@
 mod arrival;
 mod backpressure;
 mod client_inputs;
-mod client_requests;
 mod effects;
 mod handover;
 mod home;
@@ -42,8 +41,8 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
-use crate::delivery::input;
 use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS};
+use crate::delivery::{exactly_once, input};
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
@@ -409,8 +408,9 @@ impl<M: EntityKind> EntityActor<M> {
         let mut step = Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env() }, out };
         step.out.is_repeated = delivery.is_repeated;
         let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
-        if stepped && delivery.is_request {
-            client_requests::replicate_side_effects(machine.as_mut(), &mut step);
+        let is_unchanged_request = stepped && delivery.is_request && !step.out.changed;
+        if is_unchanged_request && exactly_once::has_effects_beside_response(&step.out.effects) {
+            machine.record_input(&mut step);
         }
         let Step { env: Env { now, .. }, mut out } = step;
         if !stepped {

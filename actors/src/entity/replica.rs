@@ -7,8 +7,9 @@ use muster_cluster::Lsn;
 use muster_proto::machine::{ClusterTime, Out};
 use tokio::time::Instant;
 
-use super::{EntityActor, EntityKind, State, client_requests};
+use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
+use crate::delivery::exactly_once;
 use crate::delivery::tracker::{SILENT_SECONDS, TrackerDelta};
 use crate::runtime::mailbox::{after_mailbox, later};
 
@@ -43,7 +44,7 @@ impl<M: EntityKind> EntityActor<M> {
     ) -> (Lsn, Option<u32>) {
         let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
         if out.changed && !self.context.membership.is_alone() {
-            delta.seen = client_requests::tracker_key(delivery, &out.effects);
+            delta.seen = exactly_once::step_key(delivery, &out.effects, M::IS_ACCOUNT);
             if let Some(key) = delta.seen {
                 self.tracker
                     .record(key, self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));

@@ -12,7 +12,9 @@ use muster_proto::session::unreplicated::Client;
 
 use super::{Call, EntityActor, EntityKind, State};
 use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
+use crate::delivery::exactly_once;
 use crate::delivery::input::is_response;
+use crate::delivery::key_source::KeySource;
 use crate::delivery::tracker::CopyHolders;
 use crate::message::{NodeMessage, is_broadcast};
 use crate::replication::unsent::DEFERRED_BYTES_MAX;
@@ -23,11 +25,6 @@ use crate::runtime::sabotage;
 
 /// The pauses after which a new owner requests a missing copy again, unless its node has died.
 pub(super) const REQUEST_RETRY: Backoff = Backoff::millis(500, 5_000);
-
-/// The key that records the delivery of an input to one session.
-fn key_for_session(input: IdempotencyKey, sid: u64) -> IdempotencyKey {
-    input.for_effect(u64::MAX - 1, sid)
-}
 
 /// The work of the owner.
 impl<M: EntityKind> EntityActor<M> {
@@ -76,23 +73,14 @@ impl<M: EntityKind> EntityActor<M> {
         seen: Option<IdempotencyKey>,
     ) -> Option<()> {
         let (State::Ready(machine), Some(holders)) = (&self.state, &self.tracker.copies) else { return None };
-        if self.leaving.is_some()
-            || out.changed && !out.effects.iter().all(|it| matches!(it, Effect::Socket(..)))
-        {
+        if self.leaving.is_some() || !exactly_once::may_defer(out.changed, &out.effects) {
             return None;
         }
         let mut outputs = machine.unreplicated_outputs(out, &holders.clients)?;
         let is_only_output = outputs.len() == 1;
         for ((sid, _), output) in outputs.iter_mut().filter(|(_, output)| !output.stanzas.is_empty()) {
-            let key = match delivery.is_request {
-                true => {
-                    seen.filter(|_| is_only_output && output.stanzas.iter().any(|it| is_response(&it.1)))?
-                }
-                false => key_for_session(
-                    seen.filter(|_| delivery.origin.is_none() && delivery.replies == 0)?,
-                    *sid,
-                ),
-            };
+            let is_whole_response = || is_only_output && output.stanzas.iter().any(|it| is_response(&it.1));
+            let key = exactly_once::copy_key(delivery, seen, *sid, is_whole_response)?;
             output.key = Some((key.source, key.number));
         }
         let bytes: Option<usize> = out.changes.iter().map(M::batch_bytes).sum();
@@ -204,7 +192,7 @@ impl<M: EntityKind> EntityActor<M> {
         let now = self.context.now();
         machine
             .session_ids()
-            .filter(|sid| self.tracker.contains_at(key_for_session(key, *sid), now))
+            .filter(|sid| self.tracker.contains_at(key.derive(KeySource::Delivered { sid: *sid }), now))
             .collect()
     }
 }

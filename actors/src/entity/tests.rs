@@ -175,7 +175,7 @@ fn a_repeated_input_is_confirmed_after_the_first_copy() {
             let completion = Completion::new(move || safe.lock().push(time));
             context.route(
                 Stanza::parse(xml.as_bytes()).unwrap(),
-                DeliveryContext::new(completion, Some(IdempotencyKey::new(7, 1, 1))),
+                DeliveryContext::new(completion, Some(IdempotencyKey::single(7))),
             );
         }
         let kept = || OFFLINE.count("juliet@capulet.lit");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{RoutingTable, Slot, hash64, reached};
+use muster_cluster::{RoutingTable, Slot, reached};
 use muster_proto::external::partition;
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
@@ -20,6 +20,7 @@ use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
+use crate::delivery::key_source::KeySource;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::batch::ClientAck;
 use crate::message::call::Call;
@@ -29,9 +30,6 @@ use crate::router::entity_requests::until_safe;
 use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::ParkResult;
 use crate::state::registry::{EntityRegistry, Undelivered};
-
-/// The kind of idempotency keys for errors about refused stanzas.
-pub const REFUSED: u64 = 0;
 
 impl NodeContext {
     /// Routes a stanza to the owner of the address in `to`. An unreachable address is answered with an error.
@@ -109,7 +107,7 @@ impl NodeContext {
     ) {
         if let Some(error) = stanza.error(error).filter(|_| !delivery.is_replay()) {
             self.diagnostics.tracer.refused_by_node(stanza, &error);
-            self.route(error, delivery.for_effect(REFUSED, 0));
+            self.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }
 
@@ -217,7 +215,7 @@ impl NodeContext {
                 Err(Undelivered::Moved(again)) => call = again,
                 Err(Undelivered::Skipped(answer, delivery)) => {
                     if let Some(answer) = answer {
-                        self.route(answer, delivery.for_effect(hash64(address.as_str().as_bytes()), 0));
+                        self.route(answer, delivery.for_effect(KeySource::at(address.as_str())));
                     }
                     return delivery.completion.settle();
                 }

@@ -11,6 +11,7 @@ use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
+use crate::delivery::key_source::KeySource;
 use crate::other_sites::NodeEvent;
 use crate::poison::Reason;
 
@@ -32,7 +33,7 @@ impl NodeContext {
     pub fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, reason: Reason, delivery: &DeliveryContext) {
         self.report_poison(stanza.from.as_ref(), Some(stanza), reason);
         if let Some(error) = reason.answer(stanza) {
-            self.route(error, delivery.for_effect(crate::router::REFUSED, 0));
+            self.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jid::Jid;
-use muster_actors::extension::DeliveryContext;
+use muster_actors::extension::{DeliveryContext, KeySource};
 use muster_actors::sabotage;
 use muster_proto::site::entry::{Class, Content, FANOUT_BYTES_MAX};
 use muster_proto::site::{Location, SiteId};
@@ -15,8 +15,6 @@ use crate::logs::log_metrics;
 
 /// The receivers of one entry. More receivers at one site get further entries.
 const RECEIVERS_MAX: usize = 2_048;
-/// The kind of idempotency keys for the entries of a stanza with many receivers.
-const FANOUT_ENTRY: u64 = 1;
 
 impl Homes {
     /// Routes a stanza or an order whose receiver has another home, or is moving.
@@ -83,7 +81,7 @@ impl Homes {
             }
             for (part, to) in (0..).zip(to.chunks(receivers_max)) {
                 let content = Content::Fanout { stanza: stanza.clone(), to: to.to_vec() };
-                self.logs.send_to_site(site, content, delivery.for_effect(FANOUT_ENTRY, part));
+                self.logs.send_to_site(site, content, delivery.for_effect(KeySource::SiteFanout(part)));
             }
         }
         here

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use muster_actors::extension::{DeliveryContext, REFUSED};
+use muster_actors::extension::{DeliveryContext, KeySource};
 use muster_actors::now;
 use muster_actors::requests::RequestError;
 use muster_proto::audit;
@@ -71,7 +71,7 @@ impl Homes {
         let error = Condition::PolicyViolation.text(text).of_type(ErrorType::Wait);
         let error = if fits { error } else { Refusal::Oversized.error(options.sites.me(), options) };
         if let Some(error) = content.error(content.class(options), error).filter(|_| !delivery.is_replay()) {
-            self.router.route(error, delivery.for_effect(REFUSED, 0));
+            self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
         Ok(false)
     }

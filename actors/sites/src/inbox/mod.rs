@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jid::Jid;
-use muster_actors::extension::{Completion, DeliveryContext, IdempotencyKey};
+use muster_actors::extension::{Completion, DeliveryContext, IdempotencyKey, KeySource};
 use muster_actors::other_sites::SiteConnection;
 use muster_actors::requests::Request;
 use muster_actors::storage::Batch;
@@ -414,7 +414,8 @@ impl InboxTask {
             content.stamp(written_at, &local.options);
         }
         // A delivery tracker compares the lower half of the number, which wraps around.
-        let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
+        let source = KeySource::SiteLog { producer: cursor.producer, site: self.site.0.into() };
+        let key = IdempotencyKey::new(source, cursor.number as u32);
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
         let arrival =

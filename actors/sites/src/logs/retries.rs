@@ -85,7 +85,7 @@ impl RetryQueues {
             entries: VecDeque::new(),
             keys: HashSet::default(),
             bytes: 0,
-            attempt: IdempotencyKey::new(simulation::random(), 0, 1),
+            attempt: IdempotencyKey::single(simulation::random()),
         });
         // The entry of a refused attempt has kept its place.
         if delivery.key.is_some_and(|key| key.source == queue.attempt.source) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_actors::extension::{Call, DeliveryContext, REFUSED};
+use muster_actors::extension::{Call, DeliveryContext, KeySource};
 use muster_actors::{EntityKind, sabotage};
 use muster_cluster::{Slot, hash64};
 use muster_proto::machine::Input;
@@ -57,7 +57,7 @@ impl Logs {
         self.count_refused_entry(site, refusal);
         if let Some(error) = content.error(class, refusal.error(site, &self.options)) {
             content.stanza().inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
-            self.router.route(error, delivery.for_effect(REFUSED, 0));
+            self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
         delivery.completion.settle();
     }
@@ -103,7 +103,7 @@ impl Logs {
             self.note_loss(append);
         }
         if let Some(error) = append.error(Refusal::Busy, &self.options) {
-            self.router.route(error, delivery.for_effect(REFUSED, 0));
+            self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }
 }

@@ -538,6 +538,7 @@ mod tests {
     use muster_proto::stanza::MessageType;
 
     use super::*;
+    use crate::delivery::key_source::KeySource;
 
     const NOW: ClusterTime = ClusterTime(1_700_000_000_000);
 
@@ -559,7 +560,11 @@ mod tests {
     #[test]
     fn the_stanzas_of_one_step_share_an_entry() {
         let mut tracker = DeliveryTracker::default();
-        let keys = || (0..130).flat_map(|actor| (0..20).map(move |name| key(1, 7).for_effect(actor, name)));
+        let keys = || {
+            (0..130).flat_map(|actor| {
+                (0..20).map(move |name| key(1, 7).derive(KeySource::Effect { actor, name }))
+            })
+        };
         assert!(keys().all(|key| !tracker.record(key, NOW)) && keys().all(|key| tracker.record(key, NOW)));
         assert_eq!((tracker.sources.len(), tracker.sources.capacity()), (130, 3 * GROWTH_MAX));
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
 use muster_actors::extension::{
-    Call, Completion, DeliveryContext, IdempotencyKey, REFUSED, count_dropped, until_safe,
+    Call, Completion, DeliveryContext, IdempotencyKey, KeySource, count_dropped, until_safe,
 };
 use muster_actors::{EntityKind, now};
 use muster_cluster::hash64;
@@ -120,7 +120,9 @@ impl SiteNotice for HeldEntries {
         let (options, refusal) = (&local.options, Refusal::Expired);
         for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay) {
             let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
-            error.into_iter().for_each(|error| local.router.route(error, delivery.for_effect(REFUSED, id)));
+            error
+                .into_iter()
+                .for_each(|error| local.router.route(error, delivery.for_effect(KeySource::Refusal(id))));
         }
     }
 }
@@ -398,7 +400,7 @@ impl Homes {
                     );
                     let delivery = DeliveryContext::new(
                         completion.clone(),
-                        Some(IdempotencyKey::new(source, first, number)),
+                        Some(IdempotencyKey::new(KeySource::HeldStanzas { log: source, first }, number)),
                     );
                     self.deliver_entry(
                         (&address, awaits_copy),

@@ -1,0 +1,271 @@
+//! The decisions that give each input one effect, and each request one response (RFC 6120 §8.2.3). The entity actor only obeys them.
+//!
+//! A request can take several steps, and its continuation dies with the owner. So the next owner handles a request again, unless
+//! the tracker has its last step. That step is recorded under the key of its [`Outcome`].
+
+use std::collections::BTreeMap;
+
+use muster_cluster::hash64;
+use muster_proto::machine::{Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
+use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
+
+use super::completion::{DeliveryContext, IdempotencyKey};
+use super::input::{self, ClientInput, is_response};
+use super::key_source::{KeySource, Outcome};
+use super::tracker::{DeliveryTracker, Item, TrackerTime};
+
+/// The number of names that [`EffectNumbering`] searches linearly.
+const LINEAR_NAMES_MAX: usize = 256;
+
+/// What an entity knows of the connection that has sent an input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Connection {
+    /// The input has no number of a socket.
+    None,
+    /// The entity has no session for the socket.
+    Unknown,
+    /// Earlier stanzas of the managed stream are missing.
+    AfterGap,
+    /// The input is the next one, or a repetition.
+    InOrder,
+}
+
+/// The place of an input in the order of an entity's work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turn {
+    /// The input waits behind the order that ends the streams of a moving account.
+    AfterRelocation,
+    /// The stream ends. Otherwise it would stay open, and all that it sends would be lost.
+    Never,
+    /// The machine requests a repetition. A report of this input would make the socket discard the missing ones.
+    AfterRepetition,
+    /// The input waits until the earlier inputs of its session are safe.
+    AfterOwnInputs,
+    /// The input waits until the inputs of all sessions are safe.
+    AfterAllInputs,
+    /// The input is handled now, and its socket learns when it is safe.
+    NowForSocket,
+    /// The input is handled now.
+    Now,
+}
+
+/// Decides when an input is handled. `is_clear` tells whether all earlier inputs of clients are safe.
+pub fn turn(
+    input: ClientInput,
+    connection: Connection,
+    is_relocating: bool,
+    is_clear: impl FnOnce() -> bool,
+) -> Turn {
+    match (input, connection) {
+        (ClientInput::Other, _) => Turn::Now,
+        _ if is_relocating => Turn::AfterRelocation,
+        (ClientInput::Resumption, _) if !is_clear() => Turn::AfterAllInputs,
+        (ClientInput::Resumption, _) | (_, Connection::None) => Turn::Now,
+        (_, Connection::Unknown) => Turn::Never,
+        (_, Connection::AfterGap) => Turn::AfterRepetition,
+        (ClientInput::AckRequest { .. }, Connection::InOrder) => Turn::AfterOwnInputs,
+        (ClientInput::Event { .. }, Connection::InOrder) => Turn::NowForSocket,
+    }
+}
+
+/// What an entity does with an input that has a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Treatment {
+    /// The input is new.
+    Run,
+    /// An owner has begun the input, and its continuation may be lost.
+    RunAgain,
+    /// The input has had its effect.
+    Skip,
+    /// The request has had its effect, and its response may be lost.
+    ReportLoss,
+}
+
+/// The key of an event of a session's socket. `event` is its number at that socket. `None`: a repetition has no second effect.
+pub fn event_key(entity: u64, input: ClientInput, event: u64) -> Option<IdempotencyKey> {
+    let ClientInput::Event { sid, number, needs_dedup: true } = input else { return None };
+    Some(match number {
+        Some(number) => IdempotencyKey::new(KeySource::ManagedStream { entity, sid }, number),
+        None => IdempotencyKey::new(KeySource::Socket { entity, sid }, event as u32),
+    })
+}
+
+/// Decides about an event of a socket, and records an event without a number of stream management.
+pub fn treat_event(
+    input: &Input,
+    key: IdempotencyKey,
+    tracker: &mut DeliveryTracker,
+    time: impl FnOnce() -> TrackerTime,
+) -> Treatment {
+    // The socket repeats an answered request without its stanza.
+    let is_request = input::stanza(input).map(Stanza::is_request);
+    if is_request != Some(false) && tracker.contains(key.derive(KeySource::Outcome(Outcome::Replicated))) {
+        return Treatment::Skip;
+    }
+    if matches!(input, Input::Client { stanza, .. } if stanza.kind == Kind::Iq(IqType::Set)) {
+        let sent = key.derive(KeySource::Outcome(Outcome::Sent));
+        if tracker.contains(sent) {
+            return if tracker.is_below_window(sent) { Treatment::Skip } else { Treatment::ReportLoss };
+        }
+    }
+    let runs_again = match tracker.is_below_window(key) {
+        // After an outage of the store, inputs can be older than the tracker's records. The room knows whether it has got such a message.
+        true => input::is_groupchat(input),
+        false => is_request == Some(true),
+    };
+    let is_known = match input {
+        Input::Client { .. } => tracker.record(key, time()),
+        // The machine knows the stanzas that it has counted. The tracker knows the inputs that a previous owner has handled.
+        _ => tracker.contains(key),
+    };
+    match (is_known, runs_again) {
+        (false, _) => Treatment::Run,
+        (true, true) => Treatment::RunAgain,
+        (true, false) => Treatment::Skip,
+    }
+}
+
+/// Decides about an input from another entity, node or site, and records it. The machine can ask for a new attempt.
+pub fn treat_routed(
+    key: IdempotencyKey,
+    tracker: &mut DeliveryTracker,
+    time: TrackerTime,
+    is_new_attempt: impl FnOnce() -> bool,
+) -> Treatment {
+    match tracker.record(key, time) {
+        false => Treatment::Run,
+        true if is_new_attempt() => Treatment::RunAgain,
+        true => Treatment::Skip,
+    }
+}
+
+/// How a step with these effects answers a connection. `None`: it sends no response.
+fn outcome<M: Machine>(effects: &[Effect<M>]) -> Option<Outcome> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::Socket(_, ToSocket::SmStanza(_, stanza)) if is_response(stanza) => Some(Outcome::Replicated),
+        Effect::Socket(_, ToSocket::Stanza(stanza)) if is_response(stanza) => Some(Outcome::Sent),
+        _ => None,
+    })
+}
+
+/// Whether an entity continues after the effect, in a closure that no replica has.
+pub fn has_continuation<M: Machine>(effect: &Effect<M>, is_account: bool) -> bool {
+    match effect {
+        Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) | Effect::Persist(_, Some(_)) => true,
+        // The account itself asks another entity, for example for an upload slot.
+        Effect::Route(stanza) if is_account && stanza.is_request() => {
+            stanza.from.as_ref().is_none_or(|from| from.resource().is_none())
+        }
+        _ => false,
+    }
+}
+
+/// The key under which the tracker records a step that has changes and these effects.
+pub fn step_key<M: Machine>(
+    delivery: &DeliveryContext,
+    effects: &[Effect<M>],
+    is_account: bool,
+) -> Option<IdempotencyKey> {
+    let key = delivery.key?;
+    if !delivery.is_request {
+        return Some(key);
+    }
+    let is_only_step = delivery.replies == 0 && !effects.iter().any(|it| has_continuation(it, is_account));
+    let outcome = outcome(effects).or(is_only_step.then_some(Outcome::Replicated));
+    Some(outcome.map_or(key, |outcome| key.derive(KeySource::Outcome(outcome))))
+}
+
+/// Whether a step of a socket's request must be replicated even without changes. The socket does not repeat an answered request,
+/// so only the replica can repeat the effects beside the response.
+pub fn has_effects_beside_response<M: Machine>(effects: &[Effect<M>]) -> bool {
+    let must_survive = |effect: &Effect<M>| {
+        Item::receiver_of(effect).is_some() || matches!(effect, Effect::Store(..) | Effect::Persist(..))
+    };
+    outcome(effects).is_some() && effects.iter().any(must_survive)
+}
+
+/// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the backup node.
+pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
+    !is_changed || effects.iter().all(|effect| matches!(effect, Effect::Socket(..)))
+}
+
+/// The key that the socket of a session keeps with its stanzas of a deferred step. `seen` is the [`step_key`].
+/// `is_whole_response`: no other socket gets an output, and this one gets a response.
+///
+/// `None`: the next owner could not complete a step that has reached only some sockets, so the step must be replicated.
+pub fn copy_key(
+    delivery: &DeliveryContext,
+    seen: Option<IdempotencyKey>,
+    sid: u64,
+    is_whole_response: impl FnOnce() -> bool,
+) -> Option<IdempotencyKey> {
+    match delivery.is_request {
+        true => seen.filter(|_| is_whole_response()),
+        false if delivery.origin.is_some() || delivery.replies > 0 => None,
+        false => Some(seen?.derive(KeySource::Delivered { sid })),
+    }
+}
+
+/// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
+/// the step is repeated.
+#[derive(Default)]
+pub struct EffectNumbering {
+    /// The name of each of the first effects.
+    first: Vec<u64>,
+    /// The number of later uses of each name. A room that ends sends one stanza to each of its occupants.
+    later: BTreeMap<u64, u64>,
+}
+
+impl EffectNumbering {
+    /// The source of the next effect of an entity for this receiver.
+    pub fn next(&mut self, entity: u64, delivery: &DeliveryContext, receiver: Option<&str>) -> KeySource {
+        let receiver = receiver.filter(|_| delivery.key.is_some());
+        let name = receiver.map_or(0, |receiver| self.count(hash64(receiver.as_bytes())));
+        KeySource::Effect { actor: entity, name }
+    }
+
+    /// The key of the next stanza without a number for a socket. It is the same if another owner repeats the step.
+    /// `failovers` is the number of owners that have died with the entity.
+    pub fn stanza_key(
+        &mut self,
+        entity: u64,
+        delivery: &DeliveryContext,
+        (socket, stanza): (SocketId, &Stanza),
+        failovers: u32,
+    ) -> Option<StanzaKey> {
+        let key = delivery.key?;
+        let mut name = hash64([socket.node, socket.number].map(u64::to_be_bytes).as_flattened());
+        // A repeated step can write other stanzas as well. Those of another kind or sender shift no key.
+        if !(delivery.is_request && is_response(stanza)) {
+            name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
+            name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
+        }
+        let IdempotencyKey { source, number } =
+            key.derive(KeySource::Effect { actor: entity, name: self.count(name) });
+        // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
+        let has_unique_key =
+            delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
+        let is_repeated = delivery.is_request && delivery.is_repeated && has_unique_key;
+        Some(StanzaKey {
+            source,
+            number,
+            failovers: if is_repeated { StanzaKey::REPEATED } else { failovers },
+        })
+    }
+
+    /// The name plus the number of its earlier uses.
+    fn count(&mut self, name: u64) -> u64 {
+        let mut times = self.first.iter().filter(|known| **known == name).count() as u64;
+        if self.first.len() < LINEAR_NAMES_MAX {
+            self.first.push(name);
+        } else {
+            let uses = self.later.entry(name).or_default();
+            times += *uses;
+            *uses += 1;
+        }
+        name.wrapping_add(times)
+    }
+}
+
+#[cfg(test)]
+mod tests;
