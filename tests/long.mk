@@ -60,19 +60,12 @@ long-site-faults: test-programs next-version $(if $(filter postgres,$(STORE)),ne
 long-directory-faults: harness needs-ldap ## Kill and suspend the servers of an LDAP directory under load
 	$(CHAOS) run --muster $(or $(MUSTER),$(QUICK)) --out var/directory-faults $(EACH_ONCE) --fault directory-killed,directory-paused,directory-lost
 
-WEED := $(TOOLS)/seaweedfs/bin/weed
-# Debian has no package of SeaweedFS, so it comes from conda-forge.
-$(WEED):
-	@micromamba create -q -y -p $(abspath $(TOOLS))/seaweedfs -c conda-forge --override-channels seaweedfs=4.18 || \
-	  { echo "please install micromamba, or name the program of SeaweedFS: WEED=path" >&2; exit 1; }
-
-DEPLOYMENT_PACKAGES := haproxy keepalived nginx libnginx-mod-stream etcd-server patroni python3-etcd curl gettext-base iproute2 openssl
-
 .PHONY: long-deployment
-long-deployment: $(if $(MUSTER),,quick) needs-postgres $(WEED) ## Break each part of the reference deployment under load, as root; FAULTS= UPGRADE_TO=
-	$(call need,dpkg -s $(DEPLOYMENT_PACKAGES),$(DEPLOYMENT_PACKAGES))
+long-deployment: $(if $(MUSTER),,quick) ## Break each part of the reference deployment on Debian 13 under load, as root; FAULTS= UPGRADE_TO=
+	$(call need,command -v debootstrap && command -v envsubst && command -v ip && command -v openssl,debootstrap debian-archive-keyring gettext-base iproute2 openssl)
 	$(BUILD) $(OPTIMISED) --bin muster-chaos
-	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(WEED) var/deployment
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/deployment/debian $(TARGET)/deployment
+	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(TARGET)/deployment var/deployment
 
 .PHONY: long-bare
 long-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as root and with sudo; needs root

@@ -69,7 +69,5 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        if: matrix.test == 'deployment'
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: make test-long T=${{ matrix.test }}

@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: e4c2b55dbd8e87c3558f63ba5a5ae940
+# k8s/generate has written this file and muster.toml. Checksum: ee54fd6eeb0973d30174e2a84dc1c7cf
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -18,7 +18,7 @@ from kit import run
 from steps import HERE, SOURCES, expect
 
 MUSTER = Path(sys.argv[1]).resolve()
-TEMPLATE = ['helm', 'template', 'muster', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org']
+TEMPLATE = ['helm', 'template', 'muster', SOURCES / 'k8s/chart', '--is-upgrade', '--set', 'domain=chat.example.org']
 CUSTOM_KINDS = {'Certificate', 'ServiceMonitor', 'PrometheusRule'}
 FIELDS = {'metadata.name': 'muster-0', 'status.podIP': '10.244.0.7'}
 REFUSED = {
@@ -63,6 +63,7 @@ def mount(pod, objects, root):
             (directory / name).touch(0o600)
             (directory / name).write_bytes(re.sub(b'"/(etc|var|srv)/', rf'"{root}/\1/'.encode(), content))
     environment = {it['name']: it.get('value') or FIELDS.get(it['valueFrom']['fieldRef']['fieldPath'], '') for it in container['env']}
+    environment = {name: re.sub('^/etc/', f'{root}/etc/', value) for name, value in environment.items()}
     return environment | {'MUSTER_CONFIG': str(root / 'etc/muster/config/muster.toml'), 'MUSTER_STORAGE__TIMEOUT_MS': '100'}
 
 
@@ -89,6 +90,26 @@ def check_pod(pod, objects, root):
     return config
 
 
+def check_upgrade(objects):
+    """Runs the job that precedes an upgrade. Returns its errors."""
+    with tempfile.TemporaryDirectory() as root:
+        pod = objects['Job', 'muster-check']['spec']['template']['spec']
+        done = subprocess.run([MUSTER, *pod['containers'][0]['args']], env=mount(pod, objects, Path(root)), text=True, capture_output=True)
+        return done.stderr if done.returncode else ''
+
+
+def check_typo():
+    """A wrong key ends the upgrade before its first change. Without the job, it would still not reach the file of running pods."""
+    good, wrong = render(), render('--set', 'settings.limit.resources_max=16')
+    expect('the job finds the typo', 'limit: no such section' in check_upgrade(wrong), True)
+    for name in (it['configMap']['name'] for it in good['StatefulSet', 'muster']['spec']['template']['spec']['volumes'] if 'configMap' in it):
+        is_kept = 'helm.sh/hook' in good['ConfigMap', name]['metadata'].get('annotations', {})
+        expect(f'{name} after the typo', wrong.get(('ConfigMap', name), is_kept and good['ConfigMap', name]), good['ConfigMap', name])
+    issued = render('--set', 'tls.certManager.issuer=a,components[0].name=irc.chat.example.org')
+    secrets = ([volume.get('secret') for volume in it['Job', 'muster-check']['spec']['template']['spec']['volumes']] for it in (issued, good))
+    expect('the job needs no Secret that the upgrade creates', *secrets)
+
+
 def check_references(objects, pods):
     """Each Service selects pods that have its ports. No rule of a NetworkPolicy has an empty list of sources, which would admit all."""
     for (kind, name), item in objects.items():
@@ -113,6 +134,7 @@ def check(title, *options):
                 config = check_pod(pod['spec'], objects, Path(root))
     with tempfile.TemporaryDirectory() as root:
         check_settings(objects, Path(root))
+    expect('the errors of the job before an upgrade', check_upgrade(objects), '')
     print(f'ok: {title}, {len(objects)} objects')
     return objects, config | tomllib.loads(objects['ConfigMap', 'muster']['data']['chart.toml'])
 
@@ -120,6 +142,7 @@ def check(title, *options):
 run('helm', 'lint', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org')
 sample = {key: base64.b64decode(text) for key, text in render()['Secret', 'muster-test-tls']['data'].items()} | {'password': b'x' * 48}
 check('defaults')
+check_typo()
 objects, config = check('a long drain', '--set', 'pod.drainSecondsMax=600')
 expect('the grace period', objects['StatefulSet', 'muster']['spec']['template']['spec']['terminationGracePeriodSeconds'], 15 + 600 + 30)
 expect('the limit of a stalled drain stays the default', config['node'].get('drain_seconds_max'), None)

@@ -1,26 +1,23 @@
-"""Two probes a second: each logs in, uploads a file and downloads it. `muster-chaos` provides the users who chat."""
+"""Two probes a second: each logs in and renames a contact, which needs the store. `muster-chaos` provides the users who chat."""
 
-import hashlib
 import html
-import os
+import http.client
 import re
 import socket
 import ssl
 import threading
 import time
-import urllib.request
 from base64 import b64encode
 from dataclasses import dataclass
 
-from machines import DOMAIN
+from machines import BUCKET, DOMAIN
 
 INTERVAL = 0.5
-# A login or an upload that takes longer counts as failed.
+# A login or a change that takes longer counts as failed.
 SECONDS_MAX = 2
 # Each probe uses the next account. From the second round on, the nodes have its keys in their caches.
 ACCOUNTS = 100
 PASSWORD = "probe-password"
-FILE_BYTES = 20_000
 HEADER = f"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='{DOMAIN}' version='1.0'>"
 
 
@@ -28,7 +25,7 @@ HEADER = f"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabb
 class Probe:
     began: float
     login: bool = False
-    upload: bool = False
+    change: bool = False
     error: str = ""
 
 
@@ -46,8 +43,7 @@ def exchange(stream, request, end):
 class Probes:
     def __init__(self, certificates):
         self.tls = ssl.create_default_context(cafile=certificates)
-        self.web = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=self.tls))
-        self.finished, self.files, self.count = [], {}, 0
+        self.finished, self.count = [], 0
         self.stopped = threading.Event()
 
     def start(self):
@@ -69,18 +65,19 @@ class Probes:
         exchange(stream, "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>", "jabber:iq:roster")
         return stream
 
-    def upload(self, stream):
-        request = f"<request xmlns='urn:xmpp:http:upload:0' filename='f.bin' size='{FILE_BYTES}' content-type='application/octet-stream'/>"
-        slot = exchange(stream, f"<iq type='get' id='u' to='upload.{DOMAIN}'>{request}</iq>", "</slot>")
-        put, get = (html.unescape(re.search(f"<{name} url=['\"]([^'\"]*)", slot)[1]) for name in ("put", "get"))
-        content = os.urandom(FILE_BYTES)
-        self.web.open(urllib.request.Request(put, content, {"Content-Type": "application/octet-stream"}, method="PUT"), timeout=SECONDS_MAX).close()
-        self.files[get] = hashlib.sha256(content).digest()
-        return get
+    def get(self, host, path):
+        connection = http.client.HTTPSConnection(host, timeout=20, context=self.tls)
+        connection.request("GET", path)
+        return connection.getresponse()
 
-    def is_intact(self, url, timeout=SECONDS_MAX):
-        with self.web.open(url, timeout=timeout) as response:
-            return hashlib.sha256(response.read()).digest() == self.files[url]
+    def check_uploads(self):
+        """An upload goes to the bucket, and its link leads there through the load balancer."""
+        request = "<request xmlns='urn:xmpp:http:upload:0' filename='f.bin' size='100'/>"
+        with self.log_in("probe0") as stream:
+            slot = exchange(stream, f"<iq type='get' id='u' to='upload.{DOMAIN}'>{request}</iq>", "</slot>")
+        put, get = (html.unescape(re.search(f"<{name} url=['\"]([^'\"]*)", slot)[1]) for name in ("put", "get"))
+        location = self.get(*re.match("https://([^/]*)(.*)", get).groups()).getheader("Location", "")
+        assert put.startswith(BUCKET) and location.startswith(BUCKET), (put, location)
 
     def probe(self):
         self.count += 1
@@ -89,9 +86,10 @@ class Probes:
             with self.log_in(f"probe{self.count % ACCOUNTS}") as stream:
                 logged_in = time.time()
                 probe.login = logged_in - probe.began <= SECONDS_MAX
-                url = self.upload(stream)
+                contact = f"<item jid='contact@{DOMAIN}' name='{probe.began}'/>"
+                exchange(stream, f"<iq type='set' id='change'><query xmlns='jabber:iq:roster'>{contact}</query></iq>", "id=.change")
                 stream.sendall(b"</stream:stream>")
-            probe.upload = self.is_intact(url) and time.time() - logged_in <= SECONDS_MAX
+            probe.change = time.time() - logged_in <= SECONDS_MAX
         except Exception as error:  # Each way to fail is a failed probe.
             probe.error = repr(error)
         return probe
@@ -100,15 +98,4 @@ class Probes:
         """Whether the newest probes of so many seconds have all succeeded, and began after the moment."""
         end = time.time() - SECONDS_MAX
         recent = [probe for probe in self.finished[-100:] if end - seconds <= probe.began <= end]
-        return end - seconds > moment and len(recent) >= seconds / INTERVAL and all(probe.login and probe.upload for probe in recent)
-
-    def lost_files(self):
-        """The confirmed uploads that cannot be downloaded."""
-
-        def is_lost(url):
-            try:
-                return not self.is_intact(url, timeout=30)
-            except OSError:
-                return True
-
-        return list(filter(is_lost, self.files))
+        return end - seconds > moment and len(recent) >= seconds / INTERVAL and all(probe.login and probe.change for probe in recent)

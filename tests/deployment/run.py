@@ -1,6 +1,7 @@
-"""Starts the reference deployment (node/deploy) in namespaces, and breaks each part in turn while users chat, log in and upload.
+"""Starts the reference deployment (node/deploy) in namespaces, and breaks each part in turn while users chat, log in and change contacts.
 
-Usage, as root: run.py MUSTER MUSTER_CHAOS WEED OUT. FAULTS=name,name selects faults, and UPGRADE_TO names the program of the upgrade.
+Usage, as root: run.py MUSTER MUSTER_CHAOS DEBIAN OUT. DEBIAN is the result of ./debian. FAULTS=name,name selects faults and can repeat them.
+UPGRADE_TO names the program of the upgrade.
 The run fails if anything acknowledged is lost, or if the service does not return while the part is still broken.
 OUT/availability.md lists the seconds of service that users have lost. docs/availability.md explains them.
 """
@@ -13,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from machines import DOMAIN, SITE, USER_ADDRESS, Deployment, supervise_until
+from machines import DOMAIN, SITE, USER_ADDRESS, Deployment, shell, supervise_until
 from probes import ACCOUNTS, INTERVAL, PASSWORD, Probes
 
 # A message that takes longer to arrive, or to be acknowledged, counts as an outage for its whole delay.
@@ -34,12 +35,26 @@ def lost(find):
     return lambda site: find(site).lose()
 
 
+def cut(find, network):
+    return lambda site: find(site).cut(network)
+
+
+def cut_from_nodes(site):
+    old = site.balancer()
+    old.cut("private")
+    supervise_until("only the other load balancer to be active", lambda: site.active_balancers() == [lb for lb in site.all("lb") if lb is not old])
+
+
 def named(name):
     return lambda site: site.machines[name]
 
 
 def primary(site):
     return site.database("leader")
+
+
+def standby(site):
+    return site.database("quorum_standby")
 
 
 def upgrade(site):
@@ -57,7 +72,7 @@ def upgrade(site):
 
 
 def switchover(site):
-    old, new = primary(site), site.database("sync_standby")
+    old, new = primary(site), standby(site)
     old.run(f"{PATRONICTL} switchover --force --leader {old.name} --candidate {new.name}", "postgres", check=True)
     supervise_until("the new primary", lambda: site.has_database() and primary(site) is new)
 
@@ -68,6 +83,8 @@ FAULTS = [
     ("haproxy", "HAProxy of the active load balancer is killed", killed("haproxy", Deployment.balancer)),
     ("keepalived", "keepalived of the active load balancer is killed", killed("keepalived", Deployment.balancer)),
     ("lb-lost", "the active load balancer is lost", lost(Deployment.balancer)),
+    ("lb-cut", "the active load balancer reaches no node", cut_from_nodes),
+    ("lb-public-cut", "the active load balancer is cut from the public network", cut(Deployment.balancer, "public")),
     ("edge", "an edge node is killed", killed("muster", named("edge1"))),
     ("edge-lost", "an edge machine is lost", lost(named("edge2"))),
     ("core", "a core node is killed", killed("muster", named("core1"))),
@@ -75,12 +92,9 @@ FAULTS = [
     ("etcd", "the leader of etcd is killed", killed("etcd", Deployment.etcd_leader)),
     ("postgres", "the primary of PostgreSQL is killed", lambda site: primary(site).kill_processes("postgres")),
     ("patroni", "Patroni of the primary is killed, and systemd restarts it", lambda site: restart_patroni(primary(site))),
-    ("standby-lost", "the machine of the synchronous standby is lost", lost(lambda site: site.database("sync_standby"))),
+    ("standby-lost", "the machine of a standby is lost", lost(standby)),
     ("primary-lost", "the machine of the primary is lost", lost(primary)),
-    ("master", "the leading SeaweedFS master is killed", killed("seaweedfs-master", Deployment.files_leader)),
-    ("volume", "a SeaweedFS volume server is killed", killed("seaweedfs-volume", named("files2"))),
-    ("gateway", "an S3 gateway is killed", killed("seaweedfs-filer", named("files3"))),
-    ("files-lost", "the machine of the leading SeaweedFS master is lost", lost(Deployment.files_leader)),
+    ("primary-cut", "the machine of the primary is cut off, and returns", cut(primary, "private")),
     ("upgrade", "planned: rolling upgrade of all five nodes", upgrade),
     ("switchover", "planned: switchover of PostgreSQL", switchover),
     ("lb-stop", "planned: the active load balancer hands over", lambda site: site.balancer().stop("keepalived")),
@@ -94,7 +108,7 @@ def restart_patroni(machine):
 
 def wait_for_service(probes):
     moment = time.time()
-    supervise_until("logins and uploads", lambda: probes.have_succeeded_since(moment, STABLE_SECONDS), 300)
+    supervise_until("logins and changes", lambda: probes.have_succeeded_since(moment, STABLE_SECONDS), 300)
 
 
 def inject(site, probes, name, action):
@@ -104,11 +118,10 @@ def inject(site, probes, name, action):
     action(site)
     wait_for_service(probes)
     for machine in site.machines.values():
-        if len(machine.running) < len(machine.services):
-            machine.repair()
+        machine.repair()
     site.wait_until_whole()
     wait_for_service(probes)
-    errors = [probe.error for probe in probes.finished if probe.began >= began and not probe.upload]
+    errors = [probe.error for probe in probes.finished if probe.began >= began and not probe.change]
     print(f"    {len(errors)} probes failed or were late", *{error[:110] for error in errors if error}, sep="; ", flush=True)
     return began, time.time()
 
@@ -126,18 +139,27 @@ def check_addresses(site, probes):
     except ConnectionError:
         pass
     supervise_until("the address of the user in the log", lambda: count() > before, 20)
-    assert probes.web.open(f"https://{DOMAIN}/.well-known/host-meta", timeout=20).status == 200
+    assert probes.get(DOMAIN, "/.well-known/host-meta").status == 200
+    probes.check_uploads()
 
 
 def check_nginx(site, probes):
-    """nginx takes the public ports of the active load balancer. HAProxy continues on the private address only."""
-    lb = site.balancer()
-    site.balancer(active=False).stop("keepalived")
-    lb.stop("haproxy")
-    lb.run(f"sed -i 's/{SITE['PUBLIC_ADDRESS']}/127.0.0.1/g' /etc/haproxy/haproxy.cfg && cp /mnt/nginx.conf /etc/nginx/", check=True)
-    lb.start("haproxy", "nginx")
-    supervise_until("a login and an upload through nginx", lambda: probes.probe().upload)
+    """nginx takes the place of HAProxy and keepalived on one machine."""
+    for lb in site.all("lb"):
+        lb.stop("keepalived")
+        lb.stop("haproxy")
+    lb.run(f"cp /mnt/nginx.conf /etc/nginx/ && ip address add {SITE['PUBLIC_ADDRESS']} dev {SITE['PUBLIC_INTERFACE']}", check=True)
+    shell("ip neighbour flush dev public")
+    lb.start("nginx")
+    supervise_until("a login through nginx", lambda: probes.probe().change)
     check_addresses(site, probes)
+
+
+def check_wrong_files(site):
+    """The script `install` refuses a wrong file, and leaves the present one in place."""
+    for name, file in {"core1": "muster/muster.toml", "lb1": "haproxy/haproxy.cfg", "lb2": "keepalived/keepalived.conf"}.items():
+        script = f"echo mistake >>/mnt/etc/{file} && ! /mnt/install && ! grep -qx mistake /etc/{file}"
+        site.machines[name].run(script, check=True)
 
 
 def chat_outages(out):
@@ -161,13 +183,13 @@ def chat_outages(out):
 
 def report(out, periods, probes):
     outages = chat_outages(out)
-    lines = ["| event | chat, mean | chat, worst user | acknowledgement, worst user | new login | upload |", "|---|--:|--:|--:|--:|--:|"]
-    for title, (began, ended) in periods.items():
+    lines = ["| event | chat, mean | chat, worst user | acknowledgement, worst user | new login | change |", "|---|--:|--:|--:|--:|--:|"]
+    for title, began, ended in periods:
         within = lambda intervals: sum(max(0, min(end, ended) - max(start, began)) for start, end in intervals)
         chat, acks = ([within(intervals) for intervals in senders.values()] for senders in outages.values())
         # A probe that was under way at the fault belongs to it.
         ours = [probe for probe in probes.finished if began - INTERVAL <= probe.began < ended - INTERVAL]
-        failed = [INTERVAL * sum(not getattr(probe, step) for probe in ours) for step in ("login", "upload")]
+        failed = [INTERVAL * sum(not getattr(probe, step) for probe in ours) for step in ("login", "change")]
         figures = [sum(chat) / len(chat), max(chat), max(acks), *failed]
         lines.append(f"| {title} | {' | '.join(f'{figure:.1f}' for figure in figures)} |")
     text = "\n".join(["Seconds of service that users have lost:", "", *lines, ""])
@@ -176,11 +198,11 @@ def report(out, periods, probes):
     print(text)
 
 
-def main(muster, chaos, weed, out):
+def main(muster, chaos, debian, out):
     wanted = [name for name in os.environ.get("FAULTS", "").split(",") if name]
     if unknown := set(wanted) - {name for name, *_ in FAULTS}:
         sys.exit(f"no such fault: {', '.join(unknown)}. Use: {', '.join(name for name, *_ in FAULTS)}")
-    site = Deployment(out, muster, weed)
+    site = Deployment(out, muster, debian)
     site.start()
     options = ["--nodes=2", "--seed=1", "--load=pairs,rooms,offline,rosters", "--factor=0.5", "--latency=10000", f"--out={out}"]
     command = [chaos, "attach", f"{SITE['PUBLIC_ADDRESS']}:5222", DOMAIN, *options]
@@ -195,14 +217,15 @@ def main(muster, chaos, weed, out):
     (core.root / "files/accounts").write_text(accounts)
     core.run("muster user import /mnt/accounts --config /etc/muster/muster.toml", check=True)
     probes = Probes(site.certificates)
-    supervise_until("the first upload", lambda: probes.probe().upload)
+    supervise_until("the first login", lambda: probes.probe().change)
     check_addresses(site, probes)
     print(file=users.stdin)
 
     reach("faults")
     probes.start()
     wait_for_service(probes)
-    periods = {title: inject(site, probes, name, action) for name, title, action in FAULTS if name in wanted or not wanted}
+    faults = [fault for name in wanted for fault in FAULTS if fault[0] == name] or FAULTS
+    periods = [(title, *inject(site, probes, name, action)) for name, title, action in faults]
     probes.stopped.set()
     print(file=users.stdin)
 
@@ -213,15 +236,14 @@ def main(muster, chaos, weed, out):
     for node in site.all("core", "edge"):
         node.start()
     site.wait_until_whole()
-    supervise_until("a login after the restart", lambda: probes.probe().upload)
+    supervise_until("a login after the restart", lambda: probes.probe().change)
     print(file=users.stdin)
     has_held = users.wait() == 0
     report(out, periods, probes)
-    lost_files = probes.lost_files()
-    print(f"{len(probes.files)} confirmed uploads, {len(lost_files)} lost", *lost_files[:3], sep="\n")
+    check_wrong_files(site)
     check_nginx(site, probes)
-    print("nginx: a login and an upload work, and the log has the address of the user")
-    return has_held and not lost_files
+    print("Wrong files are refused. Through nginx, a login works, and the log has the address of the user.")
+    return has_held
 
 
 if __name__ == "__main__":

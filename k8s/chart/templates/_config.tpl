@@ -239,3 +239,8 @@ webhook: [cluster]
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* The suffix of the ConfigMap that has this version of the nodes' file. Argument: the root context. */}}
+{{- define "muster.nodeFileSuffix" -}}
+-config-{{ include "muster.toml" (list . "node") | sha256sum | trunc 10 }}
+{{- end }}

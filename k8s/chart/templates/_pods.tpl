@@ -31,7 +31,8 @@ securityContext:
 {{- end }}
 
 {{/*
-The mounts of the last container, and the volumes of its pod. Arguments: the root context, a text, and whether the pod needs the backups.
+The mounts of the last container, and the volumes of its pod.
+Arguments: the root context, a text, the suffix of the ConfigMap with the configuration, and whether the pod needs the backups.
 The pod gets only the secrets whose paths are in the text. So a new secret of the cluster's settings restarts no node.
 */}}
 {{- define "muster.volumes" -}}
@@ -39,7 +40,7 @@ The pod gets only the secrets whose paths are in the text. So a new secret of th
 {{- /* Each entry has a name, a path and a source. The data directory has nothing that must outlive the pod. */ -}}
 {{- $all := list
   (list "data" "/var/lib/muster" (dict "emptyDir" (dict "medium" "Memory" "sizeLimit" "8Mi")))
-  (list "config" "/etc/muster/config" (dict "configMap" (dict "name" $name)))
+  (list "config" "/etc/muster/config" (dict "configMap" (dict "name" (print $name (index . 2)))))
   (list "members" "/etc/muster/members" (dict "configMap" (dict "name" (print $name "-members")))) -}}
 {{- $secrets := dict "link" (dict "secretName" (include "muster.linkSecret" $root)) "tls" (dict "secretName" (include "muster.tlsSecret" $root)) -}}
 {{- range $values.extraSecrets }}{{ $_ := set $secrets (print "extra/" .) (dict "secretName" .) }}{{ end -}}
@@ -75,6 +76,12 @@ volumes:
 {{/* The template of a pod that runs one command of Muster on the store. Arguments: the root context, and the arguments of the command. */}}
 {{- define "muster.jobPod" -}}
 {{- $root := first . }}{{ $values := $root.Values }}{{ $arguments := last . -}}
+{{- $isCheck := eq (first $arguments) "check" -}}
+{{- $text := include "muster.config" $root -}}
+{{- /* The check runs before the upgrade, so the chart may not have created the certificate yet. That of the links takes its place. */ -}}
+{{- $hasNewCertificate := and $isCheck (has (include "muster.tlsSource" $root) (list "generated" "certManager")) -}}
+{{- if $isCheck }}{{ $text = include "muster.toml" (list $root "node") }}{{ end -}}
+{{- if $hasNewCertificate }}{{ $text = replace "/etc/muster/tls/" "" $text }}{{ end -}}
 metadata:
   labels:
     {{- include "muster.jobSelector" $root | nindent 4 }}
@@ -91,11 +98,15 @@ spec:
       terminationMessagePolicy: FallbackToLogsOnError
       env:
         - {name: MUSTER_CONFIG, value: /etc/muster/config/muster.toml}
-        - {name: MUSTER_NODE__ID, value: job}
+        - {name: MUSTER_NODE__ID, value: {{ $isCheck | ternary (print (include "muster.name" $root) "-0") "job" }}}
         - {name: MUSTER_CLUSTER__ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+        {{- if $hasNewCertificate }}
+        - {name: MUSTER_TLS__CERTIFICATE, value: /etc/muster/link/tls.crt}
+        - {name: MUSTER_TLS__KEY, value: /etc/muster/link/tls.key}
+        {{- end }}
         {{- with $values.pod.env }}{{ toYaml . | nindent 8 }}{{ end }}
       resources:
         {{- toYaml $values.jobs.resources | nindent 8 }}
       {{- include "muster.restrictions" $root | nindent 6 }}
-      {{- include "muster.volumes" (list $root (print (include "muster.config" $root) (toJson $values.pod.env)) (ne (first $arguments) "config")) | nindent 2 }}
+      {{- include "muster.volumes" (list $root (print $text (toJson $values.pod.env)) ($isCheck | ternary (include "muster.nodeFileSuffix" $root) "") (not (has (first $arguments) (list "check" "config")))) | nindent 2 }}
 {{- end }}

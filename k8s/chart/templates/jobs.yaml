@@ -1,6 +1,21 @@
 {{- $backup := .Values.backup }}
 {{- $isStopped := include "muster.isStopped" . }}
 {{- if and .Values.jobs.applySettings (not $isStopped) }}
+{{- if .Release.IsUpgrade }}
+---
+# The new image must accept the new file of the nodes. Otherwise the upgrade fails before it has changed anything.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "muster.metadata" (list . "-check") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    {{- include "muster.jobPod" (list . (list "check")) | nindent 4 }}
+{{- end }}
 ---
 # Running nodes follow the stored settings. Helm reports a failure of this job, and its log has the reason.
 apiVersion: batch/v1

@@ -37,7 +37,6 @@ spec:
         muster-edge: {{ has "edge" $roles | quote }}
         {{- with merge dict $pod.labels $.Values.commonLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/config: {{ sha256sum $toml }}
         {{- if not $.Values.monitoring.serviceMonitor.enabled }}
         prometheus.io/scrape: "true"
         prometheus.io/port: "5280"
@@ -138,7 +137,7 @@ spec:
           resources:
             {{- toYaml $tier.resources | nindent 12 }}
           {{- include "muster.restrictions" $ | nindent 10 }}
-          {{- include "muster.volumes" (list $ (print $toml (toJson $pod.env)) false) | nindent 6 }}
+          {{- include "muster.volumes" (list $ (print $toml (toJson $pod.env)) (include "muster.nodeFileSuffix" $) false) | nindent 6 }}
 {{- if $isAutoscaled }}
 ---
 apiVersion: autoscaling/v2

@@ -117,6 +117,9 @@ pub async fn change(
     edit: &Edit<'_>,
 ) -> Result<SettingsOutcome, SettingsError> {
     let mut outcome = Editor::new(config, &*system.storage()).change(author, edit).await?;
+    if !matches!(edit, Edit::Patch(patch) if patch.dry_run) {
+        outcome.warnings.iter().for_each(|warning| tracing::warn!(author, "{warning}"));
+    }
     for (node, problems) in query_all_within(system, &rpc::ReadSettings, rpc::ReadSettings::TIME_MAX).await {
         let problems =
             problems.unwrap_or_else(|| vec!["has not confirmed the revision, and will read it later".into()]);

@@ -114,7 +114,14 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Show(Named { name, file }) => show(Remote::must_find(&file)?.get(&path(&name))?)?,
         Command::Set { name, settings } => {
             let patch = settings.to_patch()?;
+            let source = settings.unset.iter().find(|key| super::settings::is_source(key));
+            if source.is_some() {
+                super::settings::confirm_removal_of_source()?;
+            }
             show(Remote::must_find(&settings.file)?.patch(&path(&name), &patch)?)?;
+            if let Some(source) = source {
+                eprintln!("warning: without {source}, its users cannot log in. Their data stays");
+            }
         }
         Command::Suspend(domain) => {
             act(&domain, "suspend", DomainState::Suspended)?;

@@ -175,9 +175,8 @@ fn with_contents(values: Values, directory: &Path) -> Result<Values, Failure> {
 
 impl ChangeOptions {
     fn patch(&self, changes: Values, file: Option<String>) -> Result<(), Failure> {
-        let is_source = |key: &str| key.rsplit('.').take(2).any(|part| part == "accounts");
         if !self.dry_run && changes.iter().any(|(key, value)| value.is_null() && is_source(key)) {
-            output::confirm("Remove this source of accounts? Its users then cannot log in.")?;
+            confirm_removal_of_source()?;
         }
         let patch = SettingsPatch { changes, file, dry_run: self.dry_run, revision: None };
         let remote = |node: &Remote| node.patch("/settings", &patch);
@@ -188,6 +187,15 @@ impl ChangeOptions {
             self.dry_run,
         )
     }
+}
+
+/// Whether the key names one source of accounts, or all of a domain.
+pub(super) fn is_source(key: &str) -> bool {
+    key.rsplit('.').take(2).any(|part| part == "accounts")
+}
+
+pub(super) fn confirm_removal_of_source() -> Result<(), Failure> {
+    output::confirm("Remove this source of accounts? Its users then cannot log in.")
 }
 
 fn print_changes(changes: &[SettingChange]) {
@@ -206,6 +214,7 @@ fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
         }
         print_changes(&outcome.changes);
     });
+    outcome.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     match outcome.failed.is_empty() {
         true => Ok(()),
         false => {

@@ -1,6 +1,6 @@
 //! Validates the configuration. Each rule reports an error with its fix. All rules are checked.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::path::Path;
 
 use jid::BareJid;
@@ -97,7 +97,6 @@ fn components(sections: &Sections, domains: &[options::Domain], errors: &mut Con
 }
 
 fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
-    let mut seen = HashMap::new();
     for (index, listener) in sections.listener.iter().enumerate() {
         let path = format!("listener.{index}");
         let address = listener.address;
@@ -105,7 +104,7 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
             let fix = "give it an IP address and a port, such as \"0.0.0.0:5222\"";
             errors.at(&format!("{path}.address"), "has no port", fix);
         }
-        if let Some(other) = seen.insert((address, listener.kind == Kind::Gossip), index) {
+        if let Some(other) = sections.listener[..index].iter().position(|other| overlap(listener, other)) {
             let message = format!("{address} is also the address of listener {other}");
             errors.at(&format!("{path}.address"), message, "use another port");
         }
@@ -139,6 +138,15 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
             errors.at("listener", format!("more than one of kind {kind:?}"), "keep one");
         }
     }
+}
+
+/// Whether two listeners need the same port. `0.0.0.0` takes the port on all addresses of IPv4, and `[::]` on all addresses.
+fn overlap(one: &Listener, other: &Listener) -> bool {
+    let (a, b) = (one.address, other.address);
+    let is_wildcard =
+        [(a, b), (b, a)].iter().any(|(a, b)| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4()));
+    (one.kind == Kind::Gossip) == (other.kind == Kind::Gossip)
+        && (a == b || a.port() == b.port() && is_wildcard)
 }
 
 /// Checks the keys that only some kinds of listeners have.

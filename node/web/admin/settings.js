@@ -24,8 +24,9 @@ const head = (view, ...buttons) => [
 export const settings = (main, view) => (view === "history" ? history : view === "nodes" ? ofNodes : ofCluster)(main);
 
 /** Reports the outcome of a change, with the nodes that do not use it. */
-export function report({ failed, changes }, done) {
+export function report({ failed, changes, warnings }, done) {
   if (failed.length) say(`The change is stored, but not every node uses it: ${failed.join("; ")}`, "bad");
+  else if (warnings?.length) say(`The change is stored, but ${warnings.join("; ")}.`, "bad");
   else say(changes?.length === 0 ? "Nothing has changed." : done);
 }
 

@@ -151,10 +151,12 @@ fn check_unused(config: &Config) -> Result<(), Failure> {
 }
 
 fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
-    let mut files = vec![
-        NewFile::public(plan.config_file(), settings::text(plan)),
-        NewFile::secret(plan.directory.join(settings::AUTH_SECRET), random_secret()),
-    ];
+    let mut files = vec![NewFile::public(plan.config_file(), settings::text(plan))];
+    // An existing secret has sealed the records of an existing database. A purge of the package keeps both.
+    let server_secret = plan.directory.join(settings::AUTH_SECRET);
+    if !server_secret.exists() {
+        files.push(NewFile::secret(server_secret, random_secret()));
+    }
     if plan.turn_host.is_some() {
         let secret = random_secret();
         files.push(NewFile::secret(plan.directory.join(coturn::FILE), coturn::text(plan, &secret)));

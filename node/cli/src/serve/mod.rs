@@ -5,6 +5,7 @@ mod node;
 mod systemd;
 
 use std::io::ErrorKind;
+use std::path::Path;
 
 use futures_util::FutureExt;
 use muster_actors::storage;
@@ -17,6 +18,9 @@ use muster_config::{Config, Kind, Store};
 use muster_runtime::error::StartError;
 use muster_runtime::{accounts, certificates, data_dir, log, setup};
 pub use node::{Command, Node, Running};
+
+/// systemd creates these directories at the start of the service.
+const UNIT_DIRECTORIES: [&str; 2] = ["/var/lib/muster", "/run/muster"];
 
 /// Runs a node until a signal ends it.
 pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
@@ -71,6 +75,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     warnings.extend(config.origin_warnings());
     let checked = match check_store(&config) {
         Err(Failure::Other(why)) => {
+            // The Debian package looks for these words.
             Ok(vec![format!("the configuration was not compared with the store: {why}")])
         }
         checked => checked,
@@ -94,9 +99,8 @@ fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
     cluster.lock = data_dir::inspect_lock(config);
     // In a container, a sandboxed service sees another boot id than this command, so the ids of their locks differ.
     let is_running = cluster.lock.as_ref().is_some_and(|lock| !lock.is_held) && cluster.network.is_none();
-    // The view is in the main store. Opening the store for archives could create its file.
     let mut config = config.clone();
-    config.storage.archive = None;
+    config.storage.archive.take_if(|archive| is_missing(archive));
     // A node waits for a store that is down, but not for one that refuses it.
     super::block_on(async {
         let storage = storage::open(&config.storage).await.map_err(|error| match error.is_temporary() {
@@ -127,26 +131,39 @@ async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Resu
 /// Finds a directory or a port that would prevent a start here and now.
 fn check_machine(config: &Config) -> Result<(), StartError> {
     let uploads = Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
-    let existing = [&config.node.data].into_iter().chain(uploads).filter(|directory| directory.exists());
-    let directories = existing.filter_map(|directory| {
-        Some(StartError::Data {
-            error: tempfile::tempfile_in(directory).err()?,
-            directory: directory.clone(),
-        })
+    let is_of_unit =
+        |path: &Path| UNIT_DIRECTORIES.iter().any(|it| path.starts_with(it) && !Path::new(it).exists());
+    let directories = [&config.node.data].into_iter().chain(uploads).filter(|it| !is_of_unit(it));
+    let directories = directories.filter_map(|directory| {
+        // The node creates missing directories.
+        let existing = directory.ancestors().find(|it| it.exists())?;
+        Some(StartError::Data { error: tempfile::tempfile_in(existing).err()?, directory: directory.clone() })
+    });
+    let socket = config.admin.socket.iter().filter(|it| !is_of_unit(it)).filter_map(|path| {
+        let directory = super::backup::parent(path);
+        let is_created = config.node.data.starts_with(directory) && !directory.exists();
+        let error = tempfile::tempfile_in(directory).err().filter(|_| !is_created)?;
+        Some(StartError::Socket { path: path.clone(), error })
     });
     let is_running = data_dir::inspect_lock(config).is_some_and(|lock| !lock.is_held);
-    // Nodes can share the port of uploads, and the service may have a privilege for low ports.
-    let listeners =
-        config.listeners.iter().filter(|it| !is_running && ![Kind::Gossip, Kind::Upload].contains(&it.kind));
-    let ports = listeners.filter_map(|it| {
-        let error = std::net::TcpListener::bind(it.address).err()?;
+    let ports = config.listeners.iter().filter_map(|it| {
+        // A running node has its ports, and nodes can share the port of uploads. So these listeners try only their address.
+        let is_shared = is_running || [Kind::Gossip, Kind::Upload].contains(&it.kind);
+        let mut address = it.address;
+        address.set_port(if is_shared { 0 } else { address.port() });
+        let error = std::net::TcpListener::bind(address).err()?;
+        // The service may have a privilege for low ports.
         let is_certain = matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable);
         is_certain.then_some(StartError::Bind { address: it.address, kind: it.kind, error })
     });
-    directories.chain(ports).next().map_or(Ok(()), Err)
+    directories.chain(socket).chain(ports).next().map_or(Ok(()), Err)
 }
 
 /// Whether opening the store would create its file.
 pub(super) fn is_store_missing(config: &Config) -> bool {
-    config.storage.kind == storage::Kind::Sqlite && matches!(config.storage.path.try_exists(), Ok(false))
+    is_missing(&config.storage)
+}
+
+fn is_missing(store: &storage::Config) -> bool {
+    store.kind == storage::Kind::Sqlite && matches!(store.path.try_exists(), Ok(false))
 }

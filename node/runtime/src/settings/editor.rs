@@ -1,5 +1,7 @@
 //! Changes the stored settings by compare-and-set. Nodes and commands without a node use the same code.
 
+use std::collections::BTreeSet;
+
 use muster_actors::storage::Storage;
 use muster_proto::store::{CLUSTER, StoreError};
 use serde::{Deserialize, Serialize};
@@ -57,6 +59,8 @@ pub struct SettingsOutcome {
     pub changes: Vec<SettingChange>,
     /// The running nodes that have not confirmed the revision, or cannot use a setting.
     pub failed: Vec<String>,
+    /// The consequences for users, such as the removal of their source of accounts.
+    pub warnings: Vec<String>,
 }
 
 /// The ways to change the settings.
@@ -111,7 +115,14 @@ impl<'a> Editor<'a> {
         };
         CLUSTER_SETTINGS.raw().update(self.storage, CLUSTER, update).await?;
         let own = result.revisions.iter().find(|revision| revision.id == id);
+        let warning = |source| {
+            format!(
+                "without {source}, its users cannot log in. Their data stays. \
+                 Restore the source, or give them another one with `muster user link`"
+            )
+        };
         Ok(SettingsOutcome {
+            warnings: own.iter().flat_map(|own| removed_sources(own, &result)).map(warning).collect(),
             revision: own.map_or(result.revision(), |own| own.number),
             changes: own.map(Revision::changes).unwrap_or_default(),
             failed: Vec::new(),
@@ -137,7 +148,17 @@ impl<'a> Editor<'a> {
         }
         if !values.is_empty() {
             let (number, at) = (old.revision().saturating_add(1), muster_actors::now().0);
-            new.push(Revision { number, id, at, author: author.to_owned(), values });
+            let revision = Revision { number, id, at, author: author.to_owned(), values };
+            new.push(revision.clone());
+            // An outdated or incomplete file must not lock users out.
+            let is_file =
+                matches!(edit, Edit::NodeFile(..) | Edit::Patch(SettingsPatch { file: Some(_), .. }));
+            if is_file && let Some(source) = removed_sources(&revision, &new).first() {
+                return Err(Invalid(format!(
+                    "{source}: the file lacks this source of accounts, so its users could not log in \
+                     (restore the table, or first run `muster config unset {source}`)"
+                )));
+            }
             self.check(before, new.values(&self.sealing)).map_err(Invalid)?;
         }
         for (_, entry) in new.entries.iter_mut().filter(|(key, _)| changes.contains_key(*key)) {
@@ -275,6 +296,14 @@ impl<'a> Editor<'a> {
         };
         revision.values.iter().map(reverse).collect::<Result<_, _>>().map_err(Conflict)
     }
+}
+
+/// The sources of accounts that the last revision of a document has removed, such as `domain.example.org.accounts.ldap`.
+fn removed_sources<'a>(revision: &'a Revision, document: &SettingsDocument) -> BTreeSet<&'a str> {
+    let is_of_source =
+        |key: &&String| cluster_keys::find(key).is_some_and(|(it, _)| it.field.starts_with("accounts."));
+    let changed = revision.values.keys().filter(is_of_source).map(|key| cluster_keys::group(key));
+    changed.filter(|source| !document.stored().any(|(key, _)| cluster_keys::is_within(key, source))).collect()
 }
 
 /// The changes that unset a key, or all keys below it.

@@ -69,6 +69,35 @@ async fn an_applied_file_unsets_only_its_own_keys_and_replaces_a_damaged_documen
 }
 
 #[tokio::test]
+async fn no_file_removes_a_source_of_accounts_and_a_command_warns() {
+    const SOURCE: &str = "domain.capulet.lit.accounts.ldap";
+    let config = node("a", "");
+    let keys = json!({ SOURCE: { "urls": ["ldaps://127.0.0.1:1"], "base": "dc=c" } });
+    let with_source = node("a", "[domain.accounts.ldap]\nurls = ['ldaps://127.0.0.1:1']\nbase = 'dc=c'");
+    for is_node_file in [false, true] {
+        let store = Memory::default();
+        let editor = Editor::new(&config, &store);
+        let remove = async || match is_node_file {
+            true => editor.merge_file(&Values::new()).await,
+            false => set(&editor, Some("one"), json!({})).await.map(drop),
+        };
+        match is_node_file {
+            true => editor.merge_file(&with_source.cluster_values().unwrap()).await.unwrap(),
+            false => set(&editor, Some("one"), keys.clone()).await.map(drop).unwrap(),
+        }
+        let before = values(&editor).await;
+        assert!(remove().await.unwrap_err().to_string().contains(&format!("muster config unset {SOURCE}")));
+        assert_eq!(values(&editor).await, before);
+
+        let patch = serde_json::from_value(json!({ "changes": { SOURCE: null } })).unwrap();
+        let warnings = editor.change("test", &Edit::Patch(&patch)).await.unwrap().warnings;
+        assert!(matches!(&warnings[..], [only] if only.contains("cannot log in")), "{warnings:?}");
+        remove().await.unwrap();
+        assert!(editor.change("test", &Edit::Undo(None)).await.unwrap().warnings.is_empty());
+    }
+}
+
+#[tokio::test]
 async fn a_secret_is_sealed_and_its_loss_leaves_the_other_settings_in_use() {
     let (store, config) = (Memory::default(), node("a", ""));
     let (editor, keys) = (Editor::new(&config, &store), &config.options.server_secret);

@@ -15,7 +15,9 @@ fn domains_are_managed_through_a_node_and_known_without_one() {
         "",
     );
     assert!(["local, ldap", "0 of 1", "\"search\":true"].iter().all(|it| shown.contains(it)), "{shown}");
-    assert!(!scene.says(&["domain", "set", "verona.example", "--unset", "accounts"], "").contains("ldap"));
+    let unset = scene.muster(&["domain", "set", "verona.example", "--unset", "accounts"], "");
+    assert!(!String::from_utf8(unset.stdout).unwrap().contains("ldap"));
+    assert!(String::from_utf8(unset.stderr).unwrap().contains("its users cannot log in"));
     scene.says(&["domain", "suspend", "verona.example"], "");
     let list = scene.says(&["domain", "list"], "");
     assert!(list.contains("(configuration file)") && list.contains("suspended"), "{list}");

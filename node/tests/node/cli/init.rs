@@ -129,6 +129,21 @@ fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
 }
 
 #[test]
+fn a_second_setup_keeps_the_secret_of_the_data() {
+    let scene = Scene::empty();
+    let set_up = || {
+        let (is_done, output) = init(scene.folder.path(), &["--domain", "capulet.lit"]);
+        assert!(is_done, "{output}");
+    };
+    set_up();
+    scene.says(&["config", "set", "component.irc.capulet.lit.secret=mandrake root and nightshade"], "");
+    std::fs::remove_file(&scene.config).unwrap();
+    set_up();
+    let shown = scene.says(&["config", "show"], "");
+    assert!(shown.contains("irc.capulet.lit.secret") && !shown.contains("cannot be decrypted"), "{shown}");
+}
+
+#[test]
 fn a_store_that_does_not_answer_leaves_no_files() {
     let scene = Scene::empty();
     let address = free_address().to_string();

@@ -94,13 +94,31 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn the_check_fails_like_the_start_for_a_used_port_and_an_unusable_store() {
+fn the_check_fails_like_the_start() {
     let (port, store) = (Scene::new(""), Scene::new(""));
     let _other_program = std::net::TcpListener::bind(port.config().listeners[0].address).unwrap();
     store.file("db", &"not a database\n".repeat(100));
-    for scene in [port, store] {
-        assert_eq!(scene.refuses(&["check"], "").0, scene.refuses(&["serve"], "").0);
+    let listener = |kind, address| format!("[[listener]]\nkind = '{kind}'\naddress = '{address}'\n");
+    let shared_port = free_port();
+    let wrong = [
+        "[admin]\nsocket = 'absent/socket'".to_owned(),
+        "[upload]\nstore = 'directory'\nurl = 'https://files.capulet.lit'\ndirectory = '/proc/files'"
+            .to_owned(),
+        "[storage.archive]\npath = 'muster.toml'".to_owned(),
+        ["0.0.0.0", "127.0.0.1"].map(|ip| listener("health", format!("{ip}:{shared_port}"))).concat(),
+    ];
+    for scene in [port, store].into_iter().chain(wrong.iter().map(|more| Scene::new(more))) {
+        scene.muster(&["user", "list"], "");
+        let (check, start) = (scene.refuses(&["check"], ""), scene.refuses(&["serve"], ""));
+        assert_eq!(check.0, start.0, "{}", start.1);
     }
+
+    let scene = Scene::new("");
+    let _running = scene.run();
+    scene.says(&["check"], "");
+    let text = std::fs::read_to_string(&scene.config).unwrap();
+    scene.file("muster.toml", &(text + &listener("health", "192.0.2.1:5282".to_owned())));
+    assert!(scene.refuses(&["check"], "").1.contains("does not have that address"));
 }
 
 #[test]

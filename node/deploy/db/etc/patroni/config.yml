@@ -1,4 +1,4 @@
-# Patroni on ${NAME}. It runs PostgreSQL, and promotes the synchronous standby when the primary is lost.
+# Patroni on ${NAME}. It runs PostgreSQL, and promotes the standby with the newest data when the primary is lost.
 scope: muster
 name: ${NAME}
 
@@ -8,7 +8,7 @@ restapi:
   cafile: /etc/patroni/ca.crt
   certfile: /etc/patroni/node.crt
   keyfile: /etc/patroni/node.key
-  # Changes need a certificate of the site and the address of a database machine. HAProxy only reads.
+  # Changes need a certificate of the site and the address of a database machine.
   verify_client: optional
   allowlist_include_members: true
 
@@ -31,8 +31,10 @@ bootstrap:
     ttl: 20
     loop_wait: 2
     retry_timeout: 9
-    # Each commit waits for one standby. Without a standby, writes wait: they are never acknowledged with one copy.
-    synchronous_mode: true
+    # Each commit waits for the faster of the two standbys, so a lost standby delays nothing.
+    # Without a standby, writes wait: they are never acknowledged with one copy.
+    synchronous_mode: quorum
+    synchronous_node_count: 1
     synchronous_mode_strict: true
     # The primary continues without etcd while it reaches all standbys.
     failsafe_mode: true
@@ -40,7 +42,7 @@ bootstrap:
       use_pg_rewind: true
       parameters:
         max_connections: 200
-        # A lost standby is replaced after this time.
+        # A lost standby leaves the quorum after this time.
         wal_sender_timeout: 5s
         wal_receiver_timeout: 5s
         # A lost node must not keep the locks of its open transaction.
