@@ -19,10 +19,10 @@ use crate::store::{CLUSTER, table};
 table! {
     /// The domains that were added at run time, by name. Each value is JSON, which only the node decodes.
     pub DOMAINS: Map<str, Vec<u8>> = "domains", Codec::BYTES,
-    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
     /// The last changed [`DOMAINS`], each with a random number. The ids count from 1. `None` marks an unfinished copy.
     pub DOMAIN_CHANGES: Log<Option<(String, u32)>> = "domain-changes", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip;
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Access];
 }
 
 /// The domains that entries of [`DOMAIN_CHANGES`] name. `None`: an entry is damaged, so any domain can have changed.

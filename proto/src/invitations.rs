@@ -20,13 +20,13 @@ use crate::uri;
 table! {
     /// The addresses of a domain that invitations have reserved.
     pub RESERVATIONS: Map<str, Reservation> = "reservations", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Fail;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
     /// The invitations of an account or a domain, by the digest of their token.
     pub INVITATIONS: Map<str, Invitation> = "invitations", Codec::JSON,
-    owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip;
+    owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [Access];
     /// The invitations that an administrator has made for other owners. Each field is the owner, a slash and the digest.
     pub ISSUED_INVITATIONS: Map<str, Invitation> = "issued-invitations", Codec::JSON,
-    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
 
 /// Milliseconds for which an invitation can be used.

@@ -19,7 +19,7 @@ use crate::store::table;
 table! {
     /// The settings that administrators have changed at run time (XEP-0133). Each field has JSON of its own type.
     pub SETTINGS: Map<str, String> = "settings", Codec::TEXT,
-    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail;
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
 }
 
 /// Addresses in one list.

@@ -167,7 +167,8 @@ fn the_back_ends_name_only_declared_tables() {
         assert!(catalogue::find(name).is_some(), "{name}");
     }
     for table in catalogue::all().filter(|table| table.shape != Shape::Map) {
-        assert!(table.flags.iter().all(|flag| *flag == catalogue::Flag::WithArchives), "{}", table.name);
+        let of_any_shape = [catalogue::Flag::WithArchives, catalogue::Flag::Access];
+        assert!(table.flags.iter().all(|flag| of_any_shape.contains(flag)), "{}", table.name);
     }
 }
 

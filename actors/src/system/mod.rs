@@ -1,5 +1,6 @@
 //! Starts and stops the actors of a node.
 
+mod access_log;
 mod accounts;
 pub(crate) mod assembly;
 mod close_queue;
@@ -267,6 +268,7 @@ impl System {
         self.context.overload.load.start(threads, tasks);
         self.report_fitness();
         reload::start(&self.context);
+        access_log::start(&self.context);
         crate::services::block_lists::start(&self.context, self.on_owner());
         self
     }

@@ -187,6 +187,10 @@ impl Storage for CompressedArchives {
         self.store.take_rollback()
     }
 
+    fn access_log(&self) -> Option<crate::AccessLog> {
+        self.store.access_log()
+    }
+
     fn losses(&self) -> u64 {
         self.store.losses()
     }

@@ -57,7 +57,8 @@ pub struct Config {
     /// Redis and PostgreSQL: seconds for which acknowledged writes are kept. They are repeated if
     /// another server takes over without them. Default 10.
     pub recent_writes_seconds_max: u64,
-    /// The limit of these writes in bytes, for each connection (a Redis Cluster has 16). Default 16 MiB.
+    /// The limit of these writes in bytes, for each connection (a Redis Cluster has 16). Changes of access have
+    /// this limit again. Default 16 MiB.
     pub recent_writes_bytes_max: usize,
     /// A store for message archives only, with the same keys. Default: archives lie in this store.
     pub archive: Option<Box<Config>>,

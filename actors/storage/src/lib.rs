@@ -22,6 +22,7 @@ mod postgres;
 mod redis;
 pub mod redis_stream;
 mod remote;
+mod replication;
 pub mod restore_marker;
 mod retrying;
 mod scan;
@@ -48,7 +49,9 @@ pub use outage::{has_outage, wait_for_store};
 pub use pending::Pending;
 pub use postgres::{Standbys, standbys};
 pub use remote::RemoteStore;
+pub use remote::access_log::{AccessChange, AccessLog};
 pub use remote::recent_writes::muster_storage_missing_writes_total;
+pub use replication::{AsynchronousStandbys, asynchronous_standbys};
 pub use retrying::RetryingStorage;
 pub use scan::{Position, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;
@@ -96,6 +99,11 @@ pub trait Storage: Send + Sync + 'static {
     /// A number that rises whenever the store lacks acknowledged writes of this process that cannot be repeated.
     fn losses(&self) -> u64 {
         0
+    }
+
+    /// The recent changes of access. `None`: the store has no server that could lose them.
+    fn access_log(&self) -> Option<AccessLog> {
+        None
     }
 
     /// The fields of lists that this process has written since the last call. Only a store from [`open`] notes them.

@@ -126,6 +126,10 @@ impl Storage for MeteredStorage {
         self.store.take_rollback()
     }
 
+    fn access_log(&self) -> Option<crate::AccessLog> {
+        self.store.access_log()
+    }
+
     fn losses(&self) -> u64 {
         self.store.losses()
     }

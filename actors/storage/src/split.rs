@@ -88,6 +88,10 @@ impl Storage for SplitStorage {
         self.main.take_rollback().into_iter().chain(self.archive.take_rollback()).min()
     }
 
+    fn access_log(&self) -> Option<crate::AccessLog> {
+        self.main.access_log()
+    }
+
     fn losses(&self) -> u64 {
         self.main.losses() + self.archive.losses()
     }

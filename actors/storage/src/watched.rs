@@ -84,6 +84,10 @@ impl<S: Storage> Storage for WatchedLists<S> {
         self.store.take_rollback()
     }
 
+    fn access_log(&self) -> Option<crate::AccessLog> {
+        self.store.access_log()
+    }
+
     fn losses(&self) -> u64 {
         self.store.losses()
     }

@@ -21,7 +21,7 @@ use muster_runtime::sealing::SealingKey;
 table! {
     /// The secret of an account for one-time codes, with the last used code. It is a sealed [`Record`].
     pub(crate) TOTP: Document<Vec<u8>> = "totp", Codec::BYTES,
-    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail;
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail, flags: [Access];
 }
 
 /// The lifetime of a code, in seconds. The codes before and after the current one are accepted too (§5.2).

@@ -129,7 +129,7 @@ pub(super) trait HomePage: Serialize + DeserializeOwned + 'static {
 
 /// Lets the home of an account answer the requests for a page.
 pub(super) fn at_home<P: HomePage>(route: Route) -> Route {
-    route.wrap(from_fn(page_at_home::<P>))
+    crate::lease::with_lease(route).wrap(from_fn(page_at_home::<P>))
 }
 
 /// The call that asks the home of an account for the data of a page.

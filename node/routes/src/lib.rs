@@ -13,6 +13,7 @@ mod discovery;
 pub mod forwarding;
 mod health;
 mod invite;
+mod lease;
 mod manual;
 mod page;
 mod password;
@@ -139,7 +140,7 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
             .route("/chat/logout", at_home::<chat_login::LoggedOut>(web::post().to(chat_login::log_out)))
             .route("/chat/{file:.*}", page::route().to(chat::file))
             .route("/invite/{token}", page::route().to(invite::page))
-            .route("/invite/{token}", web::post().to(invite::register))
+            .route("/invite/{token}", lease::with_lease(web::post().to(invite::register)))
             .route("/password/{token}", at_home::<password::View>(page::route().to(password::page)))
             .route("/password/{token}", at_home::<password::View>(web::post().to(password::set)))
             .configure(account::routes);

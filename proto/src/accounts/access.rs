@@ -17,7 +17,7 @@ use crate::store::{StoreError, Write, table};
 table! {
     /// The revocations that no session has confirmed, by address and device.
     pub REVOCATIONS: Map<str, Revocation> = "revocations", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
 
 /// The number of attempts to change credentials that other operations change at the same time.

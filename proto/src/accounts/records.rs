@@ -15,7 +15,7 @@ use crate::store::{Reply, StoreError, Write, table};
 table! {
     /// The sessions of the dashboard, by a hash of the cookie. A new password, a change of state and the removal end them.
     pub DASHBOARD_SESSIONS: Map<str, Vec<u8>> = "dashboard-sessions", Codec::BYTES,
-    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip;
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip, flags: [Access];
 }
 
 /// Longest password that can be set, in bytes: it is hashed on every login.

@@ -28,10 +28,10 @@ use crate::store::{Map, StoreError, Write, table};
 table! {
     /// The accounts whose removal is not complete. An account of another site has the version of its home record.
     pub REMOVALS: Map<str, u64> = "removals", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
     /// The time of a removal in milliseconds since 1970, by the hash of the address.
     pub TOMBSTONE: Document<u64> = "tombstone", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
 }
 
 /// How often a holder is notified before the removal is left to [`resume`].

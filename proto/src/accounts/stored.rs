@@ -11,13 +11,13 @@ use crate::store::{Map, Query, Reply, Store, StoreError, Write, table};
 table! {
     /// An account exists while it has credentials. Only its provider removes them.
     pub CREDENTIALS: Document<Credentials> = "credentials", Codec::JSON,
-    owner: Account, removal: Keep, moved: Last, readers: None, damaged: Fail;
+    owner: Account, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Access];
     /// The addresses of the accounts.
     pub ACCOUNTS: Map<str, ()> = "accounts", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Indexed, Paged];
+    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Access, Indexed, Paged];
     /// The addresses of the disabled accounts.
     pub DISABLED: Map<str, ()> = "disabled", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Indexed, Paged];
+    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Access, Indexed, Paged];
 }
 
 /// The query of the store that answers a query about accounts.

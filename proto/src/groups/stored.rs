@@ -9,22 +9,22 @@ use crate::store::{StoreError, table};
 table! {
     /// The groups of a domain, by id.
     pub GROUPS: Map<str, Group> = "groups", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Access];
     /// The members of a group with their names. The owner is the [`GroupId`].
     pub GROUP_MEMBERS: Map<BareJid, String> = "group-members", Codec::TEXT,
-    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Access];
     /// The ids of the groups that can have the account as a member.
     pub ACCOUNT_GROUPS: Map<str, ()> = "account-groups", Codec::EMPTY,
-    owner: Account, removal: Keep, moved: No, readers: None, damaged: Fail;
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
     /// For each group of a domain, a value that differs after each change.
     pub GROUP_REVISIONS: Map<str, Vec<u8>> = "group-revisions", Codec::BYTES,
-    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail;
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
     /// The same for each domain with groups.
     pub GROUP_DOMAINS: Map<str, Vec<u8>> = "group-domains", Codec::BYTES,
-    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
     /// Unfinished operations with their times in milliseconds. Each field is an id, a line feed and a random number.
     pub GROUP_CHANGES: Map<str, u64> = "group-changes", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
 
 pub(super) fn read_member((address, name): (BareJid, String)) -> Member {

@@ -30,10 +30,10 @@ use crate::store::{Page, Query, Reply, Select, StoreError, Write};
 crate::store::table! {
     /// The configuration and the subject of a persistent room.
     pub ROOM: Document<StoredRoom> = "room", Codec::JSON,
-    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail, flags: [Access];
     /// The affiliations with a room, including its bans.
     pub AFFILIATIONS: Map<BareJid, Entry> = "affiliations", Codec::JSON,
-    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail, flags: [Access];
     /// The persistent rooms that list an account as a member or more. Rooms write it.
     pub MEMBERSHIPS: Map<BareJid, ()> = "memberships", Codec::EMPTY,
     owner: Account, removal: Keep, moved: Copied, readers: None, damaged: Skip;

@@ -9,10 +9,10 @@ use crate::store::{CLUSTER, StoreError, table};
 table! {
     /// The list of each domain, and that of [`ALL_DOMAINS`](super::ALL_DOMAINS).
     pub RULES: Map<str, Vec<Rule>> = "rules", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
     /// For each list, a value that differs after each change. It is written in one batch with the list.
     pub RULE_REVISIONS: Map<str, Vec<u8>> = "rule-revisions", Codec::BYTES,
-    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
 }
 
 /// Replaces a damaged list of which the node knows no earlier value. That list can have stopped any stanza.

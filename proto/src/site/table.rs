@@ -8,7 +8,7 @@ use crate::store::{CLUSTER, Write, table};
 table! {
     /// The table of sites, with the owner [`CLUSTER`]. Other owners hold the keys of this site as bytes.
     pub SITES: Document<SiteTable> = "sites", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
 }
 
 /// The owner in [`SITES`] of the random bytes with which the primary site proves a recovery.

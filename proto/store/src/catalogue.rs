@@ -169,6 +169,8 @@ pub enum Flag {
     Indexed,
     /// The map grows with a domain. A store must find a page without reading all names.
     Paged,
+    /// The table decides who has access. Each node keeps all recent changes, and repeats them in order if the store loses them.
+    Access,
 }
 
 /// See [`Table::damaged`].

@@ -1,5 +1,6 @@
 //! The tests that every store must pass.
 
+pub(crate) mod access;
 mod batched_reads;
 pub(crate) mod external;
 mod fencing;

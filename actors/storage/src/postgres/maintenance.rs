@@ -14,7 +14,8 @@ use super::{errors, partitions};
 const INTERVAL: Duration = Duration::from_secs(600);
 
 /// Deletes the batch ids of processes that have not written for an hour. So it locks no row that a writer needs.
-const FORGET_MARKS: &str = "DELETE FROM marks WHERE at < now() - interval '1 hour'
+/// The marks of writer 0 count the changes of access, and stay.
+const FORGET_MARKS: &str = "DELETE FROM marks WHERE writer <> 0 AND at < now() - interval '1 hour'
     AND writer IN (SELECT writer FROM marks GROUP BY writer HAVING max(at) < now() - interval '1 hour')";
 
 /// Runs until the thread of the store ends.

@@ -34,6 +34,7 @@ use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
 pub(super) use scan::scan;
 use server::Server;
+pub(super) use standbys::asynchronous_standbys;
 pub use standbys::{Standbys, standbys};
 use worker::StoreWorker;
 

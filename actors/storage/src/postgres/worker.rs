@@ -10,6 +10,7 @@ use tokio::time;
 use tokio_postgres::{Error, Row};
 
 use super::super::StartError;
+use super::super::remote::access_log::ChangeId;
 use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{PROBE_TIME, Worker};
@@ -27,7 +28,7 @@ const REPLACED: &str = "another server has taken over";
 pub(super) enum Outcome {
     Rows(Vec<Row>),
     Found(Result<Vec<(u64, Vec<u8>)>, StoreError>),
-    Written(Result<(), StoreError>),
+    Written(Result<Vec<ChangeId>, StoreError>),
     View(Option<Vec<u8>>),
     Succeeded(bool),
 }
@@ -93,7 +94,7 @@ impl Worker for StoreWorker {
         let now = Instant::now();
         // Only these requests prove that the server is still the same.
         let is_confirmed = outcomes.iter().any(|it| {
-            matches!(it, Outcome::Written(Ok(()))) || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
+            matches!(it, Outcome::Written(Ok(_))) || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
         });
         for (request, outcome) in group.into_iter().zip(outcomes) {
             match (request.into_body(), outcome) {
@@ -103,7 +104,9 @@ impl Worker for StoreWorker {
                 (RequestBody::Query(_, answer), Outcome::Found(entries)) => {
                     answer.send(entries.map(Reply::Page));
                 }
-                (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
+                (RequestBody::Write(_, _, answer), Outcome::Written(written)) => {
+                    answer.send(written.map(drop))
+                }
                 (RequestBody::Load(answer), Outcome::View(view)) => answer.send(Ok(view)),
                 (
                     RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. },
@@ -180,10 +183,10 @@ impl StoreWorker {
         }
         let now = Instant::now();
         for (request, outcome) in group.iter().zip(outcomes) {
-            if let (RequestBody::Write(batch, Some(id), _), Outcome::Written(Ok(()))) =
+            if let (RequestBody::Write(batch, Some(id), _), Outcome::Written(Ok(changes))) =
                 (&request.body, outcome)
             {
-                self.recent.push(request.slot, batch.clone(), *id, now);
+                self.recent.push(request.slot, batch.clone(), *id, changes.clone(), now);
             }
         }
         Ok(())
@@ -197,7 +200,8 @@ impl Replay for PostgresSession {
 
     async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
         let outcomes = serve(self, group).await.map_err(|error| errors::text(&error))?;
-        let written = |outcome| if let Outcome::Written(written) = outcome { Some(written) } else { None };
+        let written =
+            |outcome| if let Outcome::Written(written) = outcome { Some(written.map(drop)) } else { None };
         Ok(outcomes.into_iter().filter_map(written).collect())
     }
 }
@@ -247,7 +251,7 @@ async fn write(
     session: &PostgresSession,
     group: &[Request],
     places: &[usize],
-) -> Result<Vec<Result<(), StoreError>>, Error> {
+) -> Result<Vec<Result<Vec<ChangeId>, StoreError>>, Error> {
     let batches: Vec<_> = places
         .iter()
         .filter_map(|at| match &group[*at].body {
@@ -263,7 +267,7 @@ async fn write(
     for batch in batches {
         outcomes.push(match writes::write(session, &[batch]).await {
             Err(error) if is_invalid(&error) => Err(StoreError::Failed(errors::text(&error))),
-            written => written?.into_iter().collect(),
+            written => written?.remove(0),
         });
     }
     Ok(outcomes)

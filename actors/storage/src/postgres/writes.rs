@@ -1,6 +1,7 @@
 //! The SQL of each write. One statement checks the fencing tokens and the ids of many batches, and writes those that pass.
 //!
-//! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, and then records.
+//! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, the counters of changes
+//! of access, and then records.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,7 @@ use muster_store::{StoreError, Write};
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
+use super::super::remote::access_log::{self, ChangeId};
 use super::super::{Batch, BatchId, compression, slots};
 use super::citus::Placement;
 use super::function::{Call, Source, statements};
@@ -15,10 +17,10 @@ use super::partitions;
 use super::session::{PostgresSession, signed};
 
 /// The function for writes. The first slot of a batch identifies it. `skipped` has the batches that are stale or were
-/// written before. The result has the stale ones.
+/// written before. The result has the stale ones without a number, and the numbers of the changes of access.
 pub(super) const SOURCE: Source = Source {
     name: "muster_write",
-    returns: "SETOF INT",
+    returns: "TABLE (row_slot INT, row_number BIGINT)",
     body: "DECLARE i INT := 1; skipped INT[] := ARRAY[]::INT[]; marked INT[];
         BEGIN WHILE i <= cardinality(_statement) LOOP
             IF _joined[i] > 0 OR _request[i] <> ALL (skipped) THEN $statement; END IF;
@@ -37,7 +39,7 @@ statements! {
             CONTINUE WHEN _epoch[n] = (SELECT epoch FROM slots WHERE slot = _slot[n]);
             skipped := skipped || _slot[n];
             PERFORM FROM marks WHERE slot = _slot[n] AND writer = _writer[n] AND number >= _id[n];
-            IF NOT FOUND THEN RETURN NEXT _slot[n]; END IF;
+            IF NOT FOUND THEN RETURN QUERY SELECT _slot[n], NULL::BIGINT; END IF;
         END LOOP; END IF";
     // The row lock blocks a retry until the first attempt has ended. The first slot of a batch decides whether it is new.
     Mark = "WITH changed AS (INSERT INTO marks AS stored (slot, writer, number, at)
@@ -48,6 +50,9 @@ statements! {
         IF cardinality(marked) <= _joined[i] THEN
             skipped := skipped || ARRAY(SELECT _request[k] FROM $run AND _request[k] = _slot[k] AND _slot[k] <> ALL (marked));
         END IF";
+    // The row lock lasts until the commit, so the numbers have the order of the changes. Writer 0 is `ACCESS_WRITER`.
+    Number = "RETURN QUERY INSERT INTO marks AS stored (slot, writer, number, at) SELECT _slot[k], 0, 1, now() FROM $run
+        ON CONFLICT (slot, writer) DO UPDATE SET number = stored.number + 1, at = excluded.at RETURNING slot, number";
     Append = "INSERT INTO entries (slot, owner, collection, id, value, tag)
         SELECT _slot[k], _owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
         ON CONFLICT (slot, owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
@@ -85,7 +90,7 @@ statements! {
         IF FOUND THEN DELETE FROM $archive; DELETE FROM archive_keys WHERE $key; END IF";
 }
 
-/// Writes batches that have no slot in common. Returns the outcome of each.
+/// Writes batches that have no slot in common. Returns the outcome of each, with the numbers of its changes of access.
 ///
 /// # Errors
 /// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
@@ -93,12 +98,12 @@ statements! {
 pub(super) async fn write(
     session: &PostgresSession,
     batches: &[(&Batch, Option<BatchId>)],
-) -> Result<Vec<Result<(), StoreError>>, Error> {
+) -> Result<Vec<Result<Vec<ChangeId>, StoreError>>, Error> {
     let calls = match &session.placement {
         None => calls(batches),
         Some(placement) => calls_by_shard(placement, batches),
     };
-    let stale = match session.write.execute(&session.client, &calls).await {
+    let rows = match session.write.execute(&session.client, &calls).await {
         // No partition exists for an id, for example for that of an imported message.
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
             let appended = calls.iter().filter(|call| call.statement == Sql::Archive as usize);
@@ -106,14 +111,16 @@ pub(super) async fn write(
             partitions::create(session, &ids).await?;
             session.write.execute(&session.client, &calls).await?
         }
-        stale => stale?,
+        rows => rows?,
     };
-    let is_stale = |slot: u16| stale.iter().any(|row| row.get::<_, i32>(0) == i32::from(slot));
-    let outcome = |batch: &Batch| match batch.fence {
-        Some(fence) if is_stale(fence.slot) => Err(StoreError::Stale),
-        _ => Ok(()),
+    let rows = BTreeMap::<i32, Option<i64>>::from_iter(rows.iter().map(|row| (row.get(0), row.get(1))));
+    let number = |slot: u16| Some((slot, (*rows.get(&slot.into())?)?.unsigned_abs()));
+    let outcome = |(batch, id): &(&Batch, Option<BatchId>)| match batch.fence {
+        Some(fence) if rows.get(&fence.slot.into()) == Some(&None) => Err(StoreError::Stale),
+        _ if rows.is_empty() => Ok(Vec::new()),
+        _ => Ok(access_log::numbered_slots(batch, *id).into_iter().filter_map(number).collect()),
     };
-    Ok(batches.iter().map(|(batch, _)| outcome(batch)).collect())
+    Ok(batches.iter().map(outcome).collect())
 }
 
 /// The calls for each shard in turn. With Citus, a batch has one slot.
@@ -139,6 +146,8 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
             batch.fence.map(|fence| Call { epoch: signed(fence.epoch), ..check(Sql::Fence, fence.slot) }),
         );
         calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
+        let numbered = access_log::numbered_slots(batch, *batch_id);
+        calls.extend(numbered.into_iter().map(|slot| check(Sql::Number, slot)));
         records.extend(batch.writes.iter().map(|write| Call { request, ..call(write) }));
     }
     calls.sort_unstable_by_key(|call| (call.statement, call.slot));
@@ -162,7 +171,7 @@ fn key<'a>(call: &Call<'a>) -> (bool, &'a str, u16, &'a str) {
 /// Whether one execution can handle both calls. An `INSERT` must not change a row twice.
 fn can_join(a: &Call<'_>, b: &Call<'_>) -> bool {
     a.statement == b.statement
-        && [Sql::Fence, Sql::Mark, Sql::Append, Sql::Archive, Sql::SetField, Sql::Put]
+        && [Sql::Fence, Sql::Mark, Sql::Number, Sql::Append, Sql::Archive, Sql::SetField, Sql::Put]
             .iter()
             .any(|sql| *sql as usize == a.statement)
         && (key(a), a.field, a.id) != (key(b), b.field, b.id)

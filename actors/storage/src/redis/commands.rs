@@ -11,6 +11,7 @@ use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
 use redis::{Cmd, Value, cmd};
 
+use super::super::remote::access_log::{self, ACCESS_WRITER, ChangeId};
 use super::super::remote::{Request, RequestBody};
 use super::super::{Batch, BatchId, slots};
 use super::errors;
@@ -141,19 +142,29 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         }
         None => arguments.push(Vec::new()),
     }
+    // The marks of this writer do not expire.
+    let repeated_change = batch_id.filter(|id| id.writer == ACCESS_WRITER);
+    let batch_id = batch_id.filter(|_| repeated_change.is_none());
     let marked = batch_id.map_or_else(Vec::new, |_| slots::of_batch(batch));
     arguments.push(batch_id.map_or_else(String::new, |batch_id| batch_id.number.to_string()).into_bytes());
     arguments.push(marked.len().to_string().into_bytes());
     for (slot, batch_id) in marked.iter().zip(batch_id.iter().cycle()) {
         keys.push(mark_key(prefix, *slot, batch_id.writer));
     }
+    let mut add = |key: &str, command: &str, parts: &[&[u8]]| {
+        keys.push(key.to_owned());
+        arguments.push(command.as_bytes().to_vec());
+        arguments.push(parts.len().to_string().into_bytes());
+        arguments.extend(parts.iter().map(|part| part.to_vec()));
+    };
+    if let Some((id, first)) = repeated_change.zip(batch.writes.first()) {
+        let counter = mark_key(prefix, slots::slot(first.key()), ACCESS_WRITER);
+        add(&counter, "RAISE", &[id.number.to_string().as_bytes()]);
+    }
+    for slot in access_log::numbered_slots(batch, batch_id) {
+        add(&mark_key(prefix, slot, ACCESS_WRITER), "INCR", &[]);
+    }
     for write in &batch.writes {
-        let mut add = |key: &str, command: &str, parts: &[&[u8]]| {
-            keys.push(key.to_owned());
-            arguments.push(command.as_bytes().to_vec());
-            arguments.push(parts.len().to_string().into_bytes());
-            arguments.extend(parts.iter().map(|part| part.to_vec()));
-        };
         let key = redis_key(prefix, write.key());
         of_write(write, |command, parts| add(&key, command, parts));
         match (names_key(prefix, write.key()), write) {
@@ -284,10 +295,24 @@ fn length(value: Value) -> Result<u64, StoreError> {
     }
 }
 
+/// The outcome of a batch, with the numbers of its changes of access.
+pub(super) fn written(
+    batch: &Batch,
+    batch_id: Option<BatchId>,
+    mut values: Vec<Value>,
+) -> Result<Vec<ChangeId>, StoreError> {
+    let Some(Value::Array(numbers)) = values.pop_if(|value| matches!(value, Value::Array(_))) else {
+        return succeeded(values)?.then(Vec::new).ok_or(StoreError::Stale);
+    };
+    let slots = access_log::numbered_slots(batch, batch_id).into_iter();
+    slots.zip(numbers).map(|(slot, number)| Ok((slot, length(number)?))).collect()
+}
+
 /// Whether a script returned success.
 pub(super) fn succeeded(values: Vec<Value>) -> Result<bool, StoreError> {
     match values.into_iter().next() {
         Some(Value::Int(answer)) => Ok(answer == 1),
+        Some(Value::Array(_)) => Ok(true),
         Some(other) => Err(errors::store_error(&other)),
         None => Err(errors::unexpected()),
     }

@@ -7,8 +7,9 @@ use redis::{Cmd, Script, cmd};
 
 /// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest epoch seen. `ARGV[2]` is the batch
 /// number or empty. `ARGV[3]` counts the keys that record this number, which come next. Each further key belongs to one command.
-/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements the
-/// command `SWAP expected value`.
+/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements two
+/// commands. `SWAP expected value` is a compare-and-set. `RAISE number` ends the batch unless it raises the number in its key.
+/// If the batch has commands `INCR`, it returns their results.
 ///
 /// The batch number is recorded last. A failing command ends the script, so the batch does not count as written.
 /// A repeated batch also writes, because `WAIT` covers only the writes of its own connection.
@@ -24,10 +25,15 @@ if epoch then
   if seen > epoch then return 0 end
   if seen < epoch then redis.call('SET', KEYS[1], ARGV[1]) end
 end
-local at = 4
+local at, numbers = 4, {}
 for k = first + marks, #KEYS do
   local count = tonumber(ARGV[at + 1])
-  if ARGV[at] ~= 'SWAP' then
+  if ARGV[at] == 'INCR' then
+    numbers[#numbers + 1] = redis.call('INCR', KEYS[k])
+  elseif ARGV[at] == 'RAISE' then
+    if tonumber(redis.call('GET', KEYS[k]) or '0') >= tonumber(ARGV[at + 2]) then return 1 end
+    redis.call('SET', KEYS[k], ARGV[at + 2])
+  elseif ARGV[at] ~= 'SWAP' then
     redis.call(ARGV[at], KEYS[k], unpack(ARGV, at + 2, at + 1 + count))
   elseif redis.call('GET', KEYS[k]) == ARGV[at + 2] then
     redis.call('SET', KEYS[k], ARGV[at + 3])
@@ -35,7 +41,7 @@ for k = first + marks, #KEYS do
   at = at + 2 + count
 end
 for k = first, first + marks - 1 do redis.call('SET', KEYS[k], ARGV[2], 'EX', 3600) end
-return 1";
+return #numbers > 0 and numbers or 1";
 
 /// Sets the register `KEYS[1]` to epoch `ARGV[2]` and view `ARGV[3]` if its epoch is `ARGV[1]`. Also succeeds if the register has
 /// these values already, because a request is retried after a lost reply.

@@ -95,11 +95,11 @@ impl Worker for StoreWorker {
             match request.into_body() {
                 RequestBody::Query(query, answer) => answer.send(commands::reply(&query, values)),
                 RequestBody::Write(batch, batch_id, answer) => {
-                    let held = commands::succeeded(values);
-                    if let (Some(batch_id), Ok(true)) = (batch_id, &held) {
-                        self.recent.push(slot, batch, batch_id, now);
-                    }
-                    answer.send(held.and_then(|held| if held { Ok(()) } else { Err(StoreError::Stale) }));
+                    answer.send(commands::written(&batch, batch_id, values).map(|changes| {
+                        if let Some(batch_id) = batch_id {
+                            self.recent.push(slot, batch, batch_id, changes, now);
+                        }
+                    }));
                 }
                 RequestBody::Load(answer) => {
                     let view = match values.into_iter().next().unwrap_or(Value::Nil) {
@@ -152,7 +152,7 @@ impl StoreWorker {
     pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
         Self {
             recent: RecentWrites::new(server.config(), 1),
-            needs_replay: false,
+            needs_replay: true,
             view: Arc::default(),
             server,
             slot,

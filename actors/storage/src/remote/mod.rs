@@ -4,6 +4,7 @@
 //! during a round trip form the next group. All requests of a slot use the same worker, except collected messages.
 //! The view register has a worker of its own, so it never waits behind messages.
 
+pub(crate) mod access_log;
 mod multi_slot;
 pub(crate) mod queue;
 pub(crate) mod recent_writes;
@@ -205,6 +206,10 @@ impl Storage for RemoteStore {
 
     fn take_rollback(&self) -> Option<std::time::Instant> {
         self.workers.all.iter().filter_map(|worker| worker.state.recent.take_rollback()).min()
+    }
+
+    fn access_log(&self) -> Option<access_log::AccessLog> {
+        Some(access_log::AccessLog(self.workers.clone()))
     }
 
     fn losses(&self) -> u64 {

@@ -3,6 +3,7 @@
 //! The server has a *mark* for each writer and slot: the number of the last written batch. On each new connection, a worker
 //! compares the marks with the acknowledged batches, and repeats the missing ones. It serves no request before, because a new
 //! batch would raise the mark. A missing batch that cannot be repeated counts in [`crate::Storage::losses`].
+//! Changes of access come first, and have [their own order](super::access_log).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use muster_store::StoreError;
 use parking_lot::Mutex;
 
+use super::access_log::{self, ACCESS_WRITER, AccessChanges, ChangeId};
 use super::{Request, RequestBody};
 use crate::{Batch, BatchId, Config, Pending, budget, slots};
 
@@ -20,13 +22,13 @@ muster_metrics::declare! {
 }
 
 /// Older writes are not repeated, because other nodes may have changed the data since.
-const AGE_MAX: Duration = Duration::from_secs(30 * 60);
+pub(super) const AGE_MAX: Duration = Duration::from_secs(30 * 60);
 /// A server keeps a mark for an hour. The absence of a mark above this age shows no loss.
 const MARK_AGE_MAX: Duration = Duration::from_secs(55 * 60);
 /// The number of removed batches whose ids are kept. A server loses its newest writes first, so these ids reveal a longer loss.
 const REMOVED_MAX: usize = 128;
 /// The maximum number of marks or batches in one call to the server.
-const GROUP_MAX: usize = 512;
+pub(super) const GROUP_MAX: usize = 512;
 /// A group of repeated batches ends after this number of bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
 
@@ -50,11 +52,14 @@ pub(crate) struct RecentWrites {
     time_max: Duration,
     bytes_max: usize,
     kept: Mutex<Kept>,
+    pub(super) access: AccessChanges,
 }
 
 #[derive(Default)]
 struct Kept {
     batches: VecDeque<(Acknowledgement, Arc<Batch>)>,
+    /// The changes of access in these batches.
+    changes: BTreeMap<Acknowledgement, Vec<ChangeId>>,
     bytes: usize,
     removed: VecDeque<Acknowledgement>,
     losses: u64,
@@ -62,10 +67,10 @@ struct Kept {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Acknowledgement {
-    mark: MarkKey,
-    number: u64,
-    at: Instant,
+pub(super) struct Acknowledgement {
+    pub(super) mark: MarkKey,
+    pub(super) number: u64,
+    pub(super) at: Instant,
 }
 
 impl RecentWrites {
@@ -75,14 +80,27 @@ impl RecentWrites {
             time_max: config.recent_writes_time(),
             bytes_max: config.recent_writes_bytes_max.saturating_mul(connections),
             kept: Mutex::default(),
+            access: AccessChanges::new(config.recent_writes_bytes_max),
         })
     }
 
-    /// Adds an acknowledged batch. `slot` is its first slot.
-    pub(crate) fn push(&self, slot: u16, batch: Arc<Batch>, id: BatchId, at: Instant) {
+    /// Adds an acknowledged batch. `slot` is its first slot, and `changes` are the numbers that the server has given it.
+    pub(crate) fn push(
+        &self,
+        slot: u16,
+        batch: Arc<Batch>,
+        id: BatchId,
+        changes: Vec<ChangeId>,
+        at: Instant,
+    ) {
+        let acknowledgement = Acknowledgement { mark: (slot, id.writer), number: id.number, at };
+        if !changes.is_empty() {
+            self.access.record(&batch, &changes, at);
+            self.kept.lock().changes.insert(acknowledgement, changes);
+        }
         let mut kept = self.kept.lock();
         kept.bytes += budget::bytes_of(&batch.writes);
-        kept.batches.push_back((Acknowledgement { mark: (slot, id.writer), number: id.number, at }, batch));
+        kept.batches.push_back((acknowledgement, batch));
     }
 
     /// The slots of the batches that are too old at `now`.
@@ -94,11 +112,13 @@ impl RecentWrites {
 
     /// The server has answered at `now`. Removes the batches beyond the limits.
     pub(crate) fn trim(&self, now: Instant) {
-        let Kept { batches, bytes, removed, .. } = &mut *self.kept.lock();
+        self.access.trim(now);
+        let Kept { batches, changes, bytes, removed, .. } = &mut *self.kept.lock();
         while let Some((acknowledgement, batch)) = batches
             .pop_front_if(|(it, _)| *bytes > self.bytes_max || now.duration_since(it.at) > self.time_max)
         {
             *bytes -= budget::bytes_of(&batch.writes);
+            changes.remove(&acknowledgement);
             if removed.len() == REMOVED_MAX {
                 removed.pop_front();
             }
@@ -121,9 +141,13 @@ impl RecentWrites {
     /// # Errors
     /// The server has failed. The next call continues the work.
     pub(crate) async fn replay(&self, server: &mut impl Replay, now: Instant) -> Result<(), String> {
-        let (mut batches, removed) = {
+        let access = self.access.missing(server).await?;
+        self.report_loss(access.lost);
+        self.note_rollback(access.batches.iter().map(|(it, _)| it.at).min());
+        self.repeat(server, access.batches.into()).await?;
+        let (mut batches, changes, removed) = {
             let kept = self.kept.lock();
-            (kept.batches.clone(), kept.removed.clone())
+            (kept.batches.clone(), kept.changes.clone(), kept.removed.clone())
         };
         let keys: BTreeSet<_> = batches.iter().map(|(it, _)| it).chain(&removed).map(|it| it.mark).collect();
         let (keys, mut marks) = (Vec::from_iter(keys), BTreeMap::new());
@@ -137,9 +161,7 @@ impl RecentWrites {
         };
         if let Some(first) = batches.iter().position(|(it, _)| is_missing(it)) {
             let last_kept = first.checked_sub(1).map(|before| batches[before].0.at);
-            let since = last_kept.or_else(|| batches[first].0.at.checked_sub(self.time_max));
-            let mut kept = self.kept.lock();
-            kept.rollback = kept.rollback.into_iter().chain(since).min();
+            self.note_rollback(last_kept.or_else(|| batches[first].0.at.checked_sub(self.time_max)));
         }
         batches.retain(|(it, _)| is_missing(it));
         let mut lost: BTreeSet<_> = removed.into_iter().filter(is_missing).collect();
@@ -147,6 +169,22 @@ impl RecentWrites {
             lost.insert(old);
         }
         self.record_loss(&lost);
+        for (it, batch) in &mut batches {
+            match changes.get(it) {
+                // The change is repeated after the other one, which its writer has not seen.
+                Some(ids) if ids.iter().any(|id| self.access.is_contested(id)) => self.report_loss(1),
+                Some(_) => *batch = Arc::new(access_log::without_access(batch)),
+                None => {}
+            }
+        }
+        self.repeat(server, batches).await
+    }
+
+    async fn repeat(
+        &self,
+        server: &mut impl Replay,
+        mut batches: VecDeque<(Acknowledgement, Arc<Batch>)>,
+    ) -> Result<(), String> {
         if !batches.is_empty() {
             tracing::warn!(
                 writes = batches.len(),
@@ -156,11 +194,12 @@ impl RecentWrites {
         while !batches.is_empty() {
             let (sent, group) = next_group(&mut batches);
             let outcomes = server.repeat(&group).await?;
-            lost.clear();
+            let mut lost = BTreeSet::new();
             for (acknowledgement, outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(()) => muster_storage_missing_writes_total("repeated").increment(1),
                     Err(StoreError::Unavailable(reason)) => return Err(reason),
+                    Err(_) if acknowledgement.mark.1 == ACCESS_WRITER => self.report_loss(1),
                     Err(_) => _ = lost.insert(acknowledgement),
                 }
             }
@@ -174,17 +213,29 @@ impl RecentWrites {
         if lost.is_empty() {
             return;
         }
-        let Kept { batches, bytes, removed, losses, .. } = &mut *self.kept.lock();
-        let before = batches.len() + removed.len();
-        batches.retain(|(it, _)| !lost.contains(it));
-        removed.retain(|it| !lost.contains(it));
-        *bytes = batches.iter().map(|(_, batch)| budget::bytes_of(&batch.writes)).sum();
-        let writes = before - batches.len() - removed.len();
+        let writes = {
+            let Kept { batches, changes, bytes, removed, .. } = &mut *self.kept.lock();
+            let before = batches.len() + removed.len();
+            batches.retain(|(it, _)| !lost.contains(it));
+            changes.retain(|it, _| !lost.contains(it));
+            removed.retain(|it| !lost.contains(it));
+            *bytes = batches.iter().map(|(_, batch)| budget::bytes_of(&batch.writes)).sum();
+            before - batches.len() - removed.len()
+        };
+        self.report_loss(writes as u64);
+    }
+
+    fn report_loss(&self, writes: u64) {
         if writes > 0 {
-            *losses += 1;
-            muster_storage_missing_writes_total("lost").increment(writes as u64);
+            self.kept.lock().losses += 1;
+            muster_storage_missing_writes_total("lost").increment(writes);
             tracing::error!(writes, "the store has lost acknowledged writes that cannot be repeated");
         }
+    }
+
+    fn note_rollback(&self, since: Option<Instant>) {
+        let mut kept = self.kept.lock();
+        kept.rollback = kept.rollback.into_iter().chain(since).min();
     }
 }
 
@@ -253,7 +304,7 @@ mod tests {
                 let at = |second| began + Duration::from_secs(second);
                 for number in 1..=5 {
                     let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);
-                    recent.push(7, Arc::new(batch), BatchId { writer: 1, number }, at(number));
+                    recent.push(7, Arc::new(batch), BatchId { writer: 1, number }, vec![], at(number));
                     recent.trim(at(number));
                 }
                 let fails = matches!(outcome, Err(StoreError::Unavailable(_)));

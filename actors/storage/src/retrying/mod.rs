@@ -126,6 +126,10 @@ impl Storage for RetryingStorage {
         self.0.store.take_rollback()
     }
 
+    fn access_log(&self) -> Option<crate::AccessLog> {
+        self.0.store.access_log()
+    }
+
     fn losses(&self) -> u64 {
         self.0.store.losses()
     }

@@ -1,4 +1,4 @@
-//! Writes a record to the store, reads it, and removes it.
+//! Writes a record to the store, reads it, and removes it. Names the standbys that can lack acknowledged writes.
 
 use std::io;
 use std::time::Instant;
@@ -41,6 +41,28 @@ pub(super) async fn check(run: &Run<'_>) {
         Err(error) => {
             let fix = "Check that the store runs and has free space, the network to it, and the settings in [storage].";
             run.add(Check::Store, Severity::Error, format!("The store cannot be used: {error}."), fix);
+        }
+    }
+}
+
+pub(super) async fn check_standbys(run: &Run<'_>) {
+    let main: &storage::Config = &run.config.storage;
+    for config in [main].into_iter().chain(main.archive.as_deref()) {
+        let asked = async { storage::asynchronous_standbys(config).await.map_err(io::Error::other) };
+        // `check` reports a store that does not answer.
+        let Ok(standbys) = in_time(asked).await else { continue };
+        let (level, fix) = match config.kind {
+            _ if !standbys.is_avoidable => (Severity::Ok, ""),
+            Kind::Redis => (Severity::Warning, "Set storage.replicas_min = 1."),
+            _ => (
+                Severity::Warning,
+                "Set synchronous_standby_names in PostgreSQL, and keep synchronous_commit on.",
+            ),
+        };
+        for name in standbys.names {
+            let what =
+                format!("The standby {name} of the store is asynchronous. A failover to it can lose writes.");
+            run.add(Check::Store, level, what, fix);
         }
     }
 }

@@ -35,7 +35,7 @@ use muster_runtime::domains::StoredDomains;
 table! {
     /// The removed domains whose data this site has erased, each with the time of its creation.
     ERASED_DOMAINS: Map<str, u64> = "erased-domains", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip;
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Access];
 }
 
 const TASK: Singleton =

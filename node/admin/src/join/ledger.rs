@@ -29,7 +29,7 @@ const OWNER: &str = "cluster";
 table! {
     /// The tokens by their ids. A damaged document has no valid tokens, and the next token replaces it.
     pub(crate) JOIN_TOKENS: Document<Entries> = "join-tokens", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Access]
 }
 
 type Entries = BTreeMap<String, Entry>;

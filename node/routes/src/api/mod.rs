@@ -52,6 +52,7 @@ use muster_proto::authorization::Scope;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::lease::with_lease;
 use crate::state::Shared;
 pub(crate) use access::Access;
 pub(super) use error::ApiError;
@@ -101,6 +102,15 @@ struct Operation {
     /// The handler. All have this type, so the program has one copy of the code that actix-web puts around a handler.
     call: fn(HttpRequest, Payload) -> LocalBoxFuture<'static, HttpResponse>,
     describe: fn(&mut openapi::Description<'_>),
+}
+
+impl Operation {
+    /// An operator needs the other operations to examine and repair a cluster without a majority.
+    fn needs_lease(&self) -> bool {
+        let repairs = ["/drain", "/nodes/", "/network/", "/cluster/checks", "/traces"];
+        (self.method, self.path) != ("post", "/session")
+            && !repairs.iter().any(|it| self.path.starts_with(it))
+    }
 }
 
 /// The extent in which the caller needs the scope of an operation.
@@ -428,7 +438,9 @@ fn resource(operations: &'static [Operation]) -> Resource {
     let mut resource = web::resource(path).app_data(json.limit(body_bytes_max(path)));
     for operation in operations {
         let checked = from_fn(move |request, next| access::check(operation, request, next));
-        resource = resource.route((operation.route)().to(operation.call).wrap(checked));
+        let route = (operation.route)().to(operation.call);
+        let route = if operation.needs_lease() { with_lease(route) } else { route };
+        resource = resource.route(route.wrap(checked));
     }
     resource.default_service(web::to(|| async {
         <ApiResult>::Err(ApiError::new(

@@ -15,7 +15,7 @@ use muster_config::{HIDDEN, without_secrets};
 table! {
     /// The settings of the cluster. Each site has its own.
     pub CLUSTER_SETTINGS: Document<SettingsDocument> = "cluster-settings", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
     /// The keys of the cluster that each node last found in its file, sealed. After a restore all nodes count as new.
     pub(crate) FILE_SETTINGS: Map<str, Vec<u8>> = "file-settings", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;

@@ -32,8 +32,8 @@ resources_max = 2
 failures_per_account_max = 3
 "#;
 
-/// The files that the nodes of a cluster share, and their addresses for gossip.
-pub(super) struct Cluster(tempfile::TempDir, [SocketAddr; 3]);
+/// The files that the nodes of a cluster share, their addresses for gossip, and their Redis if they use no SQLite.
+pub(super) struct Cluster(tempfile::TempDir, [SocketAddr; 3], Option<SocketAddr>);
 
 impl Cluster {
     pub(super) fn new() -> Self {
@@ -54,7 +54,12 @@ impl Cluster {
             write(&format!("{node}.key"), &key.serialize_pem());
         }
         write("secret", &PASSWORD.repeat(4));
-        Self(directory, [(); 3].map(|()| free_address()))
+        Self(directory, [(); 3].map(|()| free_address()), None)
+    }
+
+    pub(super) fn with_redis(address: SocketAddr) -> Self {
+        let Self(directory, gossip, _) = Self::new();
+        Self(directory, gossip, Some(address))
     }
 
     pub(super) fn start(&self, number: usize) -> Api {
@@ -77,8 +82,15 @@ impl Cluster {
             self.1.map(|address| address.to_string()),
             SETTINGS.replace("CLIENT", &free_port().to_string()),
         );
-        let environment = [("MUSTER_NODE__ID", node), ("MUSTER_STORAGE__PATH", format!("{at}/db"))];
-        Api::with_environment(&sections, &environment.map(|(name, value)| (name.to_owned(), value)))
+        let mut environment = vec![("NODE__ID", node), ("STORAGE__PATH", format!("{at}/db"))];
+        if let Some(redis) = self.2 {
+            environment.extend([
+                ("STORAGE__KIND", "redis".into()),
+                ("STORAGE__ADDRESSES", format!("[\"{redis}\"]")),
+            ]);
+        }
+        let environment = environment.into_iter().map(|(name, value)| (format!("MUSTER_{name}"), value));
+        Api::with_environment(&sections, &Vec::from_iter(environment))
     }
 }
 
@@ -223,10 +235,12 @@ fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
     romeo.until("id='unwelcome'");
     juliet.request("", "<unblock xmlns='urn:xmpp:blocking'/>");
     drop(juliet);
-    eventually(|| {
+    let (until, last_active) = eventually(|| {
         let account = nodes[0].does("GET", "/accounts/{jid}", &format!("/accounts/{JULIET}"), Value::Null);
-        account["clients"][0]["resumable_until"].as_u64().ok_or(account.to_string())
+        let until = account["clients"][0]["resumable_until"].as_u64();
+        until.zip(account["last_active"].as_u64()).ok_or(account.to_string())
     });
+    assert!(until > last_active, "{until} is no date");
     romeo.say(&message(JULIET, "asleep"));
     romeo.say(&format!(
         "<message type='headline' to='{JULIET}/gone' id='news'><body>{SECRET}</body></message>"

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{config, put, start_server};
 use crate::contract::{self, StoreUnderTest, all, document, log};
-use crate::{Batch, Config};
+use crate::{AsynchronousStandbys, Batch, Config};
 
 /// Connects a client to the first server that runs. Like PgBouncer, it keeps the client's connection when that server ends.
 async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Result<()> {
@@ -78,4 +78,27 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
         forgetting.write(put("b@x", "2")).await.unwrap();
         assert!(forgetting.losses() > 0);
     });
+}
+
+#[test]
+fn an_asynchronous_standby_is_named_and_gets_the_changes_of_access_of_all_nodes() {
+    let (mut primary, mut standby) = (start_server(), Postgres::temporary().unwrap());
+    let url = format!("postgres://muster@{},{}/postgres", primary.address, standby.address);
+    let config = Config { url, recent_writes_seconds_max: 600, ..config(&primary) };
+    let nodes = contract::run(contract::access::open_nodes(&config));
+    let standbys_become = |names: &[&str], is_avoidable: bool| {
+        let expected =
+            AsynchronousStandbys { names: names.iter().map(|it| (*it).into()).collect(), is_avoidable };
+        muster_kit::wait_until(|| contract::run(crate::asynchronous_standbys(&config)).unwrap() == expected);
+    };
+    standby.start_as_standby(&mut primary).unwrap();
+    standbys_become(&[], false);
+    primary.configure("synchronous_standby_names = ''").unwrap();
+    standbys_become(&["walreceiver"], true);
+    standby.stop(Signal::INT).unwrap();
+    contract::run(contract::access::survives(nodes, || {
+        primary.stop(Signal::QUIT).unwrap();
+        standby.start().unwrap();
+        standby.promote().unwrap();
+    }));
 }

@@ -136,3 +136,27 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
         assert!(careful.write(put("a@x", "3")).await.is_err());
     });
 }
+
+#[test]
+fn an_asynchronous_replica_is_named_and_gets_the_changes_of_access_of_all_nodes() {
+    let (mut master, replica, sentinel) = verona();
+    let config = Config {
+        kind: crate::Kind::Redis,
+        addresses: vec![sentinel.address()],
+        topology: Topology::Sentinel,
+        sentinel_master: "verona".to_owned(),
+        recent_writes_seconds_max: 600,
+        ..Config::default()
+    };
+    contract::run(async {
+        for (replicas_min, names) in [(0, vec![replica.address()]), (1, vec![])] {
+            let found =
+                crate::asynchronous_standbys(&Config { replicas_min, ..config.clone() }).await.unwrap();
+            assert_eq!((found.names, found.is_avoidable), (names, replicas_min == 0));
+        }
+        let nodes = contract::access::open_nodes(&config).await;
+        master.command(&["ACL", "SETUSER", "default", "-psync", "-sync"]).unwrap();
+        master.command(&["CLIENT", "KILL", "TYPE", "replica"]).unwrap();
+        contract::access::survives(nodes, || master.redis.kill()).await;
+    });
+}

@@ -1,0 +1,106 @@
+//! Gives each node a copy of each change of access, so that any node can [repeat it](crate::storage::AccessLog).
+//!
+//! The writer sends a change before it confirms it. A task later sends the changes that a node has missed, or that precede its start.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_proto::site::SiteId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::context::NodeContext;
+use crate::requests::{Request, RequestError};
+use crate::storage::{AccessChange, AccessLog};
+use crate::tasks::Next;
+
+/// The interval at which a node looks for members that lack changes.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A request ends after this number of bytes.
+const REQUEST_BYTES: usize = 256 * 1024;
+
+/// The node keeps these changes.
+#[derive(Serialize, Deserialize)]
+struct KeepAccessChanges(Vec<AccessChange>);
+
+impl Request for KeepAccessChanges {
+    const NAME: &'static str = "keep-access-changes";
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        if let Some(log) = context.storage.access_log() {
+            self.0.iter().for_each(|change| log.insert(change.clone()));
+        }
+    }
+
+    async fn answer(self, _: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// The members that lack changes, each with the time of the first. `None`: it lacks all.
+#[derive(Default)]
+struct Lagging(Mutex<BTreeMap<u64, Option<Instant>>>);
+
+impl Lagging {
+    fn add(&self, node: u64, since: Option<Instant>) {
+        self.0.lock().entry(node).and_modify(|known| *known = since.min(*known)).or_insert(since);
+    }
+}
+
+/// Starts to exchange the changes, if the store can lose any.
+pub(super) fn start(node: &Arc<NodeContext>) {
+    let Some(log) = node.storage.access_log() else { return };
+    node.requests.register::<KeepAccessChanges>(node);
+    let lagging = Arc::new(Lagging::default());
+    let (context, unreached) = (Arc::downgrade(node), lagging.clone());
+    log.on_write(move |changes| {
+        let (Some(context), request) = (context.upgrade(), KeepAccessChanges(changes)) else { return };
+        for node in context.membership.others() {
+            if context.requests.tell(node, &request).is_err() {
+                unreached.add(node, Instant::now().checked_sub(INTERVAL));
+            }
+        }
+    });
+    let (context, mut known, mut new) = (node.clone(), Vec::new(), Vec::<u64>::new());
+    node.tasks.every("access-changes", INTERVAL, async move || {
+        let (me, others) = (context.membership.me(), context.membership.others());
+        // The oldest member has the most changes. It sends them after one interval, when all writers know the new member.
+        let is_sender = |node: &&u64| others.iter().all(|other| me < *other || other == *node);
+        new.iter().filter(is_sender).for_each(|node| lagging.add(*node, None));
+        new = others.iter().copied().filter(|node| !known.contains(node)).collect();
+        known = others;
+        let due = std::mem::take(&mut *lagging.0.lock()).into_iter().filter(|(node, _)| known.contains(node));
+        let catch_up = async |(node, since): (u64, Option<Instant>)| {
+            if send_recent(&context, &log, node, since).await.is_err() {
+                lagging.add(node, since);
+            }
+        };
+        join_all(due.map(catch_up)).await;
+        Ok(Next::Interval)
+    });
+}
+
+async fn send_recent(
+    context: &NodeContext,
+    log: &AccessLog,
+    node: u64,
+    since: Option<Instant>,
+) -> Result<(), RequestError> {
+    // A node without a link causes no copy of the changes.
+    context.requests.ask(node, &KeepAccessChanges(Vec::new())).await?;
+    let mut changes = log.recent(since.map_or(Duration::MAX, |since| since.elapsed())).into_iter().peekable();
+    while changes.peek().is_some() {
+        let (mut request, mut bytes) = (KeepAccessChanges(Vec::new()), 0);
+        while let Some(change) = changes.next_if(|_| bytes < REQUEST_BYTES) {
+            bytes += change.bytes();
+            request.0.push(change);
+        }
+        context.requests.ask(node, &request).await?;
+    }
+    Ok(())
+}
