@@ -64,7 +64,7 @@ fn by_starttls_one_comes_in_with_every_mechanism() {
 #[test]
 fn a_log_in_is_bound_to_the_channel() {
     for mechanism in ["SCRAM-SHA-1-PLUS", "SCRAM-SHA-256-PLUS"] {
-        for binding in ["tls-exporter", "tls-server-end-point"] {
+        for binding in ["tls-exporter", "tls-server-end-point", "tls-unique"] {
             for door in [ListenerKind::StartTls, ListenerKind::Direct] {
                 logs_in(door, mechanism, Some(binding), &Outcome::Success);
             }
@@ -78,9 +78,11 @@ fn a_log_in_bound_to_another_channel_fails() {
     stage.account("romeo@montague.lit");
     let (mut client, _) = comes_in(&stage, ListenerKind::Direct, None);
     let (other, _) = comes_in(&stage, ListenerKind::Direct, None);
-    let stolen = other.channel("tls-exporter");
-    let outcome = client.log_in_bound("SCRAM-SHA-256-PLUS", "romeo", PASSWORD, ("tls-exporter", stolen));
-    assert_eq!(outcome, Outcome::Failure("not-authorized".to_owned()));
+    for name in ["tls-exporter", "tls-unique"] {
+        let outcome =
+            client.log_in_bound("SCRAM-SHA-256-PLUS", "romeo", PASSWORD, (name, other.channel(name)));
+        assert_eq!(outcome, Outcome::Failure("not-authorized".to_owned()));
+    }
 }
 
 #[test]

@@ -44,9 +44,7 @@ on_every_stage! {
     fn without_a_card_there_is_nothing_to_show(stage: &mut Stage) {
         let juliet = stage.enter("juliet@capulet.lit/balcony");
         juliet.says("<iq id='v1' type='get'><vCard xmlns='vcard-temp'/></iq>");
-        let answer = juliet.hears("<iq id='v1' _='{any}'>{any}</iq>");
-        let text = String::from(&answer);
-        assert!(text.contains("item-not-found") || !text.contains("<FN>"), "{text}");
+        juliet.hears("<iq id='v1' type='result' _='{any}'><vCard xmlns='vcard-temp'/></iq>");
     }
 
     fn a_card_has_a_largest_size(stage: &mut Stage) {

@@ -13,6 +13,8 @@ use x509_parser::prelude::{GeneralName, X509Certificate};
 /// RFC 9266 §4.
 const EXPORTER_LABEL: &str = "EXPORTER-Channel-Binding";
 const EXPORTER_BYTES: usize = 32;
+/// The size of the longest hash.
+const FINISHED_BYTES_MAX: usize = 64;
 /// `id-on-xmppAddr` (RFC 6120 §13.7.1.4).
 const XMPP_ADDR: &str = "1.3.6.1.5.5.7.8.5";
 
@@ -26,6 +28,7 @@ pub fn of(ssl: &SslRef) -> TlsInfo {
     muster_tls_handshakes_total(if ssl.session_reused() { "resumed" } else { "full" }).increment(1);
     let facts = TlsInfo {
         exporter: exporter(ssl),
+        unique: unique(ssl),
         server_end_point: server_end_point(ssl),
         client_identities: client_identities(ssl),
         server_names: server_names(ssl),
@@ -37,14 +40,27 @@ pub fn of(ssl: &SslRef) -> TlsInfo {
 }
 
 fn exporter(ssl: &SslRef) -> Option<Vec<u8>> {
-    // With TLS 1.2 the binding is unique only with the extended master secret, and OpenSSL does not report whether it
-    // was used.
+    // With TLS 1.2 the binding is unique only with the extended master secret. Clients use `tls-unique` there.
     if ssl.version2() != Some(SslVersion::TLS1_3) {
         return None;
     }
     let mut bytes = vec![0; EXPORTER_BYTES];
     ssl.export_keying_material(&mut bytes, EXPORTER_LABEL, Some(&[])).ok()?;
     Some(bytes)
+}
+
+/// The channel binding `tls-unique`: the client's Finished message, or the server's in a resumed session (RFC 5929 §3.1).
+fn unique(ssl: &SslRef) -> Option<Vec<u8>> {
+    let mut bytes = [0; FINISHED_BYTES_MAX];
+    let length = match ssl.session_reused() {
+        false => ssl.peer_finished(&mut bytes),
+        true if ssl.version2() == Some(SslVersion::TLS1_3) || ssl.extms_support() == Some(true) => {
+            ssl.finished(&mut bytes)
+        }
+        // An attacker can give two resumed sessions the same messages (RFC 7627 §5.4).
+        true => 0,
+    };
+    bytes.get(..length).filter(|bytes| !bytes.is_empty()).map(<[u8]>::to_vec)
 }
 
 /// The channel binding `tls-server-end-point`. A client that resumes a session knows only the certificate of its full

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::machine::ClusterTime;
+use muster_proto::machine::Timestamp;
 use muster_proto::push::{PushFailure, PushOutcome, PushReport};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,8 +19,8 @@ pub struct FailingAppServer {
     pub reason: PushFailure,
     /// The number of failures in a row.
     pub failures: u64,
-    /// The time of the last failure.
-    pub at: ClusterTime,
+    /// The time of the last failure, in milliseconds since 1970.
+    pub at: Timestamp,
 }
 
 /// The failing app servers, by domain.
@@ -46,7 +46,7 @@ fn count(outcome: PushOutcome) {
 
 impl PushFailures {
     /// Records the report of an account.
-    pub(crate) fn record(&self, PushReport { domain, outcome }: &PushReport, now: ClusterTime) {
+    pub(crate) fn record(&self, PushReport { domain, outcome }: &PushReport, now: Timestamp) {
         count(*outcome);
         let servers = || self.0.lock();
         let reason = match *outcome {
@@ -69,7 +69,7 @@ impl PushFailures {
         servers.insert(domain.to_string(), FailingAppServer { reason, failures, at: now });
     }
 
-    pub(crate) fn recent(&self, now: ClusterTime) -> BTreeMap<String, FailingAppServer> {
+    pub(crate) fn recent(&self, now: Timestamp) -> BTreeMap<String, FailingAppServer> {
         let mut servers = self.0.lock().clone();
         servers.retain(|_, server| server.is_recent(now));
         servers
@@ -77,7 +77,7 @@ impl PushFailures {
 }
 
 impl FailingAppServer {
-    fn is_recent(&self, now: ClusterTime) -> bool {
+    fn is_recent(&self, now: Timestamp) -> bool {
         now.0 < self.at.0 + MEMORY_MILLIS
     }
 }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn an_app_server_is_listed_until_it_accepts_a_notification_or_an_hour_passes() {
-        let (servers, now) = (PushFailures::default(), ClusterTime(1));
+        let (servers, now) = (PushFailures::default(), Timestamp(1));
         let report =
             |domain: &str, outcome| servers.record(&PushReport { domain: domain.into(), outcome }, now);
         let failed = PushOutcome::Failed(PushFailure::Timeout);
@@ -100,7 +100,7 @@ mod tests {
             (servers.recent(now).len(), servers.recent(now)["push.example"].failures),
             (SERVERS_MAX, 2)
         );
-        assert!(servers.recent(ClusterTime(1 + MEMORY_MILLIS)).is_empty());
+        assert!(servers.recent(Timestamp(1 + MEMORY_MILLIS)).is_empty());
         report("push.example", PushOutcome::Accepted);
         assert!(!servers.recent(now).contains_key("push.example"));
     }

@@ -412,7 +412,7 @@ impl<M: EntityKind> EntityActor<M> {
         if is_unchanged_request && exactly_once::has_effects_beside_response(&step.out.effects) {
             machine.record_input(&mut step);
         }
-        let Step { env: Env { now, .. }, mut out } = step;
+        let Step { env: Env { now, date, .. }, mut out } = step;
         if !stepped {
             self.send_batch();
             self.replica.require_snapshot(&context);
@@ -424,7 +424,7 @@ impl<M: EntityKind> EntityActor<M> {
             observation.finish(&machine.peers(), machine.is_unknown_account(), &out, queue);
         }
         limits::report(&context, &self.address, &out);
-        out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, now));
+        out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, date));
         if delivery.arrival.is_some() {
             if out.changed {
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));

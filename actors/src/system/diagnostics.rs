@@ -66,6 +66,6 @@ impl System {
 
     /// The app servers to which notifications of this node have failed in the last hour, by domain.
     pub fn failing_app_servers(&self) -> BTreeMap<String, FailingAppServer> {
-        self.context.diagnostics.push_failures.recent(self.context.now())
+        self.context.diagnostics.push_failures.recent(crate::runtime::clock::now())
     }
 }

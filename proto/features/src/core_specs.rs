@@ -54,7 +54,7 @@ pub(super) const CORE: [Spec; 9] = [
     rfc("RFC 7677", "SCRAM-SHA-256 and SCRAM-SHA-256-PLUS"),
     rfc("RFC 7628", "SASL OAUTHBEARER"),
     rfc("RFC 9266", "Channel bindings for TLS 1.3 (tls-exporter)"),
-    rfc("RFC 5929", "Channel bindings for TLS (tls-server-end-point)"),
+    rfc("RFC 5929", "Channel bindings for TLS (tls-unique, tls-server-end-point)"),
 ];
 
 macro_rules! elsewhere {

@@ -13,6 +13,9 @@ use crate::stanza::{Condition, StanzaError};
 /// The maximum length of a name, description, language or password, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
+/// The field for the length of the history. [`Settings`] has the room owner's choice under this name.
+pub(super) const HISTORY_FIELD: &str = "muc#maxhistoryfetch";
+
 crate::with_defaults! {
     /// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +49,7 @@ crate::with_defaults! {
         pub allow_invites: bool = false,
         /// The occupants who can send private messages.
         pub private_messages: PrivateMessages = PrivateMessages::Anyone,
-        /// The number of messages that new occupants get.
+        /// The number of messages that new occupants get. It follows the room owner's choice and the settings of the service.
         pub history_max: usize = 50,
         /// The roles whose presence other occupants see, in rising order.
         pub presence_broadcast: Vec<Role> = Role::OF_OCCUPANTS.to_vec(),
@@ -78,7 +81,7 @@ pub enum PrivateMessages {
     None,
 }
 
-/// The initial configuration of new rooms, set by the operator. Owners can change it.
+/// The initial configuration of new rooms, set by the operator. Owners can change it. Only `history_max` applies to existing rooms.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Defaults {
@@ -191,7 +194,7 @@ impl Config {
         let field = |name: &str| format!("muc#roomconfig_{name}");
         let text = |name: &str, label: &str, value: &str| Field::text(field(name)).label(label).value(value);
         let flag = |name: &str, label: &str, value: bool| Field::boolean(field(name), value).label(label);
-        let occupants = self.occupants_max.map_or("none".to_owned(), |max| max.to_string());
+        let occupants = self.occupants_max_within(limits).map_or("none".to_owned(), |max| max.to_string());
         let secret = Field::new(FieldKind::TextPrivate, field("roomsecret")).label("Password");
         Form::new(FormKind::Form, ns::MUC_ROOMCONFIG)
             .title("Room configuration")
@@ -219,7 +222,7 @@ impl Config {
                     .value(self.private_messages.name()),
             )
             .field(
-                Field::text("muc#maxhistoryfetch")
+                Field::text(HISTORY_FIELD)
                     .label("Messages shown to those who enter")
                     .value(self.history_max.to_string()),
             )
@@ -271,7 +274,9 @@ impl Config {
             change_subject: flag("changesubject", self.change_subject)?,
             allow_invites: flag("allowinvites", self.allow_invites)?,
             private_messages: self.private_messages_in(form),
-            history_max: self.history_max_in(form, limits)?,
+            history_max: self
+                .new_history_max(form)?
+                .map_or(self.history_max, |max| max.min(limits.room_history_max)),
             presence_broadcast: self.presence_broadcast_in(form),
             settings: self.settings.clone(),
         })
@@ -300,25 +305,32 @@ impl Config {
         if roles.is_empty() { self.presence_broadcast.clone() } else { roles }
     }
 
+    /// The room keeps a number above the limit of the service, because that limit can rise.
+    fn occupants_max_within(&self, limits: &Limits) -> Option<usize> {
+        self.occupants_max.map(|max| max.min(limits.room_occupants_max))
+    }
+
     fn occupants_max_in(&self, form: &Form, limits: &Limits) -> Result<Option<usize>, StanzaError> {
         match form.value("muc#roomconfig_maxusers") {
             None => Ok(self.occupants_max),
             Some("" | "none" | "0") => Ok(None),
             Some(number) => match number.trim().parse::<usize>() {
-                Ok(max) => Ok(Some(max.min(limits.room_occupants_max))),
+                Ok(shown) if Some(shown) == self.occupants_max_within(limits) => Ok(self.occupants_max),
+                Ok(max) => Ok(Some(max)),
                 Err(_) => Err(invalid_value("muc#roomconfig_maxusers", number)),
             },
         }
     }
 
-    fn history_max_in(&self, form: &Form, limits: &Limits) -> Result<usize, StanzaError> {
+    /// The length of the history in a form. Clients return the whole form, so the present length is no choice.
+    pub(super) fn new_history_max(&self, form: &Form) -> Result<Option<usize>, StanzaError> {
         // Other servers use the second name.
-        let names = ["muc#maxhistoryfetch", "muc#roomconfig_historylength"];
+        let names = [HISTORY_FIELD, "muc#roomconfig_historylength"];
         let Some((name, value)) = names.iter().find_map(|name| Some((*name, form.filled(name)?))) else {
-            return Ok(self.history_max);
+            return Ok(None);
         };
         let number = value.trim().parse::<usize>().map_err(|_| invalid_value(name, value))?;
-        Ok(number.min(limits.room_history_max))
+        Ok(Some(number).filter(|number| *number != self.history_max))
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::affiliations::Role;
 use super::anonymity::hide_stamps;
 use super::archived::{Entries, remove_author};
+use super::config::{Config, HISTORY_FIELD};
 use super::message::changes_subject;
 use super::{Change, Room};
 use crate::archive::{self, HISTORY, Preference, imported};
@@ -208,6 +209,17 @@ impl Room {
         let entry = HistoryEntry { id, at, stanza: message.clone() };
         self.commit(Change::MessageAdded(entry), step);
         self.trim(step);
+    }
+
+    /// Applies a changed default or limit of the service to the length of the history.
+    pub(super) fn follow_history_limit(&mut self, step: &mut Step<'_, Self>) {
+        let chosen = self.setting(HISTORY_FIELD).and_then(|number| number.parse().ok());
+        let history_max =
+            chosen.unwrap_or(step.options.rooms.history_max).min(step.options.limits.room_history_max);
+        if history_max != self.config.history_max && self.exists && !self.locked && !self.writing.is_damaged {
+            self.commit(Change::Configured(Config { history_max, ..self.config.clone() }), step);
+            self.persist_document(step);
+        }
     }
 
     /// Removes the oldest messages of an archive that exceeds a limit.

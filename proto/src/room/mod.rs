@@ -252,6 +252,7 @@ impl Machine for Room {
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         self.notice_groups(step);
+        self.follow_history_limit(step);
         match input {
             Input::GroupsChanged => self.follow_groups(step),
             Input::Stanza(stanza) => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Room;
-use super::config::{Config, TEXT_BYTES_MAX};
+use super::config::{Config, HISTORY_FIELD, TEXT_BYTES_MAX};
 use super::stored_names::IN_CONFIG;
 use crate::form::{Field, FieldKind, Form, invalid_value};
 use crate::hooks::State;
@@ -59,6 +59,9 @@ impl Room {
     ) -> Result<Option<Settings>, StanzaError> {
         let old = self.features.get::<Settings>().cloned().unwrap_or_default();
         let mut new = old.clone();
+        new.0.extend(
+            self.config.new_history_max(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())),
+        );
         for (field, is_valid) in &env.features.room().settings {
             let var = &field.var;
             let value = match field.kind {

@@ -92,6 +92,7 @@ impl Room {
 
     /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
     pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
+        self.granted.listed_max = step.options.limits.room_affiliations_max;
         let generation = step.options.generation();
         let known = self.granted.generation.replace(generation);
         if known == Some(generation) {
@@ -101,7 +102,7 @@ impl Room {
         if known.is_some() && lists != self.granted.lists && self.granted.announced.is_none() {
             self.granted.announced = Some((self.granted.lists.clone(), self.version_if_wanted()));
         }
-        (self.granted.lists, self.granted.listed_max) = (lists, step.options.limits.room_affiliations_max);
+        self.granted.lists = lists;
         match known {
             Some(_) => self.granted.due = Some(step.now),
             // The groups can have changed while the room was not loaded, or had another owner.

@@ -31,6 +31,7 @@ fn at(nonce: &str) -> SaslContext {
 fn with_tls(identities: &[&str]) -> SaslContext {
     let tls_info = TlsInfo {
         exporter: Some(vec![1; 32]),
+        unique: None,
         server_end_point: Some(vec![2; 32]),
         client_identities: identities.iter().map(|name| jid::BareJid::new(name).unwrap()).collect(),
         server_names: vec![],

@@ -27,6 +27,8 @@ pub struct TlsInfo {
     /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266); only with TLS 1.3, or with
     /// 1.2 and the extended master secret.
     pub exporter: Option<Vec<u8>>,
+    /// The first Finished message of the handshake (RFC 5929 §3), unless another connection can have the same.
+    pub unique: Option<Vec<u8>>,
     /// The hash of this server's certificate (RFC 5929 §4).
     pub server_end_point: Option<Vec<u8>>,
     /// The accounts that the client's verified certificate names (`id-on-xmppAddr`, RFC 6120 §13.7.1.4).
@@ -44,10 +46,22 @@ impl TlsInfo {
             .collect()
     }
 
-    /// The channel bindings by their registered names (XEP-0440), best first.
+    /// The offered channel bindings by their registered names (XEP-0440), best first.
     pub fn bindings(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
         let exporter = self.exporter.as_deref().map(|data| ("tls-exporter", data));
         let end_point = self.server_end_point.as_deref().map(|data| ("tls-server-end-point", data));
-        exporter.into_iter().chain(end_point)
+        let unique = self.unique.as_deref().map(|data| ("tls-unique", data));
+        exporter.or(unique).into_iter().chain(end_point)
+    }
+
+    /// The data of a channel binding that a client has chosen.
+    ///
+    /// `tls-unique` is the default of SCRAM (RFC 5802 §6.1). TLS 1.3 does not define it (RFC 9266 §1), so it is not offered there.
+    /// Older clients use it anyway, and the Finished message of TLS 1.3 is unique too.
+    pub fn binding(&self, name: &str) -> Option<&[u8]> {
+        match name {
+            "tls-unique" => self.unique.as_deref(),
+            _ => self.bindings().find(|(known, _)| *known == name).map(|(_, data)| data),
+        }
     }
 }

@@ -400,7 +400,7 @@ impl Stream {
             (framing, &mut self.channel)
         {
             // A web page cannot read the channel bindings of its connection, so the stream offers none.
-            (tls.exporter, tls.server_end_point) = (None, None);
+            (tls.exporter, tls.unique, tls.server_end_point) = (None, None, None);
         }
         self.framing = framing;
         self.messages = (framing == Framing::WebSocket).then(Box::default);

@@ -14,6 +14,9 @@ use crate::options::{Domain, Inviters};
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
+const INVITATION_NEEDED: &str =
+    "You need an invitation to create an account here. Please ask a user of this server.";
+
 /// A client that wants to register an account.
 #[derive(Clone)]
 pub struct Registrant {
@@ -58,6 +61,7 @@ impl Stream {
         else {
             return Err(StreamCondition::NotAuthorized.into());
         };
+        let needs_invitation = !domain.registration && self.invitation().is_none();
         match (iq.kind, &*payload.ns) {
             (Kind::Iq(IqType::Set), ns::PARS) => {
                 let preauth = iq.child("preauth", ns::PARS);
@@ -71,16 +75,14 @@ impl Stream {
                 }
                 Ok(state)
             }
-            (Kind::Iq(IqType::Get | IqType::Set), ns::REGISTER)
-                if !domain.registration && self.invitation().is_none() =>
-            {
-                let text =
-                    "You need an invitation to create an account here. Please ask a user of this server.";
-                step.answer_error(&without_content(iq), Condition::NotAllowed.text(text));
+            (Kind::Iq(IqType::Set), ns::REGISTER) if needs_invitation => {
+                step.answer_error(&without_content(iq), Condition::NotAllowed.text(INVITATION_NEEDED));
                 Ok(state)
             }
+            // Some programs ask for an announced form at each login, and give up after an error.
             (Kind::Iq(IqType::Get), ns::REGISTER) => {
-                let text = "Choose a user name and a password.";
+                let text =
+                    if needs_invitation { INVITATION_NEEDED } else { "Choose a user name and a password." };
                 let fields = ["username", "password"].map(|name| el(name, ns::REGISTER));
                 let query = el("query", ns::REGISTER).child(el("instructions", ns::REGISTER).text_of(text));
                 step.stanza(&iq.result(Some(&query.children_of(fields))));

@@ -2,8 +2,6 @@
 
 use std::cmp::Reverse;
 
-use actix_web::ResponseError;
-use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
 use data_encoding::BASE64;
 use muster_features::account::managed_profile::{self, CHARS_MAX, PhotoChange, media_type};
@@ -63,10 +61,8 @@ struct ClientPresence {
 pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Profile> {
     let (system, users) = users(&shared)?;
     let request = Stanza::iq(IqType::Get, "", Some(&el("vCard", ns::VCARD)));
-    let vcard = match check_stanza(system.request(request.with_to(users.existing(&jid).await?)).await?) {
-        Err(error) if error.status_code() == StatusCode::NOT_FOUND => None,
-        answer => answer?.child("vCard", ns::VCARD),
-    };
+    let answer = system.request(request.with_to(users.existing(&jid).await?)).await?;
+    let vcard = check_stanza(answer)?.child("vCard", ns::VCARD);
     let text = |path: &[&str]| {
         let field =
             path.iter().try_fold(vcard.as_ref()?, |parent, name| parent.get_child(name, ns::VCARD))?;

@@ -101,6 +101,28 @@ fn resumes(node: &Api, port: Port, session: &[u8]) -> bool {
 }
 
 #[test]
+fn older_clients_bind_their_login_to_tls_1_2_with_the_default_of_scram() {
+    let files = TlsCluster::new();
+    let node = files.start(0);
+    node.add("juliet@capulet.lit");
+    let older = |session: Option<&[u8]>| {
+        let mut ssl = offer(session);
+        ssl.set_max_proto_version(Some(SslVersion::TLS1_2)).unwrap();
+        ssl
+    };
+    let ticket = session(&node, DIRECT, older(None));
+    for session in [None, Some(&ticket[..])] {
+        let mut client =
+            Client::new(Box::new(Tls(handshake(&node, DIRECT, older(session)))), Default::default());
+        assert!(String::from(&client.open(DOMAIN)).contains("tls-unique"));
+        assert_eq!(
+            client.log_in("SCRAM-SHA-1-PLUS", "juliet", PASSWORD, Some("tls-unique")),
+            Outcome::Success
+        );
+    }
+}
+
+#[test]
 fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate() {
     let files = TlsCluster::new();
     let (first, second) = (files.start(0), files.start(1));
@@ -120,7 +142,7 @@ fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate(
     }
     // The client knows only the old certificate, also with the ticket of a resumed session.
     let next = session(&third, DIRECT, offer(Some(&sessions[1].1)));
-    for binding in ["tls-server-end-point", "tls-exporter"] {
+    for binding in ["tls-server-end-point", "tls-exporter", "tls-unique"] {
         let stream = handshake(&third, DIRECT, offer(Some(&next)));
         assert!(stream.ssl().session_reused());
         let mut client = Client::new(Box::new(Tls(stream)), Default::default());

@@ -119,7 +119,7 @@ fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
     if node(cx.session, ns::BOOKMARKS).is_none() {
         return stored.clone();
     }
-    merge(stored, rooms(cx).collect(), |id| snapshot.payload(ns::BOOKMARKS, id))
+    granted::with_nicknames(cx, merge(stored, rooms(cx).collect(), |id| snapshot.payload(ns::BOOKMARKS, id)))
 }
 
 /// The [`view`] for an export. `None`: there are no bookmarks.

@@ -131,10 +131,10 @@ pub(super) fn search_entry_write(
 }
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    // The user gets an empty vCard in place of a missing one (§3.1), because some programs show an error to the user.
     // Other users get the same error for a missing vCard, a hidden vCard and a missing account (§3.3).
     let is_of_node = cx.step.options.is_node_request(iq);
-    let none =
-        if is_of_node || is_own(cx, iq) { Condition::ItemNotFound } else { Condition::ServiceUnavailable };
+    let default = (is_of_node || is_own(cx, iq)).then(empty);
     let reader = match is_of_node {
         true => Reader::Address(cx.session.address.clone().into()),
         false => Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?),
@@ -150,7 +150,7 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             let text = text_for(cx, &reader, profile(cx, &snapshot), nickname(cx, &snapshot));
             match avatars::photo(cx, &snapshot, &reader) {
                 Some(photo) => Ok(replace(&text.unwrap_or_else(empty), "PHOTO", [photo])),
-                None => text.ok_or_else(|| none.into()),
+                None => text.or(default).ok_or_else(|| Condition::ServiceUnavailable.into()),
             }
         });
         match vcard {
@@ -278,7 +278,7 @@ mod tests {
     fn a_saved_vcard_is_readable_by_its_owner_and_by_others() {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        assert!(asks(&mut world, juliet, GET).contains("item-not-found"));
+        assert!(asks(&mut world, juliet, GET).ends_with("<vCard xmlns='vcard-temp'/></iq>"));
         assert!(asks(&mut world, juliet, SET).contains("type='result'"));
         let card = "<vCard xmlns='vcard-temp'><FN>Juliet &amp; co</FN></vCard></iq>";
         assert!(asks(&mut world, juliet, GET).ends_with(card));

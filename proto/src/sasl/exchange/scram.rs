@@ -40,8 +40,7 @@ impl Exchange {
     }
 
     pub(super) fn binding(&self, name: &str) -> Option<Vec<u8>> {
-        let tls = self.context.tls.as_ref()?;
-        tls.bindings().find(|(known, _)| *known == name).map(|(_, data)| data.to_vec())
+        self.context.tls.as_ref()?.binding(name).map(<[u8]>::to_vec)
     }
 
     pub(super) fn challenge(

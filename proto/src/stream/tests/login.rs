@@ -107,7 +107,7 @@ fn a_wrong_password_is_counted_and_may_be_tried_again() {
     scene.ends_with(StreamCondition::PolicyViolation);
 }
 
-/// slixmpp 1.8 tries each SCRAM mechanism in this way, and then PLAIN.
+/// Without `tls-unique`, slixmpp 1.8 tries each SCRAM mechanism in this way, and then PLAIN.
 #[test]
 fn failures_without_a_tested_password_are_no_guesses() {
     let mut scene = greeted(Channel::tls(facts()));
@@ -337,6 +337,12 @@ fn an_invitation_opens_registration() {
         .update("capulet.lit", |domain| domain.invitations = crate::options::Inviters::Admins);
     scene.says(HEADER);
     assert!(scene.hears().contains("<register xmlns='urn:xmpp:ibr-token:0'/>"));
+    scene.says(&format!("<iq type='get' id='0'><query xmlns='{REGISTER}'/></iq>"));
+    let form = scene.hears();
+    assert!(
+        form.contains("type='result'") && form.contains("<instructions>You need an invitation"),
+        "{form}"
+    );
     let request =
         format!("<query xmlns='{REGISTER}'><username>nurse</username><password>angelica</password></query>");
     scene.says(&format!("<iq type='set' id='1'>{request}</iq>"));

@@ -62,6 +62,7 @@ fn domain(name: &str, anonymous: bool) -> Domain {
 fn facts() -> TlsInfo {
     TlsInfo {
         exporter: Some(vec![1; 32]),
+        unique: None,
         server_end_point: Some(vec![2; 32]),
         client_identities: vec![],
         server_names: vec![],

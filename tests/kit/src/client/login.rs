@@ -166,6 +166,15 @@ impl Client {
                     .expect("TLS 1.3");
                 bytes
             }
+            "tls-unique" => {
+                let mut bytes = [0; 64];
+                let length = if tls.session_reused() {
+                    tls.peer_finished(&mut bytes)
+                } else {
+                    tls.finished(&mut bytes)
+                };
+                bytes[..length].to_vec()
+            }
             "tls-server-end-point" => {
                 let certificate = tls.peer_certificate().expect("a server has a certificate");
                 let digest = openssl::hash::MessageDigest::sha256();

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use jid::{BareJid, Jid};
+use minidom::Element;
 use muster_proto::hooks::{Cx, Event, State};
 use muster_proto::ns;
 use muster_proto::pubsub::{self, Config, Edit};
@@ -50,6 +51,18 @@ pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
             update(cx);
         }
     });
+}
+
+/// Gives the user name to the granted bookmarks without a nickname, because older clients do not enter a room without one.
+/// The items stay without it, so that newer clients use the user's display name.
+pub(super) fn with_nicknames(cx: &Cx<'_, '_>, mut storage: Element) -> Element {
+    let (granted, name) = (handled(cx), cx.session.address.node().map_or("", |name| name.as_str()));
+    for bookmark in storage.children_mut().filter(|it| !it.has_child("nick", ns::STORAGE_BOOKMARKS)) {
+        if room_of(bookmark).is_some_and(|room| granted.0.get(&room.into_bare()) == Some(&true)) {
+            bookmark.append_child(el("nick", ns::STORAGE_BOOKMARKS).text_of(name));
+        }
+    }
+    storage
 }
 
 fn update(cx: &mut Cx<'_, '_>) {

@@ -1,6 +1,7 @@
 //! Details of accounts and rooms for administrators who use the HTTP API or the dashboard.
 
 use muster_proto::hooks::{AddressKind, Cx, Hooks, IqAnswer, RoomCx};
+use muster_proto::machine::Clocks;
 use muster_proto::ns;
 use muster_proto::room;
 use muster_proto::session::Resource;
@@ -32,13 +33,13 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         "contacts": session.roster.len(),
         "waiting": session.offline.count,
         "last_active": seen,
-        "clients": session.resources.iter().map(client).collect::<Vec<_>>(),
+        "clients": session.resources.iter().map(|it| client(it, cx.step.clocks())).collect::<Vec<_>>(),
     });
     IqAnswer::Result(Some(room::payload("account", &account)))
 }
 
 /// A connected client. `node` is the incarnation of the node that holds its connection.
-fn client(resource: &Resource) -> Value {
+fn client(resource: &Resource, clocks: Clocks) -> Value {
     let presence = resource.presence.as_ref();
     let caps = presence.and_then(|presence| presence.child("c", ns::CAPS));
     let managed = resource.managed.as_ref();
@@ -51,7 +52,7 @@ fn client(resource: &Resource) -> Value {
         "status": presence.and_then(|presence| presence.child_text("status")),
         "priority": resource.priority,
         "unacknowledged": managed.map_or(0, |managed| managed.queue.len()),
-        "resumable_until": managed.and_then(|managed| managed.detached).map(|detached| detached.until.0 / 1_000),
+        "resumable_until": managed.and_then(|managed| managed.detached).map(|it| clocks.date_of(it.until).0 / 1_000),
     })
 }
 

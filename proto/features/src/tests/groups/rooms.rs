@@ -110,7 +110,9 @@ fn the_bookmark_comes_and_goes_and_leaves_others_alone() {
     let juliet = online(&mut world, "juliet");
     assert_has(&bookmarks(&mut world, juliet), &[HALL, "autojoin='true'", "name='Mine'"]);
     let legacy = "<iq type='get' id='l'><query xmlns='jabber:iq:private'><storage xmlns='storage:bookmarks'/></query></iq>";
-    assert_has(&answer(&mut world, juliet, legacy), &[HALL, "autojoin='true'", "name='Mine'"]);
+    let older = answer(&mut world, juliet, legacy);
+    assert_has(&older, &[HALL, "autojoin='true'", "name='Mine'"]);
+    assert_eq!(older.matches("<nick>juliet</nick>").count(), 1, "{older}");
     grant(&mut world, &[]);
     for view in [bookmarks(&mut world, juliet), answer(&mut world, juliet, legacy)] {
         assert!(!view.contains(HALL) && view.contains("name='Mine'"), "{view}");

@@ -258,6 +258,42 @@ fn a_newcomer_gets_as_much_history_as_it_wants() {
 }
 
 #[test]
+fn the_history_of_an_existing_room_follows_the_default_and_the_limit() {
+    // The room owner's choice, then the default and the limit of the service, and the messages that a newcomer gets.
+    for (choice, steps) in [
+        ("50", [(50, 2, 2), (3, 100, 3), (60, 100, 60)]),
+        ("120", [(50, 2, 2), (3, 100, 100), (3, 200, 120)]),
+    ] {
+        let mut scene = Scene::open(&[("muc#maxhistoryfetch", choice)]);
+        for (default, limit, count) in steps {
+            (scene.world.options.rooms.history_max, scene.world.options.limits.room_history_max) =
+                (default, limit);
+            for _ in 0..count + 2 {
+                scene.world.now = Timestamp(scene.world.now.0 + 1_000);
+                scene.says(CRONE, "<message to='{room}' type='groupchat'><body>hail</body></message>");
+            }
+            scene.hears(HAG);
+            scene.says(HAG, &join("third"));
+            let heard = scene.hears(HAG).into_iter().filter(|line| line.ends_with("hail (delayed)"));
+            assert_eq!(heard.count(), count, "{choice} {default} {limit}");
+        }
+    }
+}
+
+#[test]
+fn a_raised_limit_of_occupants_reaches_an_existing_room() {
+    let mut scene = Scene::open(&[]);
+    scene.world.options.limits.room_occupants_max = 1;
+    // A client returns the number that the form shows.
+    for number in ["2", "1"] {
+        assert_eq!(scene.configures(CRONE, &[("muc#roomconfig_maxusers", number)]), "result q");
+    }
+    scene.world.options.limits.room_occupants_max = 10;
+    scene.says(HAG, &join("third"));
+    assert!(scene.hears(HAG).iter().any(|line| line.contains("110")));
+}
+
+#[test]
 fn history_is_cut_at_whole_stanzas() {
     let mut scene = Scene::open(&[]);
     for word in ["one", "two"] {
