@@ -144,6 +144,11 @@ long-software: $(if $(MUSTER),,quick) $(if $(PROGRAMS),,long-odd-stanzas) ## Scr
 long-suites: $(if $(MUSTER),,quick) ## The integration tests of slixmpp and Smack, compared with their committed results; SUITES= REFRESH=1
 	REFRESH=$(REFRESH) tests/interop/suites $(or $(MUSTER),$(QUICK)) $(SUITES)
 
+.PHONY: long-restarts
+long-restarts: $(if $(MUSTER),,quick) ## Each node restarts in turn, while messages flow to and from Prosody, ejabberd and a gateway
+	tests/interop/run /dev/null none
+	RESTARTS=1 tests/interop/federation $(or $(MUSTER),$(QUICK)) prosody ejabberd
+
 .PHONY: long-gajim
 long-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed
 	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)

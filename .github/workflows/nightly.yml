@@ -54,6 +54,7 @@ jobs:
           - package
           - push
           - real-scenes
+          - restarts
           - site-faults
           - site-recovery
           - site-steps

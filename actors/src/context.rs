@@ -155,12 +155,30 @@ pub(crate) struct ServiceClients {
 pub struct Lifecycle {
     /// Whether the node is about to drain: it is not ready, and still takes connections.
     pub leaving: AtomicBool,
-    /// Whether new connections are refused.
+    /// Whether new connections are refused, except those of other servers.
     pub draining: AtomicBool,
+    /// Whether the drain closes the connections. Other servers are refused too.
+    pub(crate) closing: AtomicBool,
+    /// Whether the node has been able to serve connections, at least once since the start.
+    pub(crate) started: AtomicBool,
+    /// Has one further reference for each connection without a socket.
+    connection_guards: Arc<()>,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
     pub settled: AtomicBool,
     /// The best fitness that descriptors and disk permit. `None`: they were not tested.
     pub(crate) resources: Mutex<Option<Fitness>>,
+}
+
+impl Lifecycle {
+    /// A drain waits until the result is dropped. It is for a connection that has no socket, or none yet.
+    pub fn connection_guard(&self) -> impl Send + use<> {
+        self.connection_guards.clone()
+    }
+
+    /// The number of those connections.
+    pub(crate) fn guarded_connections(&self) -> usize {
+        Arc::strong_count(&self.connection_guards) - 1
+    }
 }
 
 /// The parts of a [`NodeContext`].

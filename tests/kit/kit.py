@@ -212,7 +212,7 @@ class Node:
 
     def start(self):
         self.spawn()
-        until(f'{self.name} runs', lambda: '"up"' in self.muster('cluster', 'status', '--json'))
+        until(f'{self.name} runs', lambda: '"up"' in self.muster('cluster', 'status', '--json') and listens(self.client_port))
 
     def kill(self):
         kill(self.process)

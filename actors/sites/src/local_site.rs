@@ -110,7 +110,10 @@ impl OtherSites for LocalSite {
 
     fn notify(&self, event: NodeEvent<'_>) {
         match event {
-            NodeEvent::Tick => self.logs.wake_outboxes(),
+            NodeEvent::Tick => {
+                self.logs.wake_outboxes();
+                crate::inbox::wake_if_draining(self);
+            }
             NodeEvent::StateLost => self.repairs.report_lost_state(),
             NodeEvent::GroupChanged => self.copy.share_groups(),
             NodeEvent::Writing(room, writes, done) => self.homes.share_memberships(room, writes, done),

@@ -4,7 +4,6 @@
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use muster_cluster::simulation;
@@ -25,29 +24,24 @@ use crate::overload::admission::{LoginPermit, NotAdmitted, PeerClass};
 /// The interval at which a waiting connection without a TCP socket is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts the actor of a connection when the queue admits it. Closes the connection if the node takes no clients.
+/// Starts the actor of a connection when the queue admits it. A drain waits for the connection meanwhile.
 pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
-    let takes_clients = |context: &NodeContext| {
-        !context.lifecycle.draining.load(Ordering::Relaxed) && !SocketRegistry::of(context).fence.is_closed()
-    };
-    if !takes_clients(context) {
-        return;
-    }
     if connection.admission.login.is_some() {
         return SocketRegistry::open(context, connection);
     }
     let executor = context.executors[simulation::random() as usize % context.executors.len()].clone();
-    let context = context.clone();
+    let (context, guard) = (context.clone(), context.lifecycle.connection_guard());
     let admitted = async move {
         let (class, address) = (class_of(&connection), connection.admission.address);
         match context.overload.admission.acquire(class, address, closed(&mut connection.transport)).await {
-            Ok(permit) if takes_clients(&context) => {
+            Ok(permit) => {
                 connection.admission.login = Some(Box::new(permit));
                 SocketRegistry::open(&context, connection);
             }
-            Ok(_) | Err(NotAdmitted::Left) => {}
+            Err(NotAdmitted::Left) => {}
             Err(NotAdmitted::TimedOut) => refuse(&context, connection),
         }
+        drop(guard);
     };
     executor.run(|| drop(actix_rt::spawn(admitted)));
 }

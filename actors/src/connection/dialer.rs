@@ -5,6 +5,7 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hickory_resolver::ResponseCache;
@@ -34,6 +35,8 @@ use crate::overload::{KeyedSemaphore, Permit};
 
 /// The delay before a lost connection is opened again.
 const RECONNECT: Backoff = Backoff::millis(1_500, 1_500);
+/// The interval at which a suspended attempt checks whether the drain was cancelled.
+const SUSPENDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
 const ATTEMPTS_MAX: usize = 256;
 /// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
@@ -194,6 +197,9 @@ fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, tar
     context.executors[0].run(move || {
         actix_rt::spawn(async move {
             tokio::time::sleep(pause).await;
+            while attempt.is_suspended() {
+                tokio::time::sleep(SUSPENDED_CHECK_INTERVAL).await;
+            }
             dial_now(node, attempt, targets).await;
         });
     });
@@ -260,8 +266,14 @@ impl Attempt {
         if let ResultReceiver::Domain(number) = self.receiver { Some(number) } else { None }
     }
 
-    /// The entity of the domain has taken the connection.
-    pub fn succeeded(&mut self) {
+    /// Whether a drain closes the connections. Dialback fails then, which must not return the stanzas of the domain.
+    /// Its next owner makes a connection of its own.
+    fn is_suspended(&self) -> bool {
+        self.partition().is_some() && self.context.lifecycle.closing.load(Ordering::Acquire)
+    }
+
+    /// Nobody needs a result any more, for example because the entity of the domain has taken the connection.
+    pub fn dismiss(&mut self) {
         self.receiver = ResultReceiver::Nobody;
     }
 
@@ -327,7 +339,7 @@ impl Drop for Attempt {
             };
             dial_after(&self.context, Duration::ZERO, next, self.fallback.take());
         }
-        if let ResultReceiver::Domain(number) = self.receiver {
+        if let Some(number) = self.partition().filter(|_| !self.is_suspended()) {
             let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
             let order = Order::Unreachable(why);
             self.context.order(

@@ -127,12 +127,17 @@ impl Socket {
         if let CloseReason::Failed(error) = ending {
             self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         }
+        if *ending == CloseReason::Closed && !self.stream.has_sent_end() {
+            // A peer that has closed first still reads the remaining output (RFC 6120 §4.4).
+            self.on_flushed();
+        }
         self.begin_close(ending.is_resumable(), ctx);
     }
 
     /// Remembers why the stream of another server or a component has ended, unless that is normal.
     fn record_peer_error(&self, ending: &CloseReason) {
         let why = match (self.listener.profile, ending) {
+            _ if self.stream.has_sent_end() => return,
             (Profile::Client, _) | (_, CloseReason::Closed) | (Profile::Server, CloseReason::Lost) => return,
             (Profile::Component, CloseReason::Lost) => "the connection was lost".to_owned(),
             (_, CloseReason::Failed(error)) if error.condition == StreamCondition::SystemShutdown => return,

@@ -1,6 +1,7 @@
 //! The properties of a listener that its connections need.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwapOption;
 use muster_proto::stream::Profile;
@@ -14,6 +15,8 @@ pub struct ClientListener {
     pub tls: ListenerTls,
     /// Whether the limits for each address apply.
     pub rate_limited: bool,
+    /// Set while its port can yield new connections. See [`crate::System::add_listener`].
+    pub is_open: AtomicBool,
     context: ArcSwapOption<SslContext>,
 }
 
@@ -34,7 +37,7 @@ impl ClientListener {
     /// Creates a listener. `context` is required unless the listener never uses TLS.
     pub fn new(tls: ListenerTls, rate_limited: bool, context: Option<SslContext>) -> Self {
         let context = ArcSwapOption::from(context.map(Arc::new));
-        Self { profile: Profile::Client, tls, rate_limited, context }
+        Self { profile: Profile::Client, tls, rate_limited, is_open: AtomicBool::new(false), context }
     }
 
     /// The same listener for another kind of peer.

@@ -18,6 +18,7 @@ mod key_upgrades;
 pub mod listener;
 mod login;
 mod login_history;
+mod planned_close;
 mod reading;
 mod refusals;
 pub mod registry;
@@ -123,6 +124,8 @@ pub struct Socket {
     is_quiet: bool,
     /// The peer has sent data since the last idle check.
     has_received: bool,
+    /// A planned close has begun, or waits for the login.
+    is_close_planned: bool,
     gate: ReadGate,
     read_rate: ReadRate,
     /// Set until the connection has a session.
@@ -191,6 +194,7 @@ impl Socket {
             is_ack_timer_set: false,
             is_quiet: false,
             has_received: false,
+            is_close_planned: false,
             gate: ReadGate::default(),
             read_rate: ReadRate::default(),
             login: None,
@@ -260,6 +264,9 @@ impl Socket {
         }
         let began = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
+        if self.is_close_planned && self.state == State::Open && self.stream.is_closing() {
+            self.continue_close(ctx);
+        }
         if let Some(began) = began {
             self.record_login_work(began);
         }
@@ -380,6 +387,7 @@ impl Socket {
         self.admission.login = None;
         self.suspend_attempt();
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
+            let resumable = if self.stream.is_client() { resumable } else { !self.stream.is_settled() };
             let gone = SessionInput::Closed { socket: self.id, resumable };
             let completion = self.context.sockets.retain_copy(&self.context, self.id);
             self.call_entity(account, gone, DeliveryContext::new(completion, None));
@@ -431,8 +439,10 @@ impl Handler<Envelope<SocketCall>> for Socket {
                 self.parse_last_messages(ctx);
                 self.end(error, ctx);
             }
-            SocketCall::CheckIdle if self.is_silent() => {
+            SocketCall::Close(why) => self.close(why, ctx),
+            SocketCall::CheckIdle if !self.is_close_planned && self.is_silent() => {
                 self.feed(Input::Timeout(Timeout::Idle), ctx);
+                self.watch_close(ctx);
                 self.wake();
             }
             SocketCall::CheckIdle => self.expire_written(),

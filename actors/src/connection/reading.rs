@@ -51,6 +51,11 @@ impl Socket {
         if self.state != State::Open {
             return false;
         }
+        if self.is_close_planned && self.stream.is_closing() {
+            // A client repeats its unread stanzas. Those of other peers could be lost, so no rate limit delays them.
+            self.gate.resume();
+            return !self.stream.is_client() && !self.is_window_full();
+        }
         let has_unparsed = self.stream.has_unparsed();
         let status = SocketStatus {
             has_unparsed,

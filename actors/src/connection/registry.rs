@@ -18,6 +18,7 @@ use super::copies::KeptCopy;
 use super::dialer::{self, Dialer};
 use super::failover::Failover;
 use super::fence::Fence;
+use super::listener::ClientListener;
 use crate::connection::{Connection, Socket};
 use crate::context::{NodeContext, Sockets};
 use crate::delivery::completion::Completion;
@@ -33,8 +34,10 @@ pub enum SocketCall {
     Owner(ToSocket),
     /// The owner of some slots has died. The socket drops the receiver when it has repeated its events.
     Failover(Arc<Failover>, watch::Receiver<()>),
-    /// The node closes the connection.
+    /// The node ends the connection at once.
     End(StreamError),
+    /// The node closes the connection as planned: after its login, and after the last acknowledgements.
+    Close(StreamError),
     /// Check whether the client has been silent since the last check.
     CheckIdle,
 }
@@ -49,6 +52,8 @@ pub struct SocketRegistry {
     open_failovers: watch::Sender<()>,
     /// Handles the clients of this node while it has no lease.
     pub fence: Fence,
+    /// The listeners whose ports close while the node takes no connections.
+    pub(crate) listeners: Mutex<Vec<Arc<ClientListener>>>,
     /// How other servers are reached, if they are.
     pub(crate) dialer: OnceLock<Dialer>,
 }
@@ -118,6 +123,7 @@ impl SocketRegistry {
             shards: executors.iter().map(shard).collect(),
             open_failovers: watch::Sender::new(()),
             fence: Fence::new(fenced_time_max),
+            listeners: Mutex::default(),
             dialer: OnceLock::new(),
             last: AtomicU64::new(0),
             count: AtomicUsize::new(0),
@@ -231,14 +237,14 @@ impl SocketRegistry {
         numbers
     }
 
-    /// Closes the connection with this number, unless it has ended.
+    /// Begins the planned close of the connection with this number, unless it has ended.
     pub fn close(&self, number: u64, why: &StreamError) {
         if let Some(OpenSocket { mailbox, .. }) = self.shard(number).sockets().get(&number) {
-            drop(mailbox.send(SocketCall::End(why.clone()), usize::MAX));
+            drop(mailbox.send(SocketCall::Close(why.clone()), usize::MAX));
         }
     }
 
-    /// Closes the connections whose mailboxes have fewer than `waiting_max` messages.
+    /// Ends the connections whose mailboxes have fewer than `waiting_max` messages.
     pub fn close_all(&self, why: &StreamError, waiting_max: usize) {
         self.broadcast(waiting_max, |_| Some(SocketCall::End(why.clone())));
     }

@@ -7,7 +7,7 @@ use actix::{AsyncContext, Context};
 use jid::FullJid;
 use muster_proto::machine::{Resumption, ToSocket};
 use muster_proto::session::SmEvent;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
 
 use super::unacked_events::SessionEvent;
@@ -96,7 +96,10 @@ impl Socket {
     pub(super) fn handle_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         match message {
             // RFC 6120 §4.4: nothing follows the end of a stream.
-            ToSocket::Stanza(_) | ToSocket::SmStanza(..) | ToSocket::Ack(_) if self.stream.is_closed() => {}
+            ToSocket::Stanza(_) | ToSocket::SmStanza(..) | ToSocket::Ack(_)
+                if self.stream.is_closed() || self.stream.has_sent_end() => {}
+            // The session keeps the stanza for the next connection.
+            ToSocket::SmStanza(..) if self.stream.is_closing() => {}
             ToSocket::Stanza(stanza) | ToSocket::KeyedStanza(_, stanza) => {
                 tracing::trace!(
                     trace = stanza.trace.0,
@@ -132,11 +135,7 @@ impl Socket {
             ToSocket::Refused(_) | ToSocket::NotResumed(_) if self.sid.is_some() => {
                 self.end(StreamError::session_ended(), ctx);
             }
-            ToSocket::Refused(error) => {
-                self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
-                self.clear_session();
-                self.feed(Input::Refused(error), ctx);
-            }
+            ToSocket::Refused(error) => self.refused(error, ctx),
             ToSocket::End(error) => {
                 self.clear_session();
                 self.end(error, ctx);
@@ -172,7 +171,7 @@ impl Socket {
 
     /// The session continues on this connection.
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
-        self.attempt.take().into_iter().for_each(|mut attempt| attempt.succeeded());
+        self.attempt.take().into_iter().for_each(|mut attempt| attempt.dismiss());
         self.admission.login = None;
         if self.stream.is_client() {
             crate::runtime::metrics::muster_resumptions_total().increment(1);
@@ -186,6 +185,17 @@ impl Socket {
         }
         self.feed(Input::Resumed(how), ctx);
         self.reset_if_killed();
+    }
+
+    /// The entity has refused the connection.
+    fn refused(&mut self, error: StanzaError, ctx: &mut Context<Self>) {
+        if error.condition == Condition::Conflict {
+            // The remote domain has another connection, for example one that its former owner has made.
+            self.attempt.iter_mut().for_each(|attempt| attempt.dismiss());
+        }
+        self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
+        self.clear_session();
+        self.feed(Input::Refused(error), ctx);
     }
 
     /// The session cannot continue. The client may bind a new resource.

@@ -39,7 +39,6 @@ impl System {
         if !self.reduce_share(stall_time_max).await {
             return false;
         }
-        // Dialback needs incoming connections, so this comes before the node refuses them.
         self.announce_shutdown().await;
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
             tracing::info!(
@@ -56,11 +55,12 @@ impl System {
         progress.wait_while("slots", || self.slots_to_hand_over()).await;
         // The other nodes may have begun to stop meanwhile.
         self.announce_shutdown().await;
+        let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
+        context.lifecycle.closing.store(!is_cancelled(), Ordering::Release);
         let why = StreamError::with_text(
             StreamCondition::SystemShutdown,
             "this node is being stopped; please connect again",
         );
-        let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
         let (sockets, mut queue) = (SocketRegistry::of(context), CloseQueue::default());
         let close_some = || {
             if is_cancelled() {
@@ -68,7 +68,8 @@ impl System {
             }
             let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.state_of_peers());
             batch.into_iter().for_each(|number| sockets.close(number, &why));
-            sockets.count()
+            // A connection passes these in this order, so the sum misses none.
+            self.lagging_listeners() + context.lifecycle.guarded_connections() + sockets.count()
         };
         let mut is_empty = progress.wait_while("connections", close_some).await;
         if is_cancelled() {
@@ -108,6 +109,7 @@ impl System {
         self.cluster.join().await?;
         self.context.lifecycle.leaving.store(false, Ordering::Relaxed);
         self.context.lifecycle.draining.store(false, Ordering::Release);
+        self.context.lifecycle.closing.store(false, Ordering::Release);
         tracing::info!("the drain was cancelled; this node takes sessions and rooms again");
         Ok(())
     }

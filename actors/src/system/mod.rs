@@ -10,6 +10,7 @@ mod domains;
 mod fitness;
 mod gauges;
 mod leaving;
+mod listeners;
 mod lists;
 mod members;
 pub(crate) mod queued_messages;
@@ -33,8 +34,7 @@ use actix_rt::task::JoinHandle;
 use futures_util::future::join_all;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, Slot, State, TlsMaterial,
-    TransitionError,
+    Cluster, Liveness, Load, Member, MemberStatus, Phase, Role, Slot, State, TlsMaterial, TransitionError,
 };
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
@@ -273,8 +273,11 @@ impl System {
         self
     }
 
-    /// Accepts a connection of a simulation.
+    /// Accepts a connection of a simulation, unless a real port would refuse it.
     pub fn connect(&self, pipe: Box<dyn Pipe>, listener: &Arc<ClientListener>) {
+        if !self.takes_connections(listener.profile) {
+            return;
+        }
         let peer = std::net::IpAddr::from([127, 0, 0, 1]);
         let Some((admission, _)) = self.context.overload.rate_limits.admit(peer, false) else { return };
         self.accept(AcceptedStream::Simulated(pipe), admission, listener);
@@ -290,17 +293,13 @@ impl System {
         admitted
     }
 
-    /// Accepts a connection when the admission queue allows it. Drops it if the node is draining.
+    /// Accepts a connection when the admission queue allows it. The caller checks [`Self::takes_connections`] first.
     pub fn accept(
         &self,
         transport: impl Into<AcceptedStream>,
         admission: Admission,
         listener: &Arc<ClientListener>,
     ) {
-        // A node that has withdrawn for slowness needs its time for its present clients.
-        if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
-            return;
-        }
         let connection =
             Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
         crate::connection::admission::admit(&self.context, connection);
@@ -398,6 +397,9 @@ impl System {
                 return Err("starting: receiving slots and building replicas");
             }
             self.context.lifecycle.settled.store(true, Ordering::Relaxed);
+        }
+        if self.lagging_listeners() > 0 {
+            return Err("starting: opening the ports for clients, servers and components");
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use actix_web::http::{Method, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use muster_actors::System;
+use muster_proto::stream::Profile;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
@@ -74,10 +75,11 @@ async fn refuse(mut connection: Connection, (status, why): Refusal) -> io::Resul
     connection.shutdown().await
 }
 
-/// The actors, if they run and the connection limit allows one more client.
+/// The actors, if they take connections and the limit allows one more client.
 pub(super) fn system_with_capacity(backend: &dyn Backend) -> Option<System> {
     backend
         .system()
+        .filter(|it| it.takes_connections(Profile::Client))
         .filter(|it| it.connections() + it.admission_queue().waiting() < listen::connections_max())
 }
 

@@ -1,5 +1,5 @@
 //! Listening sockets. They are bound before anything else starts, and accept connections also when file descriptors run
-//! out.
+//! out. A port for streams listens only while the node can serve, because programs try another address only after a refusal.
 
 use std::fs::Permissions;
 use std::io;
@@ -10,11 +10,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use muster_metrics::Outage;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::error::StartError;
 use crate::proxy_protocol::PendingHeaders;
@@ -25,6 +28,19 @@ const BACKLOG: u32 = 4096;
 const RESERVED_DESCRIPTORS: usize = 896;
 /// The pause after `accept` has failed for lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which an open port checks whether it must close.
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a closed port checks whether it must open.
+const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// The time for which a closing port waits for the TCP handshakes that have begun.
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_millis(250);
+/// A BPF program that drops each segment with SYN. The peer repeats that segment after a second, and is refused then.
+const DROP_SYN: [SockFilter; 4] = [
+    SockFilter::new(0x30, 0, 0, 13),       // ldb [13]: the flags of the TCP header
+    SockFilter::new(0x45, 0, 1, 0x02),     // jset SYN
+    SockFilter::new(0x06, 0, 0, 0),        // ret: drop
+    SockFilter::new(0x06, 0, 0, u32::MAX), // ret: keep
+];
 /// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// The shortest idle time before the first TCP keep-alive probe.
@@ -64,13 +80,43 @@ pub fn raise_descriptor_limit() {
 ///
 /// # Errors The address is in use, or does not belong to this machine.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    reserve(address)?.listen(BACKLOG)
+}
+
+fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // A restarted node takes its port back while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit the buffer size. If it cannot be set, the kernel's default applies.
     let _ = sockopt::set_socket_send_buffer_size(&socket, SEND_BUFFER_BYTES);
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    Ok(socket)
+}
+
+/// A bound address that refuses connections until [`accept_all`] opens it.
+pub struct Port {
+    address: SocketAddr,
+    /// While the port is closed, this socket keeps the kernel from giving it to an outgoing connection.
+    reserved: Option<TcpSocket>,
+}
+
+impl Port {
+    /// Binds an address.
+    ///
+    /// # Errors As [`bind`].
+    pub fn reserve(address: SocketAddr) -> io::Result<Self> {
+        let socket = reserve(address)?;
+        Ok(Self { address: socket.local_addr()?, reserved: Some(socket) })
+    }
+
+    /// The bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    fn listen(&mut self) -> io::Result<TcpListener> {
+        self.reserved.take().map_or_else(|| reserve(self.address), Ok)?.listen(BACKLOG)
+    }
 }
 
 /// Binds a Unix socket that only this user can connect to. A socket of a dead node is replaced.
@@ -109,8 +155,13 @@ pub trait AdmissionPolicy: 'static {
     /// The permit of an accepted connection.
     type Permit: 'static;
 
-    /// Whether no connection can be accepted, given the number of delayed ones. Then new connections are closed at
-    /// once, so that the clients try another node.
+    /// Whether the node can serve new connections. Otherwise the port closes.
+    fn takes_connections(&self) -> bool;
+
+    /// The port has followed [`Self::takes_connections`]. After `false`, [`Self::accept`] has got all its connections.
+    fn report_open(&self, is_open: bool);
+
+    /// Whether no connection can be accepted, given the number of delayed ones. Then the port closes too.
     fn is_full(&self, waiting: usize) -> bool;
 
     /// Whether a connection from this address begins with a PROXY header, which names the client.
@@ -126,68 +177,122 @@ pub trait AdmissionPolicy: 'static {
     fn accept(&self, socket: TcpStream, permit: Self::Permit);
 }
 
-/// Accepts connections until the future is dropped.
-pub async fn accept_all<A: AdmissionPolicy>(listener: &TcpListener, admission: A) {
-    let mut logged: Option<Instant> = None;
-    let mut report_error = |error: &dyn std::fmt::Display| {
-        muster_accept_errors_total().increment(1);
-        if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            logged = Some(Instant::now());
-            tracing::error!(%error, "new connections are refused: raise the limit of open files (LimitNOFILE, ulimit -n)");
-        }
-    };
-    let admission = Rc::new(admission);
-    // The tasks end with this future.
-    let mut delayed = JoinSet::new();
-    let mut pending = PendingHeaders::default();
+/// Opens and closes the port as the policy demands, and accepts its connections. Runs until the future is dropped.
+pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
+    let (delayed, pending) = (JoinSet::new(), PendingHeaders::default());
+    let mut acceptor = Acceptor { admission: Rc::new(admission), delayed, pending, logged: None };
+    let (address, outage) = (port.address, Outage::of("listener", port.address.to_string()));
     loop {
-        while delayed.try_join_next().is_some() {}
-        let next = next_client(listener, &mut pending, &*admission).await;
-        match next.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
-            Ok(_) if admission.is_full(delayed.len()) => {
-                report_error(&"clients use all available file descriptors")
+        while !acceptor.wants_connections() {
+            let has_waiting = !acceptor.delayed.is_empty() || !acceptor.pending.is_empty();
+            // A full node stays ready, because its present clients need it.
+            acceptor.admission.report_open(has_waiting || acceptor.admission.takes_connections());
+            let _ = timeout(CLOSED_CHECK_INTERVAL, acceptor.accept(None)).await;
+        }
+        let listener = port.listen();
+        acceptor.admission.report_open(listener.is_ok());
+        match listener {
+            Ok(listener) => {
+                outage.ends().inspect(|seconds| tracing::info!(%address, seconds, "the port is open again"));
+                acceptor.serve(listener).await;
+                port.reserved = reserve(address).ok();
             }
-            Ok((socket, peer)) => {
-                let Some((permit, wait)) = admission.admit(peer) else { continue };
-                // If the connection is closed already, the next read notices it.
-                let _ = keep_alive(&socket, peer, admission.idle_time_max());
-                if !wait.is_zero() {
-                    if delayed.len() < DELAYED_MAX {
-                        let admission = admission.clone();
-                        delayed.spawn_local(async move {
-                            tokio::time::sleep(wait).await;
-                            admission.accept(socket, permit);
-                        });
-                    }
-                    continue;
+            Err(error) => {
+                if outage.begins() {
+                    tracing::error!(%address, %error, "a port cannot be opened, so this node is not ready: stop the program that uses it");
                 }
-                admission.accept(socket, permit);
+                sleep(PAUSE).await;
             }
-            Err(error) if is_exhaustion(&error) => {
-                report_error(&error);
-                tokio::time::sleep(PAUSE).await;
-            }
-            Err(_) => muster_accept_errors_total().increment(1),
         }
     }
 }
 
-/// The next connection whose client is known. Connections with a header go first, so a backlog stays in the kernel.
-async fn next_client(
-    listener: &TcpListener,
-    pending: &mut PendingHeaders,
-    admission: &impl AdmissionPolicy,
-) -> io::Result<(tokio::net::TcpStream, SocketAddr)> {
-    loop {
-        let (socket, peer) = tokio::select! {
-            biased;
-            Some(connection) = pending.next() => return Ok(connection),
-            accepted = listener.accept() => accepted?,
-        };
-        if !admission.is_proxy(peer) {
-            return Ok((socket, peer));
+/// The connections of one port that the actors have not taken yet. Its tasks end with it.
+struct Acceptor<A> {
+    admission: Rc<A>,
+    delayed: JoinSet<()>,
+    pending: PendingHeaders,
+    logged: Option<Instant>,
+}
+
+impl<A: AdmissionPolicy> Acceptor<A> {
+    fn wants_connections(&mut self) -> bool {
+        while self.delayed.try_join_next().is_some() {}
+        let is_full = self.admission.is_full(self.delayed.len());
+        if is_full {
+            self.report_exhaustion(&"clients use all available file descriptors");
         }
-        pending.push(socket, peer);
+        !is_full && self.admission.takes_connections()
+    }
+
+    /// Accepts connections while they are wanted. The kernel would reset those in its queue, so these are accepted too.
+    async fn serve(&mut self, listener: TcpListener) {
+        while self.wants_connections() {
+            let _ = timeout(OPEN_CHECK_INTERVAL, self.accept(Some(&listener))).await;
+        }
+        // Without the filter, only the handshakes of the last moment are reset.
+        let _ = SockRef::from(&listener).attach_filter(&DROP_SYN);
+        for _ in 0..2 * BACKLOG {
+            if timeout(HANDSHAKE_TIME_MAX, self.accept(Some(&listener))).await != Ok(true) {
+                return;
+            }
+        }
+    }
+
+    /// Passes on the next connection. Returns `false` if the process lacks the resources. The future can be cancelled.
+    async fn accept(&mut self, listener: Option<&TcpListener>) -> bool {
+        let accepted = async {
+            match listener {
+                Some(listener) => listener.accept().await,
+                None => std::future::pending().await,
+            }
+        };
+        // Connections with a header go first, so a backlog stays in the kernel.
+        let next = tokio::select! {
+            biased;
+            Some(connection) = self.pending.next() => Ok(connection),
+            accepted = accepted => match accepted {
+                Ok((socket, peer)) if self.admission.is_proxy(peer) => {
+                    self.pending.push(socket, peer);
+                    return true;
+                }
+                accepted => accepted,
+            },
+        };
+        match next.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
+            Ok((socket, peer)) if !self.admission.is_full(self.delayed.len()) => self.admit(socket, peer),
+            Err(error) if is_exhaustion(&error) => {
+                self.report_exhaustion(&error);
+                sleep(PAUSE).await;
+                return false;
+            }
+            Ok(_) | Err(_) => muster_accept_errors_total().increment(1),
+        }
+        true
+    }
+
+    fn admit(&mut self, socket: TcpStream, peer: SocketAddr) {
+        let Some((permit, wait)) = self.admission.admit(peer) else { return };
+        // If the connection is closed already, the next read notices it.
+        let _ = keep_alive(&socket, peer, self.admission.idle_time_max());
+        if wait.is_zero() {
+            self.admission.accept(socket, permit);
+        } else if self.delayed.len() < DELAYED_MAX {
+            let admission = self.admission.clone();
+            self.delayed.spawn_local(async move {
+                sleep(wait).await;
+                admission.accept(socket, permit);
+            });
+        }
+    }
+
+    /// Logs and counts a lack of resources, once in each interval while it lasts.
+    fn report_exhaustion(&mut self, error: &dyn std::fmt::Display) {
+        if self.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            self.logged = Some(Instant::now());
+            muster_accept_errors_total().increment(1);
+            tracing::error!(%error, "new connections are refused: raise the limit of open files (LimitNOFILE, ulimit -n)");
+        }
     }
 }
 
@@ -216,14 +321,25 @@ fn is_exhaustion(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+    use tokio::sync::watch;
     use tokio::task::LocalSet;
 
     use super::*;
 
-    /// Admits all connections or none, and reports their addresses.
+    /// The state of a node, which a test changes.
+    #[derive(Default)]
+    struct Node {
+        is_full: Cell<bool>,
+        is_draining: Cell<bool>,
+        is_open: watch::Sender<bool>,
+    }
+
+    /// Admits all connections, and passes them to the test.
     struct TestPolicy {
-        is_full: bool,
+        node: Rc<Node>,
         wait: Duration,
         accepted: UnboundedSender<TcpStream>,
     }
@@ -231,8 +347,16 @@ mod tests {
     impl AdmissionPolicy for TestPolicy {
         type Permit = ();
 
+        fn takes_connections(&self) -> bool {
+            !self.node.is_draining.get()
+        }
+
+        fn report_open(&self, is_open: bool) {
+            self.node.is_open.send_replace(is_open);
+        }
+
         fn is_full(&self, _: usize) -> bool {
-            self.is_full
+            self.node.is_full.get()
         }
 
         fn is_proxy(&self, _: SocketAddr) -> bool {
@@ -252,21 +376,33 @@ mod tests {
         }
     }
 
-    /// A listener for tests: its address, and the admitted connections.
-    fn listening(is_full: bool, wait: Duration) -> (SocketAddr, UnboundedReceiver<TcpStream>) {
-        let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let address = listener.local_addr().unwrap();
-        let (came, accepted) = unbounded_channel();
-        tokio::task::spawn_local(async move {
-            accept_all(&listener, TestPolicy { is_full, wait, accepted: came }).await
-        });
-        (address, accepted)
+    impl Node {
+        /// Waits for the next report with this value.
+        async fn reports(&self, is_open: bool) {
+            let mut reports = self.is_open.subscribe();
+            while reports.changed().await.is_ok() && *reports.borrow() != is_open {}
+        }
+    }
+
+    /// An open port for tests: its node, its address, and the admitted connections.
+    async fn listening(wait: Duration) -> (Rc<Node>, SocketAddr, UnboundedReceiver<TcpStream>) {
+        let mut port = Port::reserve(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let (node, address, (came, accepted)) = (Rc::<Node>::default(), port.address(), unbounded_channel());
+        assert!(is_refused(address), "the node is starting");
+        let policy = TestPolicy { node: node.clone(), wait, accepted: came };
+        tokio::task::spawn_local(async move { accept_all(&mut port, policy).await });
+        node.reports(true).await;
+        (node, address, accepted)
+    }
+
+    fn is_refused(address: SocketAddr) -> bool {
+        TcpStream::connect(address).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     #[tokio::test]
     async fn accepted_connections_have_tcp_keep_alive_with_jitter() {
         let test = async {
-            let (address, mut accepted) = listening(false, Duration::from_millis(10));
+            let (_, address, mut accepted) = listening(Duration::from_millis(10)).await;
             let client = TcpStream::connect(address).unwrap();
             let socket = accepted.recv().await.unwrap();
             assert!(sockopt::socket_keepalive(&socket).unwrap());
@@ -281,13 +417,41 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_above_the_limit_are_closed_at_once() {
+    async fn connections_above_the_limit_are_refused() {
         let test = async {
-            let (address, mut accepted) = listening(true, Duration::ZERO);
-            let mut client = tokio::net::TcpStream::connect(address).await.unwrap();
-            let read = tokio::io::AsyncReadExt::read(&mut client, &mut [0]).await;
-            assert!(matches!(read, Ok(0) | Err(_)), "its connection ends");
-            assert!(accepted.try_recv().is_err());
+            let (node, address, _accepted) = listening(Duration::ZERO).await;
+            node.is_full.set(true);
+            node.reports(true).await;
+            assert!(is_refused(address));
+        };
+        LocalSet::new().run_until(test).await;
+    }
+
+    #[tokio::test]
+    async fn a_port_that_closes_passes_on_each_established_connection_and_opens_again() {
+        let test = async {
+            let (node, address, mut accepted) = listening(2 * HANDSHAKE_TIME_MAX).await;
+            // This thread is blocked, so these wait in the kernel.
+            let queued = Vec::from_iter((0..20).map(|_| TcpStream::connect(address).unwrap()));
+            node.is_draining.set(true);
+            let late = tokio::task::spawn_local(async move {
+                let mut late = vec![];
+                while let Ok(connection) = tokio::net::TcpStream::connect(address).await {
+                    late.push(connection);
+                    sleep(HANDSHAKE_TIME_MAX / 10).await;
+                }
+                late
+            });
+            node.reports(false).await;
+            let passed = accepted.len();
+            assert_eq!(passed, queued.len() + late.await.unwrap().len());
+            assert!(is_refused(address));
+
+            node.is_draining.set(false);
+            node.reports(true).await;
+            while accepted.try_recv().is_ok() {}
+            let client = TcpStream::connect(address).unwrap();
+            assert_eq!(accepted.recv().await.unwrap().peer_addr().unwrap(), client.local_addr().unwrap());
         };
         LocalSet::new().run_until(test).await;
     }

@@ -133,6 +133,11 @@ impl PendingHeaders {
         self.oldest_first.push_back((proxy, task));
     }
 
+    /// Whether no connection waits.
+    pub fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
     /// The next connection with a valid header, and its client. `None`: no connection waits. The future can be cancelled.
     pub async fn next(&mut self) -> Option<(TcpStream, SocketAddr)> {
         loop {

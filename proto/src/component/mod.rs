@@ -113,10 +113,16 @@ impl Protocol for ComponentConnection {
 
     /// The unconfirmed stanzas go to another connection, wait for one, or are refused. A request that the component has read
     /// and not answered is always refused: the component may have done what was requested.
-    fn on_connection_lost(domain: &mut Component, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn on_connection_lost(
+        domain: &mut Component,
+        sid: u64,
+        is_settled: bool,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         let Some(sent) = domain.connection(sid).map(|connection| connection.queue.sent) else { return };
         let settings = step.options.component(domain.address.as_str());
-        let refuses = settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
+        let refuses =
+            !is_settled && settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
         let unconfirmed = domain.unconfirmed(sid);
         domain.announce_loss(sid, step);
         domain.refuse_unanswered(sid, step);

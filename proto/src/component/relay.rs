@@ -23,7 +23,7 @@ impl Component {
                     self.replace_lost(step);
                 }
             }
-            PartitionMessage::Closed(socket) => self.handle_lost_sockets(|lost| lost == socket, step),
+            PartitionMessage::Closed(socket) => self.handle_lost_sockets(|lost| lost == socket, false, step),
             PartitionMessage::Query(partition) => {
                 for opened in self.connections.iter().filter_map(|it| self.opened(it.sid)) {
                     self.tell(partition, opened, step);

@@ -109,17 +109,18 @@ impl<P: Protocol> ExternalDomain<P> {
         if connection.queue.is_attached() {
             step.socket(connection.socket, ToSocket::End(why));
         }
-        P::on_connection_lost(self, sid, step);
+        P::on_connection_lost(self, sid, false, step);
     }
 
-    /// Handles the loss of the selected sockets.
+    /// Handles the loss of the selected sockets. See [`Protocol::on_connection_lost`].
     pub(crate) fn handle_lost_sockets(
         &mut self,
         is_gone: impl Fn(SocketId) -> bool,
+        is_settled: bool,
         step: &mut Step<'_, Self>,
     ) {
         for sid in self.sids(|connection| connection.queue.is_attached() && is_gone(connection.socket)) {
-            P::on_connection_lost(self, sid, step);
+            P::on_connection_lost(self, sid, is_settled, step);
         }
     }
 

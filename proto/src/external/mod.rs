@@ -61,10 +61,11 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool;
 
-    /// A connection is lost.
+    /// A connection has ended. `is_settled`: this server has closed it as planned, and has written none of the queued stanzas.
     fn on_connection_lost(
         domain: &mut ExternalDomain<Self>,
         sid: u64,
+        is_settled: bool,
         step: &mut Step<'_, ExternalDomain<Self>>,
     );
 
@@ -195,8 +196,10 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                     step.socket(socket, sm_queue::interruption());
                 }
             }
-            Input::Closed { socket, .. } => self.handle_lost_sockets(|lost| lost == socket, step),
-            Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, step),
+            Input::Closed { socket, resumable } => {
+                self.handle_lost_sockets(|lost| lost == socket, !resumable, step)
+            }
+            Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, false, step),
             Input::Stanza(mut stanza) => {
                 match crate::rules::of_service(&stanza, step).enforce(&mut stanza, step) {
                     Verdict::Pass => P::send(self, stanza, step),

@@ -53,7 +53,7 @@ pub enum Input {
     Closed {
         /// The connection.
         socket: SocketId,
-        /// Whether the client may resume its session.
+        /// Whether the client may resume its session. For a server or a component: no planned close has settled its stream.
         resumable: bool,
     },
     /// A stanza has arrived for this entity.

@@ -128,7 +128,12 @@ impl Protocol for Direction {
     }
 
     /// Another connection is made if stanzas wait.
-    fn on_connection_lost(domain: &mut RemoteDomain, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn on_connection_lost(
+        domain: &mut RemoteDomain,
+        sid: u64,
+        is_settled: bool,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         if !domain.is_allowed(step) {
             return domain.refuse_all(sid, &domain.denial(step), step);
         }
@@ -138,7 +143,7 @@ impl Protocol for Direction {
                 Self::give_up(domain, sid, step)
             }
             (Some(_), Some(local)) => {
-                domain.connect(local, true, step);
+                domain.connect(local, !is_settled, step);
                 domain.detach(sid, step);
             }
             _ => domain.commit(Change::Removed(sid), step),

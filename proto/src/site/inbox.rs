@@ -128,7 +128,7 @@ impl Inbox {
 
     fn may_route(&self, entry: &Received, now: Duration) -> bool {
         if self.needs_stored_cursor(entry) {
-            return self.open.is_empty() && self.unstored().is_none();
+            return self.is_settled();
         }
         if entry.is_notice() {
             return self.open.is_empty();
@@ -164,6 +164,11 @@ impl Inbox {
         let number = self.open.keys().next().map_or(Some(last.number), |oldest| oldest.checked_sub(1))?;
         let safe = Cursor { number, ..last };
         (!self.cursors.iter().any(|stored| stored.covers(safe))).then_some(safe)
+    }
+
+    /// Whether the stored cursor covers all routed entries.
+    pub fn is_settled(&self) -> bool {
+        self.open.is_empty() && self.unstored().is_none()
     }
 
     /// The write that stores a cursor from [`Inbox::unstored`].

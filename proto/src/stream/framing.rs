@@ -167,6 +167,13 @@ impl<'a> StreamStep<'a> {
         }
     }
 
+    /// Writes a stream error.
+    pub(super) fn stream_error(&mut self, error: &super::StreamError) {
+        self.write(|framing, bytes| {
+            framing.stream_element("error", bytes, |bytes| error.write_content(bytes))
+        });
+    }
+
     /// Closes the stream and the connection. Returns the final state.
     pub(super) fn end(&mut self, reason: super::CloseReason) -> super::State {
         self.write(Framing::close);

@@ -9,6 +9,7 @@ use std::io::Write as _;
 use jid::FullJid;
 use minidom::Element;
 
+use super::closing::Closing;
 use super::framing::StreamStep;
 use super::oversize::Egress;
 use super::pings::Pings;
@@ -54,7 +55,7 @@ pub(super) struct SmCounters {
     ack_sent: u32,
     /// The other side does not support stream management. Written stanzas count as acknowledged, and only the session
     /// counts.
-    is_unacknowledged: bool,
+    pub(super) is_unacknowledged: bool,
     /// Set if the other side is a component.
     pub(super) pings: Option<Box<Pings>>,
     /// Set if the other side is a component or a server.
@@ -63,6 +64,8 @@ pub(super) struct SmCounters {
     base: u32,
     /// The number of the last stanza that was received before the peer began to count. Only other servers begin late.
     received_base: u32,
+    /// Set when a planned close has begun.
+    pub(super) closing: Option<Box<Closing>>,
 }
 
 /// `<r/>` or `<a/>`, which managed clients send with every few stanzas.
@@ -100,6 +103,11 @@ impl SmCounters {
             self.ack_sent = h;
         }
         self.ack_sent
+    }
+
+    /// The number of the last received stanza, if the other side still needs its acknowledgement.
+    pub(super) fn unacknowledged(&self) -> Option<u32> {
+        (!self.is_unacknowledged && self.ack_sent != self.received).then_some(self.received)
     }
 
     /// Counts a stanza of the other side, and returns its number.

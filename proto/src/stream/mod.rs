@@ -6,6 +6,7 @@
 mod batches;
 mod bound;
 mod channel;
+mod closing;
 mod component;
 pub mod error;
 mod features;
@@ -111,6 +112,13 @@ pub enum Input<'a> {
     Timeout(Timeout),
     /// The server ends the stream.
     End(StreamError),
+    /// The server closes the stream as planned, after both sides have acknowledged their stanzas.
+    Close(StreamError),
+    /// A stream that [is closing](Stream::is_closing) may continue. The caller repeats this input after each event, and periodically.
+    ContinueClose {
+        /// Nothing has arrived since the last such input, and nothing waits to be read.
+        is_peer_silent: bool,
+    },
     /// The connection is gone, or the client closed its sending side.
     PeerClosed,
 }

@@ -18,13 +18,23 @@ impl Stream {
     /// Handles one input, and appends the effects to `out` in order.
     pub fn handle(&mut self, input: Input<'_>, env: &Env<'_>, out: &mut Vec<Effect>) {
         let is_relayed_login = matches!(self.peer, Peer::Relayed(_));
-        self.handle_input(input, &mut StreamStep::new(env, self.framing(), out));
+        let first_after_end = self.has_sent_end().then_some(out.len());
+        let step = &mut StreamStep::new(env, self.framing(), out);
+        match input {
+            Input::Close(error) => self.close(error, step),
+            Input::ContinueClose { is_peer_silent } => self.continue_close(is_peer_silent, step),
+            input => self.handle_input(input, step),
+        }
+        // RFC 6120 §4.4: nothing follows the closing tag.
+        if let Some(effects) = first_after_end.map(|first| out.split_off(first)) {
+            out.extend(effects.into_iter().filter(|effect| !matches!(effect, Effect::Write(_))));
+        }
         if is_relayed_login {
             self.answer_visited_site(out);
         }
     }
 
-    fn handle_input(&mut self, input: Input<'_>, step: &mut StreamStep<'_>) {
+    pub(super) fn handle_input(&mut self, input: Input<'_>, step: &mut StreamStep<'_>) {
         // Consumed by each step: an error leaves the stream closed.
         let state = std::mem::replace(&mut self.state, State::Closed);
         let securing = matches!(state, State::TlsHandshake);
@@ -149,10 +159,12 @@ impl Stream {
                 | Input::NotResumed(_)
                 | Input::Timeout(Timeout::Ack)),
             ) => Ok(self.handle_sm_input(state, input, step)),
-            // An answer that comes too late, as after an abort. The caller has handled the first five inputs.
+            // An answer that comes too late, as after an abort. The caller has handled the first seven inputs.
             (
                 state,
                 Input::End(_)
+                | Input::Close(_)
+                | Input::ContinueClose { .. }
                 | Input::Timeout(Timeout::Login | Timeout::Idle)
                 | Input::Connected
                 | Input::Bytes(_)
@@ -249,6 +261,10 @@ impl Stream {
         match (state, event) {
             (state, Event::Header(header)) => self.handle_header(state, header, step),
             (_, Event::End) => Ok(step.end(CloseReason::Closed)),
+            (
+                state,
+                Event::Stanza(_) | Event::Malformed(..) | Event::InvalidSender(..) | Event::Skipped(..),
+            ) if self.ignores_stanzas() => Ok(state),
             (State::Open(jid), Event::Stanza(stanza)) => self.handle_stanza(jid, stanza, step),
             (State::Open(jid), Event::Malformed(stanza, error, to)) => {
                 self.log_and_refuse(jid, stanza, error, to, step)
@@ -348,9 +364,7 @@ impl Stream {
         if !self.is_header_sent {
             self.write_header(None, step);
         }
-        step.write(|framing, bytes| {
-            framing.stream_element("error", bytes, |bytes| error.write_content(bytes))
-        });
+        step.stream_error(&error);
         self.state = step.end(CloseReason::Failed(error));
         (self.pending, self.reader) = (Vec::new(), None);
     }

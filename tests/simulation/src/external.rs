@@ -2,7 +2,7 @@
 //! connections now and then.
 //!
 //! Neither protocol has resumption, so unconfirmed stanzas are sent again on the next connection. For the oracle each
-//! connection is a session: within it nothing arrives twice or out of order.
+//! connection is a session: within it nothing arrives twice or out of order. [`Promise::Settled`] demands more.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::connection::{Connection, DOMAIN, DisconnectReason};
 use crate::client::session::{Kind, Message};
-use crate::fault::FaultTargets;
+use crate::fault::{FaultTargets, ScheduledFault};
 use crate::invariant::Invariant;
 use crate::network::{HostId, Network, OUTSIDE, Port};
 use crate::oracle::{Oracle, Phase};
@@ -39,6 +39,53 @@ const SASL: &str = "xmlns='urn:ietf:params:xml:ns:xmpp-sasl'";
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// If the confirmation takes longer, the peer assumes that its connection is dead.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// What the faults of a history leave of the promises to the peers (docs/federation.md, docs/components.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promise {
+    /// Only planned operations: nothing is lost or repeated. The peers keep their connections, and some have no stream management.
+    Settled,
+    /// A single fault: a connection that survives it loses nothing.
+    Confirmed,
+    /// Several faults: stanzas of the component can be lost in transit, because no acknowledgement covers them.
+    Acknowledged,
+}
+
+impl Promise {
+    /// The promise under these faults. A history without any tests the connections that the peers drop.
+    pub fn of(acts: &[ScheduledFault], are_borne: bool) -> Self {
+        match are_borne {
+            true if !acts.is_empty() && acts.iter().all(|act| act.fault.is_wanted()) => Self::Settled,
+            true => Self::Confirmed,
+            false => Self::Acknowledged,
+        }
+    }
+}
+
+/// The state that all peers share.
+struct Peers {
+    promise: Promise,
+    /// The number of the last connection.
+    sessions: Cell<u32>,
+}
+
+impl Peers {
+    /// The session of a new connection. With one session, the oracle finds repetitions across connections.
+    fn next_session(&self) -> u32 {
+        self.sessions.set(self.sessions.get() + u32::from(self.promise != Promise::Settled));
+        self.sessions.get()
+    }
+
+    /// The time at which a peer drops its connection without a fault. Some connections last for the whole history.
+    fn leave_time(&self, rng: &mut Rng) -> Option<Instant> {
+        (self.promise != Promise::Settled).then(|| Instant::now() + rng.millis(1_000, 20_000))
+    }
+
+    /// Whether a new connection between the servers has stream management.
+    fn is_managed(&self, rng: &mut Rng) -> bool {
+        self.promise != Promise::Settled || rng.one_in(2)
+    }
+}
 
 /// The domain of the user with that number.
 pub fn domain_of(user: usize) -> &'static str {
@@ -67,21 +114,41 @@ pub fn set_partitions(options: &mut Options, partitions: u8) {
 }
 
 /// Starts both. They write to the first `clients` accounts.
-pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, rng: &mut Rng) {
-    let sessions = Rc::new(Cell::new(0));
+pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, promise: Promise, rng: &mut Rng) {
+    let peers = Rc::new(Peers { promise, sessions: Cell::new(0) });
     scene.network.listen(OUTSIDE, Port::Servers);
-    spawn_local(accept(scene.clone(), oracle.clone(), sessions.clone(), rng.fork()));
+    spawn_local(accept(scene.clone(), oracle.clone(), peers.clone(), rng.fork()));
     for user in [COMPONENT, SERVER] {
-        let (scene, oracle, sessions, rng) = (scene.clone(), oracle.clone(), sessions.clone(), rng.fork());
+        let (scene, oracle, peers, rng) = (scene.clone(), oracle.clone(), peers.clone(), rng.fork());
         let (numbers, unconfirmed) = Default::default();
-        let sender =
-            Sender { user, clients, scene, oracle, rng, sessions, numbers, unconfirmed, said_last: false };
+        let sender = Sender {
+            user,
+            clients,
+            scene,
+            oracle,
+            rng,
+            peers,
+            numbers,
+            unconfirmed,
+            said_last: false,
+            repeats: true,
+        };
         spawn_local(sender.run());
     }
 }
 
 /// Connects the component or the other server to a node.
 pub async fn connect(network: &Network, user: usize, node: HostId) -> Result<Connection, DisconnectReason> {
+    let mut connection = log_in(network, user, node).await?;
+    if user == SERVER {
+        connection.send(&format!("<enable {SM}/>")).await?;
+        connection.expect("enabled").await?;
+    }
+    Ok(connection)
+}
+
+/// The same without stream management.
+async fn log_in(network: &Network, user: usize, node: HostId) -> Result<Connection, DisconnectReason> {
     let domain = domain_of(user);
     if user == COMPONENT {
         let mut connection = Connection::dial(network, node, Port::Components).await?;
@@ -99,8 +166,6 @@ pub async fn connect(network: &Network, user: usize, node: HostId) -> Result<Con
     connection.expect("stream:features").await?;
     connection.send(&format!("<db:result {addresses}>key</db:result>")).await?;
     connection.expect("db:result").await?;
-    connection.send(&format!("<enable {SM}/>")).await?;
-    connection.expect("enabled").await?;
     Ok(connection)
 }
 
@@ -111,12 +176,13 @@ struct Sender {
     scene: FaultTargets,
     oracle: Rc<Oracle>,
     rng: Rng,
-    /// The number of the last connection of any peer.
-    sessions: Rc<Cell<u32>>,
+    peers: Rc<Peers>,
     /// The number of the last message to each client.
     numbers: BTreeMap<usize, u32>,
     unconfirmed: VecDeque<Message>,
     said_last: bool,
+    /// The peer keeps the messages of this connection until they are confirmed. Otherwise each written one must arrive.
+    repeats: bool,
 }
 
 impl Sender {
@@ -131,13 +197,34 @@ impl Sender {
 
     /// Uses one connection until it is lost.
     async fn talk(&mut self, node: HostId) -> Result<std::convert::Infallible, DisconnectReason> {
-        let mut connection = connect(&self.scene.network, self.user, node).await?;
-        let session = next(&self.sessions);
+        let (network, is_managed) =
+            (&self.scene.network, self.user == SERVER && self.peers.is_managed(&mut self.rng));
+        let mut connection = match is_managed {
+            true => connect(network, self.user, node).await?,
+            false => log_in(network, self.user, node).await?,
+        };
+        self.repeats = is_managed || self.peers.promise != Promise::Settled;
+        let session = self.peers.next_session();
         self.oracle.connected(self.user, node);
-        for message in self.unconfirmed.clone() {
-            self.write(&mut connection, &message, session).await?;
+        let Err(why) = self.exchange(&mut connection, session).await;
+        if self.peers.promise == Promise::Settled {
+            // This message has crossed the closing tag of the node.
+            self.speak(&mut connection, session).await?;
+            connection.send("</stream:stream>").await?;
         }
-        let leaves = leave_time(&mut self.rng);
+        Err(why)
+    }
+
+    /// Writes and reads until the stream ends.
+    async fn exchange(
+        &mut self,
+        connection: &mut Connection,
+        session: u32,
+    ) -> Result<std::convert::Infallible, DisconnectReason> {
+        for message in self.unconfirmed.clone() {
+            self.write(connection, &message, session).await?;
+        }
+        let leaves = self.peers.leave_time(&mut self.rng);
         let (mut speaks, mut asks, mut confirmed) = (Instant::now(), Instant::now(), 0);
         // The number of unconfirmed messages when the open request for a confirmation was sent.
         let mut asked = None;
@@ -161,17 +248,17 @@ impl Sender {
                             confirmed += self.confirm(count, session);
                             (asked, asks) = (None, Instant::now() + ASK_EVERY);
                         }
-                        None => take(&mut connection, &received, (self.user, session), &self.oracle).await?,
+                        None => take(connection, &received, (self.user, session), &self.oracle).await?,
                     }
                 }
                 () = sleep_until(speaks) => {
-                    if self.oracle.phase() == Phase::Talk && leaves <= Instant::now() {
+                    if self.oracle.phase() == Phase::Talk && leaves.is_some_and(|at| at <= Instant::now()) {
                         return Err(DisconnectReason("goes elsewhere".into()));
                     }
                     speaks = Instant::now() + self.rng.millis(100, 500);
-                    self.speak(&mut connection, session).await?;
+                    self.speak(connection, session).await?;
                 }
-                () = sleep_until(asks) => {
+                () = sleep_until(asks), if self.repeats => {
                     if asked.replace(self.unconfirmed.len()).is_some() {
                         return Err(DisconnectReason("no confirmation".into()));
                     }
@@ -200,7 +287,9 @@ impl Sender {
             self.oracle.fault(Invariant::ExactCount, &format!("u{} gets an impossible count", self.user));
             return 0;
         }
-        self.unconfirmed.drain(..count).for_each(|message| self.oracle.acknowledged(&message, session));
+        let is_promised = self.user == SERVER || self.peers.promise != Promise::Acknowledged;
+        let confirmed = self.unconfirmed.drain(..count).filter(|_| is_promised);
+        confirmed.for_each(|message| self.oracle.acknowledged(&message, session));
         count
     }
 
@@ -224,12 +313,15 @@ impl Sender {
     }
 
     async fn write(
-        &self,
+        &mut self,
         connection: &mut Connection,
         message: &Message,
         session: u32,
     ) -> Result<(), DisconnectReason> {
         self.oracle.sent(message, session);
+        if !self.repeats {
+            self.confirm(1, session);
+        }
         let (id, user, to) = (message.id(session), self.user, message.to);
         let addresses = format!("from='u{user}@{}/ x' to='u{to}@{DOMAIN}'", domain_of(user));
         connection
@@ -239,22 +331,29 @@ impl Sender {
 }
 
 /// Accepts the connections that nodes open to the other server.
-async fn accept(scene: FaultTargets, oracle: Rc<Oracle>, sessions: Rc<Cell<u32>>, mut rng: Rng) {
+async fn accept(scene: FaultTargets, oracle: Rc<Oracle>, peers: Rc<Peers>, mut rng: Rng) {
     loop {
         let connection = Connection::new(scene.network.accept(OUTSIDE, Port::Servers).await);
-        spawn_local(serve(connection, oracle.clone(), next(&sessions), leave_time(&mut rng)));
+        let inbound = Inbound { is_unmanaged: !peers.is_managed(&mut rng), ..Inbound::default() };
+        spawn_local(serve(
+            connection,
+            inbound,
+            oracle.clone(),
+            peers.next_session(),
+            peers.leave_time(&mut rng),
+        ));
     }
 }
 
 /// Serves one such connection.
 async fn serve(
     mut connection: Connection,
+    mut inbound: Inbound,
     oracle: Rc<Oracle>,
     session: u32,
-    leaves: Instant,
+    leaves: Option<Instant>,
 ) -> Result<(), DisconnectReason> {
-    let mut inbound = Inbound::default();
-    while inbound.count == 0 || oracle.phase() != Phase::Talk || Instant::now() < leaves {
+    while inbound.count == 0 || oracle.phase() != Phase::Talk || leaves.is_none_or(|at| Instant::now() < at) {
         if let Some(received) = inbound.receive(&mut connection).await? {
             take(&mut connection, &received, (SERVER, session), &oracle).await?;
         }
@@ -267,6 +366,8 @@ async fn serve(
 #[derive(Default)]
 pub struct Inbound {
     is_authenticated: bool,
+    /// The server does not offer stream management.
+    is_unmanaged: bool,
     /// The number of received stanzas.
     count: u32,
 }
@@ -283,6 +384,7 @@ impl Inbound {
             "stream:stream" => {
                 let header = header("jabber:server", &format!("{addresses} id='s' version='1.0'"));
                 let features = match self.is_authenticated {
+                    true if self.is_unmanaged => String::new(),
                     true => format!("<sm {SM}/>"),
                     false => format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>"),
                 };
@@ -334,14 +436,4 @@ async fn take(
 fn header(namespace: &str, attributes: &str) -> String {
     let prefixes = "xmlns:stream='http://etherx.jabber.org/streams' xmlns:db='jabber:server:dialback'";
     format!("<stream:stream xmlns='{namespace}' {prefixes} {attributes}>")
-}
-
-fn next(sessions: &Cell<u32>) -> u32 {
-    sessions.set(sessions.get() + 1);
-    sessions.get()
-}
-
-/// The time at which a peer drops its connection without a fault. Some connections last for the whole history.
-fn leave_time(rng: &mut Rng) -> Instant {
-    Instant::now() + rng.millis(1_000, 20_000)
 }

@@ -29,7 +29,7 @@ use crate::client::connection::{DOMAIN, PASSWORD};
 use crate::client::{Client, Role};
 use crate::commits::Commits;
 use crate::environment::{self, Clock, GossipBoard, NodeEnvironment};
-use crate::external::{self, COMPONENT, SERVER};
+use crate::external::{self, COMPONENT, Promise, SERVER};
 use crate::fault::{self, FaultTargets, ScheduledFault};
 use crate::history::History;
 use crate::invariant::{FaultTolerance, Invariant};
@@ -329,7 +329,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
         awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
-        external::start(&scene, &oracle, roles.len(), &mut rng);
+        external::start(&scene, &oracle, roles.len(), Promise::of(&acts, borne), &mut rng);
         // Stanzas for a component are refused until it has connected once.
         sleep(Duration::from_secs(1)).await;
     }

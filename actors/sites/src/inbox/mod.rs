@@ -49,6 +49,8 @@ const CURSOR_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE_INTERVAL: Duration = Duration::from_millis(100);
 /// The connection ends if an entry is not safe after this time. The next connection repeats the entry.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(45);
+/// The time for which a draining node waits until the routed entries are safe and the cursor is stored.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of receivers whose stored ids an inbox keeps in memory.
 const RECEIPTS_MAX: usize = 4_096;
 /// The entries of a backlog for one request to the pacer.
@@ -144,28 +146,38 @@ type Receipts = HashMap<String, Vec<Cursor>>;
 /// Runs the inbox of a partition with a connection that another site has opened.
 pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection: SiteConnection) {
     // A node that is not ready may lack homes. The other site tries another node.
-    if partition.0 >= PARTITIONS || !can_run_inbox(local) {
+    if partition.0 >= PARTITIONS || !can_run_inbox(local) || is_draining(local) {
         return;
     }
     let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
     local.inboxes.lock().insert((site, partition), handle.clone()).inspect(|older| older.close());
     let (began, incarnation) = (Instant::now(), local.membership.me());
     let task = InboxTask { local: local.clone(), site, partition, handle, began, incarnation };
+    let guard = local.lifecycle.connection_guard();
     actix_rt::spawn(async move {
         if let Err(error) = task.run(connection).await {
             let site = task.local.logs.site_label(site);
             tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
         }
         task.local.inboxes.lock().retain(|_, other| !Arc::ptr_eq(other, &task.handle));
+        drop(guard);
     });
 }
 
 fn can_run_inbox(local: &LocalSite) -> bool {
     let has_owners = local.membership.table().owner(Role::Sessions, Slot(0)).is_some();
-    has_owners
-        && local.homes.knows_homes()
-        && !local.cluster.is_fenced()
-        && !local.lifecycle.draining.load(Ordering::Relaxed)
+    has_owners && local.homes.knows_homes() && !local.cluster.is_fenced()
+}
+
+fn is_draining(local: &LocalSite) -> bool {
+    local.lifecycle.draining.load(Ordering::Relaxed)
+}
+
+/// Lets the idle inboxes of a draining node notice the drain.
+pub(crate) fn wake_if_draining(local: &LocalSite) {
+    if is_draining(local) {
+        local.inboxes.lock().values().for_each(|inbox| inbox.routable.notify_one());
+    }
 }
 
 impl InboxTask {
@@ -316,7 +328,7 @@ impl InboxTask {
 
     async fn route_entries(&self) -> io::Result<()> {
         let (mut receipts, mut paced) = (Receipts::default(), (0, 0));
-        loop {
+        while !is_draining(&self.local) {
             self.check_open()?;
             let has_waiting = self.handle.inbox.lock().has_waiting();
             if !has_waiting {
@@ -361,6 +373,14 @@ impl InboxTask {
             self.check_open()?;
             self.route(entry, age).await?;
         }
+        // The next inbox begins behind the stored cursor, so it routes none of these entries again.
+        let settled = async {
+            while !self.handle.inbox.lock().is_settled() {
+                self.handle.cursor_awaited.notify_one();
+                self.handle.routable.notified().await;
+            }
+        };
+        Ok(timeout(SETTLE_TIME_MAX, settled).await?)
     }
 
     /// Removes the receivers that have stored the message of this entry before.

@@ -11,7 +11,7 @@ use muster_proto::sasl::Hash;
 use muster_proto::site::SiteId;
 use muster_proto::site::trust::Senders;
 use muster_proto::stream::relay::RelayFrame;
-use muster_proto::stream::{Input, Stream, offered_hashes};
+use muster_proto::stream::{Input, Stream, StreamCondition, offered_hashes};
 use serde::{Deserialize, Serialize};
 
 use super::link::{HEARTBEAT_TIME, RelayLink};
@@ -95,6 +95,11 @@ impl Socket {
         match link.poll_frame(cx) {
             Poll::Pending => return false,
             Poll::Ready(Some(RelayFrame::Data(bytes))) => self.on_bytes(&bytes, ctx),
+            Poll::Ready(Some(RelayFrame::End(error)))
+                if self.sid.is_some() && error.condition == StreamCondition::SystemShutdown =>
+            {
+                self.close(error, ctx)
+            }
             Poll::Ready(Some(RelayFrame::End(error))) => self.end(error, ctx),
             Poll::Ready(Some(RelayFrame::Disconnected) | None) => self.feed(Input::PeerClosed, ctx),
             Poll::Ready(Some(frame @ RelayFrame::Login(_))) => self.feed(Input::Relay(frame), ctx),

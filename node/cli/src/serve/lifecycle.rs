@@ -3,6 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use muster_actors::tasks::Next;
@@ -11,7 +12,6 @@ use muster_cluster::priority;
 use muster_proto::stream::Profile;
 use muster_sites::HasSite;
 use openssl::ssl::SslContext;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Command;
@@ -73,6 +73,7 @@ pub(crate) async fn run(
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
         let _answering = answer_requests(&system, &config, &shared);
+        clients.0.iter().for_each(|(_, _, listener)| system.add_listener(listener.clone()));
         let _directories = start_tasks(&system, &config, &shared).await?;
         join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
@@ -300,9 +301,12 @@ fn start_monitoring(shared: &Arc<Shared>) {
     });
 }
 
-fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
-    let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
-    listen::bind(listener.address).map_err(failed)
+fn bind<T>(listener: &Listener, bind: impl Fn(SocketAddr) -> std::io::Result<T>) -> Result<T, StartError> {
+    bind(listener.address).map_err(|error| StartError::Bind {
+        address: listener.address,
+        kind: listener.kind,
+        error,
+    })
 }
 
 fn bind_http(
@@ -321,11 +325,10 @@ fn bind_http(
 }
 
 fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError> {
-    let bound = config.listeners(kind).map(|listener| {
-        let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
-        bind(listener)?.into_std().map_err(failed)
-    });
-    bound.collect()
+    config
+        .listeners(kind)
+        .map(|listener| bind(listener, |address| listen::bind(address)?.into_std()))
+        .collect()
 }
 
 /// Accepts the connections of a client listener.
@@ -340,6 +343,14 @@ struct Acceptor {
 
 impl listen::AdmissionPolicy for Acceptor {
     type Permit = Admission;
+
+    fn takes_connections(&self) -> bool {
+        self.system.takes_connections(self.listener.profile)
+    }
+
+    fn report_open(&self, is_open: bool) {
+        self.listener.is_open.store(is_open, Ordering::Release);
+    }
 
     fn is_full(&self, waiting: usize) -> bool {
         self.system.connections() + self.system.admission_queue().waiting() + waiting >= self.connections_max
@@ -385,8 +396,8 @@ fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
     })
 }
 
-/// The listeners for streams, bound and not yet accepting.
-struct ClientListeners(Vec<(Listener, TcpListener, Arc<ClientListener>)>);
+/// The listeners for streams, bound and not yet listening.
+struct ClientListeners(Vec<(Listener, listen::Port, Arc<ClientListener>)>);
 
 impl ClientListeners {
     fn bind(config: &Config, certificates: &Arc<Certificates>) -> Result<Self, StartError> {
@@ -406,28 +417,25 @@ impl ClientListeners {
             let context = if profile == Profile::Server { &servers } else { &context };
             let client_listener =
                 ClientListener::new(tls, listener.rate_limited, context.clone()).with_profile(profile);
-            Ok((listener.clone(), bind(listener)?, Arc::new(client_listener)))
+            Ok((listener.clone(), bind(listener, listen::Port::reserve)?, Arc::new(client_listener)))
         });
         bound.collect::<Result<_, _>>().map(Self)
     }
 
     fn addresses(&self) -> Vec<(Kind, SocketAddr)> {
-        self.0
-            .iter()
-            .filter_map(|(settings, socket, _)| Some((settings.kind, socket.local_addr().ok()?)))
-            .collect()
+        self.0.iter().map(|(settings, port, _)| (settings.kind, port.address())).collect()
     }
 
     /// Starts to accept.
     fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
         let connections_max = listen::connections_max();
         let mut listeners = Vec::new();
-        for (settings, socket, listener) in self.0 {
+        for (settings, mut port, listener) in self.0 {
             listeners.push(listener.clone());
             let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
             system
                 .tasks()
-                .serve("xmpp-listener", async move || listen::accept_all(&socket, acceptor.clone()).await);
+                .serve("xmpp-listener", async move || listen::accept_all(&mut port, acceptor.clone()).await);
         }
         listeners
     }

@@ -155,10 +155,10 @@ impl Stream {
     pub(super) fn server_idle(&mut self, state: State, step: &mut StreamStep<'_>) -> State {
         let wrote = self.last_written().unwrap_or_default();
         let before = std::mem::replace(&mut self.server().written_at_last_idle, wrote);
-        match state {
-            State::Open(_) if self.is_outgoing() && before == wrote => step.end(CloseReason::Closed),
-            state => state,
+        if matches!(state, State::Open(_)) && self.is_outgoing() && before == wrote {
+            self.begin_close(None, step);
         }
+        state
     }
 
     /// The peer has authenticated as `domain`. Asks the machine of that domain to accept the connection.

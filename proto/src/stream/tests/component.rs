@@ -248,3 +248,28 @@ fn a_component_at_the_wrong_site_learns_its_site() {
     let heard = scene.hears();
     assert!(heard.contains("<host-unknown") && heard.contains("belongs to the site mantua"), "{heard}");
 }
+
+#[test]
+fn a_planned_close_waits_for_a_ping_and_reads_until_the_component_is_silent() {
+    let mut scene = open();
+    let reply = |number| format!("<iq type='result' id='read-{number}' to='capulet.lit'/>");
+    scene.says(&reply(4));
+    writes(&mut scene, 4, 1);
+    scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+    scene.waits(4_000);
+    assert_eq!(scene.hears(), ping(5));
+    scene.says(&reply(5));
+    scene.effects.clear();
+    scene.waits(0);
+    assert!(scene.hears().ends_with("</stream:error></stream:stream>") && scene.stream.is_settled());
+    for _ in 0..3 {
+        scene.waits(2_000);
+        scene.says("<message/><message to='juliet@capulet.lit'/>");
+        scene.effects.retain(|effect| !matches!(effect, Effect::Refused { .. }));
+        assert!(matches!(scene.effects[..], [Effect::Stanza(_)]), "no error follows the closing tag");
+        scene.effects.clear();
+        scene.answers(Input::ContinueClose { is_peer_silent: false });
+    }
+    scene.waits(3_000);
+    assert!(matches!(scene.effects[..], [Effect::Close(_)]));
+}

@@ -314,6 +314,23 @@ fn only_a_clean_close_or_a_violation_prevents_resumption() {
 }
 
 #[test]
+fn a_planned_close_waits_briefly_for_the_last_acknowledgement() {
+    for is_handled in [true, false] {
+        let mut scene = managed();
+        scene.says("<presence/>");
+        scene.effects.clear();
+        scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+        scene.waits(0);
+        assert_eq!(word(&mut scene), SmEvent::AckRequested(1));
+        scene.waits(999);
+        assert!(scene.effects.is_empty());
+        is_handled.then(|| handled(&mut scene, 1));
+        scene.waits(u64::from(!is_handled));
+        assert!(matches!(scene.next(), Effect::Close(ending) if ending.is_resumable()));
+    }
+}
+
+#[test]
 fn the_stream_of_a_client_that_can_resume_is_not_closed_when_its_node_stops() {
     let mut scene = managed();
     scene.answers(Input::End(StreamCondition::SystemShutdown.into()));

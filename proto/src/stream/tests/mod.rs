@@ -47,6 +47,7 @@ struct Scene {
     options: Options,
     features: Features,
     effects: Vec<Effect>,
+    now: ClusterTime,
 }
 
 fn domain(name: &str, anonymous: bool) -> Domain {
@@ -77,6 +78,7 @@ impl Scene {
             options: Options { registries: Registries::new(domains.into()), ..Options::default() },
             features: Features::new(vec![]),
             effects: vec![],
+            now: ClusterTime(1),
         }
     }
 
@@ -106,7 +108,7 @@ impl Scene {
 
     fn answers(&mut self, input: Input<'_>) {
         let env = Env {
-            now: ClusterTime(1),
+            now: self.now,
             date: Timestamp(1),
             random: 1,
             options: &self.options,
@@ -115,6 +117,12 @@ impl Scene {
             arrival: None,
         };
         self.stream.handle(input, &env, &mut self.effects);
+    }
+
+    /// Lets a planned close continue after so many silent milliseconds.
+    fn waits(&mut self, millis: u64) {
+        self.now.0 += millis;
+        self.answers(Input::ContinueClose { is_peer_silent: true });
     }
 
     fn says(&mut self, text: &str) {

@@ -365,3 +365,49 @@ fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
         ));
     }
 }
+
+/// The stanzas that the session of this side has got.
+fn taken(side: &Side) -> usize {
+    let is_stanza = |it: &&Effect| matches!(it, Effect::Stanza(_) | Effect::SmEvent(SmEvent::Stanza(..)));
+    side.happened.iter().filter(is_stanza).count()
+}
+
+/// A server with stream management repeats what was not acknowledged. Any other one counts on its arrival.
+#[test]
+fn a_stanza_that_crosses_the_closing_tag_is_taken_only_without_stream_management() {
+    let message = format!("<message from='a@{OURS}' to='b@{THEIRS}'/>");
+    for is_managed in [true, false] {
+        let (_, mut called) = connected(is_managed, 100_000);
+        called.scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+        called.scene.says(&message);
+        called.scene.waits(0);
+        if is_managed {
+            assert!(called.works().is_empty());
+            assert!(matches!(called.happened.last(), Some(Effect::SmEvent(SmEvent::AckRequested(1)))));
+            called.scene.stream.write_handled(1, &mut vec![]);
+            called.scene.waits(0);
+        }
+        assert_eq!(called.works(), b"</stream:stream>");
+        called.scene.says(&format!("{message}</stream:stream>"));
+        assert!(called.works().is_empty() && called.scene.stream.is_closed());
+        assert_eq!(taken(&called), if is_managed { 1 } else { 2 });
+    }
+}
+
+#[test]
+fn a_server_that_never_pauses_or_never_confirms_cannot_delay_a_close() {
+    let (mut caller, mut called) = connected(true, 100_000);
+    called.scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+    for _ in 0..10 {
+        called.scene.says(&format!("<message from='a@{OURS}' to='b@{THEIRS}'/>"));
+        called.scene.waits(500);
+    }
+    assert_eq!((called.works(), taken(&called)), (b"</stream:stream>".to_vec(), 3));
+
+    caller.scene.stream.write_counted(8, &outgoing("message", ""), &mut vec![]);
+    (0..2).for_each(|_| caller.scene.answers(Input::Timeout(Timeout::Idle)));
+    caller.scene.waits(4_999);
+    assert_eq!(caller.works(), b"<r xmlns='urn:xmpp:sm:3'/>");
+    caller.scene.waits(1);
+    assert!(caller.works() == b"</stream:stream>" && !caller.scene.stream.is_settled());
+}

@@ -36,6 +36,15 @@ fn no_acknowledged_message_is_lost_when_a_node_dies_or_leaves() {
     })));
 }
 
+/// The peers neither lose nor get twice any message, also across their connections.
+#[test]
+fn a_rolling_restart_settles_each_stream() {
+    hold((0..number("SEEDS").unwrap_or(3)).map(|seed| {
+        let script = races::script(2 + seed as usize % 2, &[(1_000, 1_000, Fault::Roll)]);
+        (seed, Script { partitions: if seed % 3 == 2 { 4 } else { 1 }, pace: Some(60), ..script })
+    }));
+}
+
 #[test]
 fn invariants_hold_under_random_faults() {
     let seeds =

@@ -162,6 +162,18 @@ fn nothing_comes_twice_if_the_configuration_says_so() {
 }
 
 #[test]
+fn stanzas_that_waited_during_a_planned_close_are_not_refused() {
+    let mut world = world();
+    world.options.components[0].unconfirmed = Unconfirmed::Refuse;
+    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    calls(&mut world, juliet, 1);
+    world.closes(gateway);
+    let back = component(&mut world);
+    assert_eq!(ids(world.hears(back)), ["1"]);
+    assert!(world.hears(juliet).is_empty());
+}
+
+#[test]
 fn a_new_connection_does_not_overtake_another_one() {
     let mut world = world();
     let people: Vec<_> =

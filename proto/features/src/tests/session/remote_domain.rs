@@ -315,3 +315,14 @@ fn our_requests_permit_small_answers_beyond_the_rate_limit() {
     assert_eq!(delivered(1, 600, 1), 400 + charged);
     assert_eq!(delivered(4, 400, 1), 400);
 }
+
+#[test]
+fn a_connection_is_replaced_at_once_after_a_planned_close() {
+    let mut world = world();
+    let juliet = world.enter(JULIET);
+    writes(&mut world, juliet, 1);
+    let (from, _) = connects(&mut world).remove(0);
+    let server = connects_to(&mut world, Direction::Outbound(from.as_str().into()));
+    world.closes(server);
+    assert_eq!(connects(&mut world), [(from, false)]);
+}

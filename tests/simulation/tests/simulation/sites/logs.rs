@@ -158,6 +158,38 @@ fn a_restarted_site_stores_no_message_twice() {
     }
 }
 
+/// Nothing stores a headline, so only the cursor can prevent its repetition after the restart.
+#[test]
+fn a_site_that_stops_in_order_stores_the_cursor_of_all_routed_entries() {
+    simulate(Layout { nodes: [1, 1, 1], ..Layout::default() }, async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "mantua-juliet").await);
+        let (nodes, to) = (world.site(MANTUA).nodes, juliet.bare().to_owned());
+        sleep(seconds(5)).await;
+        let send = async {
+            for number in 0..100 {
+                romeo.send(&format!("<message type='headline' to='{to}'><body>n{number}</body></message>"));
+                sleep(millis(7)).await;
+            }
+        };
+        let stop = async {
+            juliet.expect("<body>n20<").await;
+            nodes.drain(0).await;
+        };
+        tokio::join!(send, stop);
+        sleep(seconds(1)).await;
+        let last = received(&juliet).into_iter().fold(20, u32::max);
+        world.cut_off(MANTUA);
+        world.start(MANTUA);
+        world.wait_ready(MANTUA).await;
+        let juliet = world.connect(MANTUA, 0, "mantua-juliet", "r").await.unwrap();
+        juliet.send("<presence/>");
+        juliet.expect("<presence").await;
+        world.heal();
+        await_empty(&world, VERONA, MANTUA).await;
+        assert_eq!(received(&juliet), Vec::from_iter(last + 1..100));
+    });
+}
+
 #[test]
 fn a_backlog_survives_restarts_and_handovers_and_needs_no_new_input() {
     simulate(Layout::default(), async |world| {

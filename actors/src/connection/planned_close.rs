@@ -1,0 +1,78 @@
+//! Runs the planned close of a connection. Its stream decides when the peer has nothing more to settle.
+
+use std::time::Duration;
+
+use actix::{AsyncContext, Context};
+use muster_proto::stream::{Input, Profile, StreamError};
+
+use super::{Socket, State};
+
+/// The interval at which a closing stream checks its time limits.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The connection ends after this number of checks, also if the peer continues to send.
+const CHECKS_MAX: u8 = 60;
+/// The seconds for which the close waits for a login. A peer takes an interrupted login for a failure of the whole domain.
+const LOGIN_SECONDS_MAX: u8 = 3;
+/// The same for another server, whose login can include dialback.
+const SERVER_LOGIN_SECONDS_MAX: u8 = 6;
+
+impl Socket {
+    /// Begins a planned close, unless one has begun.
+    pub(super) fn close(&mut self, why: StreamError, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.is_close_planned, true) {
+            let is_server = self.listener.profile == Profile::Server;
+            self.close_after_login(
+                why,
+                if is_server { SERVER_LOGIN_SECONDS_MAX } else { LOGIN_SECONDS_MAX },
+                ctx,
+            );
+        }
+    }
+
+    fn close_after_login(&mut self, why: StreamError, seconds: u8, ctx: &mut Context<Self>) {
+        if self.sid.is_none() && !self.stream.is_relayed() && seconds > 0 {
+            ctx.run_later(Duration::from_secs(1), move |socket, ctx| {
+                socket.close_after_login(why, seconds - 1, ctx);
+                socket.wake();
+            });
+            return;
+        }
+        if !matches!(self.state, State::Open | State::Handshake | State::Upgrading) {
+            // The connection ends by itself.
+            return;
+        }
+        if self.stream.is_client() {
+            self.parse_last_messages(ctx);
+            self.write_all_waiting(ctx);
+        }
+        self.feed(Input::Close(why), ctx);
+        self.watch_close(ctx);
+    }
+
+    /// Starts the timers of a stream that has just begun to close.
+    pub(super) fn watch_close(&mut self, ctx: &mut Context<Self>) {
+        if self.stream.is_closing() {
+            self.is_close_planned = true;
+            Self::check_close_later(CHECKS_MAX, ctx);
+        }
+    }
+
+    fn check_close_later(checks: u8, ctx: &mut Context<Self>) {
+        ctx.run_later(CHECK_INTERVAL, move |socket, ctx| {
+            socket.wake();
+            match checks {
+                0 => socket.close_now(ctx),
+                _ => Self::check_close_later(checks - 1, ctx),
+            }
+        });
+    }
+
+    /// Lets the stream take the next step of its close. The socket has just read all that it may.
+    pub(super) fn continue_close(&mut self, ctx: &mut Context<Self>) {
+        let (unsent, is_peer_silent) = (self.unsent.len(), self.is_silent());
+        self.feed(Input::ContinueClose { is_peer_silent }, ctx);
+        if self.unsent.len() > unsent || self.state != State::Open {
+            self.wake();
+        }
+    }
+}

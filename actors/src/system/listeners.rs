@@ -1,0 +1,45 @@
+//! When a node takes new connections. Otherwise its ports refuse them, so that programs try the next address (RFC 6120 §3.2.1).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use muster_cluster::{Fitness, Liveness};
+use muster_proto::stream::Profile;
+
+use super::System;
+use crate::connection::listener::ClientListener;
+use crate::connection::registry::SocketRegistry;
+
+impl System {
+    /// Whether the node can serve a new connection of such a peer.
+    pub fn takes_connections(&self, profile: Profile) -> bool {
+        let lifecycle = &self.context.lifecycle;
+        if self.cluster.is_ready() && self.context.membership.epoch() > 0 {
+            lifecycle.started.store(true, Ordering::Relaxed);
+        }
+        // Dialback needs incoming connections while this node still opens outgoing ones (XEP-0220 §2.2).
+        let ends = if profile == Profile::Server { &lifecycle.closing } else { &lifecycle.draining };
+        // A slow node needs its time for its present clients.
+        let is_impaired =
+            matches!(self.cluster.withdrawn_for(), Some(Fitness::Slow | Fitness::Stalled | Fitness::NoStore));
+        lifecycle.started.load(Ordering::Relaxed)
+            && !ends.load(Ordering::Acquire)
+            && !is_impaired
+            && *self.cluster.liveness().borrow() == Liveness::Member
+            && !SocketRegistry::of(&self.context).fence.is_closed()
+    }
+
+    /// Registers a listener whose port follows [`Self::takes_connections`]. Readiness and drains wait until it has followed.
+    pub fn add_listener(&self, listener: Arc<ClientListener>) {
+        SocketRegistry::of(&self.context).listeners.lock().push(listener);
+    }
+
+    /// The number of listeners that have yet to open or to close.
+    pub(super) fn lagging_listeners(&self) -> usize {
+        let listeners = SocketRegistry::of(&self.context).listeners.lock();
+        listeners
+            .iter()
+            .filter(|it| it.is_open.load(Ordering::Acquire) != self.takes_connections(it.profile))
+            .count()
+    }
+}

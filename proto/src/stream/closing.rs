@@ -1,0 +1,148 @@
+//! The planned close of a stream, after which both sides agree on the stanzas that have arrived.
+//!
+//! The stream writes no further stanza, and the session keeps those for the next connection. The peer confirms the written ones.
+//! Then it gets its last acknowledgement (XEP-0198 §4) and the closing tag. The stream reads until the peer's tag (RFC 6120 §4.4).
+//!
+//! No acknowledgement can follow the closing tag, so a peer with stream management repeats or returns its later stanzas.
+//! The stream ignores those. A managed client only needs its acknowledgement, because a resumption settles the rest.
+
+use super::framing::{Framing, StreamStep};
+use super::{Effect, Input, Profile, State, Stream, StreamError};
+use crate::machine::ClusterTime;
+use crate::session::SmEvent;
+
+// queue: Stanzas for a server or component during a planned close | {CONFIRM_MILLIS_MAX} for its confirmation | FIFO | on the next connection | The stream closes, and unconfirmed stanzas can repeat.
+
+/// The time in which the peer must confirm the written stanzas.
+const CONFIRM_MILLIS_MAX: u64 = 5_000;
+/// The time for which the stream waits for a moment at which all stanzas of the peer are acknowledged.
+const PAUSE_MILLIS_MAX: u64 = 1_000;
+/// The time in which the session must acknowledge the last stanzas of another server.
+const ACK_MILLIS_MAX: u64 = 3_000;
+/// The same for a client, which gets no stanzas meanwhile.
+const CLIENT_ACK_MILLIS_MAX: u64 = 1_000;
+/// The silence after which the stream no longer waits for the closing tag of the peer.
+const SILENCE_MILLIS_MAX: u64 = 3_000;
+
+/// The state of a planned close.
+#[derive(Debug)]
+pub(super) struct Closing {
+    phase: Phase,
+    /// The time limit of the phase.
+    until: ClusterTime,
+    /// The reason, for a client or a component.
+    error: Option<StreamError>,
+    /// The number up to which the session was asked for an acknowledgement.
+    requested: Option<u32>,
+}
+
+/// The event that a closing stream waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// The peer confirms all written stanzas.
+    Confirmation,
+    /// All stanzas of the peer are acknowledged. The stream still takes new ones, so that the peer has none to return.
+    Pause,
+    /// The same, while the stream takes no new stanzas.
+    Acknowledgement,
+    /// The peer answers the closing tag.
+    PeerEnd,
+}
+
+impl Stream {
+    /// Whether a planned close has begun. The caller then writes no numbered stanzas, and feeds [`Input::ContinueClose`].
+    pub fn is_closing(&self) -> bool {
+        self.closing_phase().is_some()
+    }
+
+    /// Whether a planned close has written the closing tag. No output may follow it.
+    pub fn has_sent_end(&self) -> bool {
+        self.closing_phase() == Some(Phase::PeerEnd)
+    }
+
+    /// Whether a planned close has succeeded: the peer has confirmed each stanza that was written.
+    pub fn is_settled(&self) -> bool {
+        self.has_sent_end() && self.last_acked() == self.last_written()
+    }
+
+    /// Whether new stanzas stay the responsibility of the peer, because they would get no acknowledgement.
+    pub(super) fn ignores_stanzas(&self) -> bool {
+        self.closing_phase() >= Some(Phase::Acknowledgement)
+            && self.sm_counters.as_ref().is_some_and(|counters| !counters.is_unacknowledged)
+    }
+
+    fn closing_phase(&self) -> Option<Phase> {
+        Some(self.sm_counters.as_ref()?.closing.as_ref()?.phase)
+    }
+
+    /// Handles [`Input::Close`]. A stream without counters has nothing to settle, and ends at once.
+    pub(super) fn close(&mut self, error: StreamError, step: &mut StreamStep<'_>) {
+        match (&self.state, self.is_managed()) {
+            // Another server takes a stream error for a failure.
+            (State::Open(_), true) => {
+                self.begin_close(Some(error).filter(|_| self.profile != Profile::Server), step)
+            }
+            _ => self.handle_input(Input::End(error), step),
+        }
+    }
+
+    /// Begins the planned close of an open stream, unless it has begun.
+    pub(super) fn begin_close(&mut self, error: Option<StreamError>, step: &mut StreamStep<'_>) {
+        if self.is_closing() {
+            return;
+        }
+        let (phase, millis) = if self.is_client() {
+            // The client repeats these bytes when it resumes.
+            self.pending = Vec::new();
+            (Phase::Acknowledgement, CLIENT_ACK_MILLIS_MAX)
+        } else {
+            if self.last_acked() != self.last_written() {
+                self.request_ack(step);
+            }
+            (Phase::Confirmation, CONFIRM_MILLIS_MAX)
+        };
+        let closing = Closing { phase, until: ClusterTime(step.now.0 + millis), error, requested: None };
+        if let Some(counters) = &mut self.sm_counters {
+            counters.closing = Some(Box::new(closing));
+        }
+    }
+
+    /// Handles [`Input::ContinueClose`]: passes all phases whose event has happened or whose time is over.
+    pub(super) fn continue_close(&mut self, is_peer_silent: bool, step: &mut StreamStep<'_>) {
+        let is_client = self.is_client();
+        let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else { return };
+        let (is_confirmed, unacknowledged) = (counters.acked == counters.written, counters.unacknowledged());
+        let Some(closing) = &mut counters.closing else { return };
+        loop {
+            let is_over = step.now >= closing.until;
+            let (phase, millis) = match closing.phase {
+                Phase::Confirmation if is_confirmed || is_over => (Phase::Pause, PAUSE_MILLIS_MAX),
+                Phase::Confirmation => return,
+                Phase::Pause if unacknowledged.is_none() || is_over => {
+                    (Phase::Acknowledgement, ACK_MILLIS_MAX)
+                }
+                Phase::Acknowledgement if unacknowledged.is_none() || is_over => break,
+                Phase::Pause | Phase::Acknowledgement => {
+                    let is_new = std::mem::replace(&mut closing.requested, unacknowledged) != unacknowledged;
+                    let request = unacknowledged.filter(|_| is_new).map(SmEvent::AckRequested);
+                    return request.into_iter().for_each(|event| step.push(Effect::SmEvent(event)));
+                }
+                Phase::PeerEnd if !is_peer_silent => {
+                    return closing.until.0 = step.now.0 + SILENCE_MILLIS_MAX;
+                }
+                Phase::PeerEnd if is_over => return self.handle_input(Input::PeerClosed, step),
+                Phase::PeerEnd => return,
+            };
+            (closing.phase, closing.until) = (phase, ClusterTime(step.now.0 + millis));
+        }
+        match closing.error.take() {
+            Some(error) if is_client => self.handle_input(Input::End(error), step),
+            error => {
+                (closing.phase, closing.until) =
+                    (Phase::PeerEnd, ClusterTime(step.now.0 + SILENCE_MILLIS_MAX));
+                error.inspect(|error| step.stream_error(error));
+                step.write(Framing::close);
+            }
+        }
+    }
+}
