@@ -31,6 +31,7 @@ fn verona() -> (Fixture, Fixture, Fixture) {
         other => format!("{other:?}"),
     };
     wait_until(|| text(&replica, &["INFO", "replication"]).contains("master_link_status:up"));
+    wait_until(|| text(&master, &["INFO", "replication"]).contains("state=online"));
     wait_until(|| text(&sentinel, &["INFO", "sentinel"]).contains("slaves=1"));
     (master, replica, sentinel)
 }
