@@ -105,8 +105,8 @@ tests:
   - name: MusterPoisonMessages
     interval: 1m
     input_series:
-      - { series: 'muster_poison_refused_total{job="muster", instance="a", reason="quarantine"}', values: 0x9 1x60 }
-      - { series: 'muster_poison_refused_total{job="muster", instance="b", reason="quarantine"}', values: 5x70 }
+      - { series: 'muster_poison_refused_total{job="muster", instance="a"}', values: 0x9 1x60 }
+      - { series: 'muster_poison_refused_total{job="muster", instance="b"}', values: 5x70 }
     promql_expr_test:
       - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterPoisonMessages", alertstate="firing"})', exp_samples: [] }
       - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterPoisonMessages", alertstate="firing"})',

@@ -79,7 +79,7 @@ groups:
         expr: increase(muster_poison_refused_total[15m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: The node {{ $labels.instance }} refused a stanza that may have ended processes.
+          summary: The node {{ $labels.instance }} refused a stanza during which two processes have crashed or hung.
           description: Search the log for "poison", disable the account of the sender, and report the bug.
 
   - name: muster-cluster

@@ -7,6 +7,7 @@
 mod accounts;
 pub mod journal;
 pub(crate) mod rooms;
+pub mod sessions;
 pub mod verify;
 
 use std::collections::BTreeMap;
@@ -209,11 +210,24 @@ fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> M
 /// Writes an event for the receivers that want it and pass `filter`. The caller must commit the returned change.
 fn write<M: Machine>(
     kind: EventKind,
-    (address, states): (&BareJid, &States),
+    owner: (&BareJid, &States),
     filter: impl Fn(&Receiver) -> bool,
     details: impl FnOnce() -> Value,
     step: &mut Step<'_, M>,
 ) -> Option<FeatureChange> {
+    let (change, writes) = prepare(kind, owner, filter, details, step)?;
+    step.persist(writes);
+    Some(change)
+}
+
+/// As [`write()`], for a caller that persists the returned writes together with others.
+fn prepare<M: Machine>(
+    kind: EventKind,
+    (address, states): (&BareJid, &States),
+    filter: impl Fn(&Receiver) -> bool,
+    details: impl FnOnce() -> Value,
+    step: &Step<'_, M>,
+) -> Option<(FeatureChange, Vec<Write>)> {
     let options = step.env.options;
     let mut receivers =
         options.receivers.iter().filter(|it| it.wants(kind, address, options) && filter(it)).peekable();
@@ -231,8 +245,7 @@ fn write<M: Machine>(
         });
         writes.push(write);
     }
-    step.persist(writes);
-    Some(FeatureChange::new::<LastEvent>(&last))
+    Some((FeatureChange::new::<LastEvent>(&last), writes))
 }
 
 /// The writes of an event of an operation, which runs outside the account's entity. No journal has these kinds.

@@ -1,6 +1,8 @@
-//! Safe wrappers for the session tickets of OpenSSL 3, which the crate `openssl` lacks.
+//! Safe wrappers for the session tickets of OpenSSL 3, which the crate `openssl` lacks, and for fatal signals.
 //!
 //! This is the only unsafe code of the project. It decides nothing, and parses no input in an unsafe block.
+
+mod signals;
 
 use std::ffi::{c_char, c_int, c_long, c_uint, c_void};
 use std::ptr::{null, null_mut};
@@ -12,6 +14,8 @@ use openssl::error::ErrorStack;
 use openssl::ex_data::Index;
 use openssl::ssl::{SslContext, SslContextBuilder, SslRef, SslSession};
 use openssl_sys::{EVP_CIPHER_CTX, EVP_MAC_CTX, OSSL_PARAM, SSL, SSL_CTX, SSL_SESSION};
+
+pub use signals::record_fatal_signals;
 
 /// The number of the extension `server_name` (RFC 6066 §3).
 const SERVER_NAME: c_uint = 0;

@@ -134,6 +134,8 @@ impl Socket {
         match self.stream.is_managed() {
             true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),
             true => {}
+            // The client may be gone, so a write is no evidence of delivery.
+            false if self.state == State::AwaitingSafe => {}
             false => self.send_event(SessionEvent::SmEvent(SmEvent::Written(id))),
         }
     }

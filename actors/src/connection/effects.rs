@@ -96,6 +96,8 @@ impl Socket {
                 self.log_refusal(&stanza, invalid.as_deref(), &reason)
             }
             Effect::Relay(effect) => self.perform_relay(effect, ctx),
+            Effect::AwaitSafe if self.await_safe(ctx) => {}
+            Effect::AwaitSafe => self.feed(Input::Safe, ctx),
             Effect::Close(ending) => self.on_stream_closed(&ending, ctx),
         }
     }
@@ -131,7 +133,10 @@ impl Socket {
             // A peer that has closed first still reads the remaining output (RFC 6120 §4.4).
             self.on_flushed();
         }
-        self.begin_close(ending.is_resumable(), ctx);
+        // A peer without acknowledgements does not send its last stanzas again.
+        if *ending != CloseReason::Lost || self.stream.peer_gets_acks() || !self.await_safe(ctx) {
+            self.begin_close(ending.is_resumable(), ctx);
+        }
     }
 
     /// Remembers why the stream of another server or a component has ended, unless that is normal.

@@ -53,7 +53,6 @@ impl Socket {
         let Some(slot) = self.slot() else { return };
         let count = SocketRegistry::of(&self.context).last_failover(self.id.number).count(slot);
         if std::mem::replace(&mut self.failovers, count) != count && self.sid.is_some() {
-            self.count_death();
             self.resend_kept();
         }
     }

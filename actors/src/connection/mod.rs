@@ -7,6 +7,7 @@ pub(crate) mod admission;
 mod backlog;
 mod bearer;
 pub(crate) mod certificate_selection;
+mod closing;
 mod copies;
 pub(crate) mod dialer;
 mod effects;
@@ -146,6 +147,8 @@ enum State {
     Open,
     /// TLS starts when all earlier output is written.
     Upgrading,
+    /// The peer sends nothing more, and the session must confirm its last events: see [`closing`].
+    AwaitingSafe,
     /// The connection ends when everything is written.
     Closing,
     /// The connection is closed.
@@ -292,10 +295,9 @@ impl Socket {
                     return self.close_now(ctx);
                 }
                 Poll::Ready(Ok(())) if self.backlog.is_some() && self.write_waiting(ctx) => continue,
-                Poll::Ready(Ok(())) => self.on_flushed(),
-                Poll::Pending => {}
-                // Stanzas that were read are delivered, also if their sender has left.
-                Poll::Ready(Err(_)) if self.stream.has_unparsed() => {}
+                Poll::Ready(Ok(())) if self.state != State::AwaitingSafe => self.on_flushed(),
+                Poll::Ready(Ok(())) | Poll::Pending => {}
+                Poll::Ready(Err(_)) if self.reads_after_write_error() => {}
                 Poll::Ready(Err(_)) => return self.on_io_error(ctx),
             }
             let has_frames = self.exchange_with_home(cx, ctx);
@@ -354,7 +356,9 @@ impl Socket {
     fn on_io_error(&mut self, ctx: &mut Context<Self>) {
         self.unsent = WriteBuffer::default();
         self.feed(Input::PeerClosed, ctx);
-        self.close_now(ctx);
+        if self.state != State::AwaitingSafe {
+            self.close_now(ctx);
+        }
     }
 
     fn close_now(&mut self, ctx: &mut Context<Self>) {
@@ -374,8 +378,9 @@ impl Socket {
         if matches!(self.state, State::Closing | State::Closed) {
             return;
         }
-        self.state = State::Closing;
-        self.detach(resumable);
+        // XEP-0198 §7: a client that has closed its stream does not resume.
+        let has_closed = std::mem::replace(&mut self.state, State::Closing) == State::AwaitingSafe;
+        self.detach(resumable && !has_closed);
         ctx.run_later(CLOSE_TIME_MAX, |socket, ctx| socket.close_now(ctx));
     }
 

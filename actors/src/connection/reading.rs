@@ -62,8 +62,7 @@ impl Socket {
             awaits_login: !self.stream.wants_bytes(),
             is_window_full: self.is_window_full() || self.is_home_busy(),
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
-            is_output_full: !self.stream.is_managed()
-                && self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2,
+            is_output_full: !self.stream.is_managed() && self.is_output_full(),
             needs_read_credit: !has_unparsed
                 && self.sid.is_some()
                 && self.admission.login.is_none()
@@ -81,6 +80,11 @@ impl Socket {
             }));
         });
         wait.is_none()
+    }
+
+    /// Whether half of the limit for unsent output is used.
+    pub(super) fn is_output_full(&self) -> bool {
+        self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2
     }
 
     /// A slow node that has handed its slots over, and still cannot keep up, sends its waiting clients to other nodes.

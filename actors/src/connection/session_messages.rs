@@ -99,7 +99,7 @@ impl Socket {
             ToSocket::Stanza(_) | ToSocket::SmStanza(..) | ToSocket::Ack(_)
                 if self.stream.is_closed() || self.stream.has_sent_end() => {}
             // The session keeps the stanza for the next connection.
-            ToSocket::SmStanza(..) if self.stream.is_closing() => {}
+            ToSocket::SmStanza(..) if self.stream.is_closing() || self.is_external_done() => {}
             ToSocket::Stanza(stanza) | ToSocket::KeyedStanza(_, stanza) => {
                 tracing::trace!(
                     trace = stanza.trace.0,
@@ -110,10 +110,7 @@ impl Socket {
                 );
                 self.stream.write(&stanza, self.unsent.buffer());
             }
-            ToSocket::Handled(handled) => {
-                self.events_handled = self.events_handled.max(handled);
-                self.unacked.handled(handled);
-            }
+            ToSocket::Handled(handled) => self.on_handled(handled, ctx),
             ToSocket::Received(number) => self.unacked.received = self.unacked.received.max(number),
             // The registry has taken these.
             ToSocket::Unreplicated(_) => {}
@@ -161,6 +158,13 @@ impl Socket {
             }
             ToSocket::Interrupt(error) => self.end(error, ctx),
         }
+    }
+
+    /// The events up to that number are safe.
+    fn on_handled(&mut self, number: u64, ctx: &mut Context<Self>) {
+        self.events_handled = self.events_handled.max(number);
+        self.unacked.handled(number);
+        self.close_if_safe(ctx);
     }
 
     /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks for another pause.

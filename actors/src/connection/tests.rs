@@ -197,14 +197,14 @@ async fn a_failover_wakes_only_the_sockets_of_its_slots() {
 }
 
 #[actix::test]
-async fn a_client_that_leaves_during_a_failover_loses_no_message() {
+async fn a_stream_that_fails_during_a_failover_loses_no_message() {
     let (context, mut receiver) = client_in_cluster(false).await;
     let mut sender = stranger(&context);
     sender.write_all(words().replace("orchard", "wall").as_bytes()).await.unwrap();
     hears(&mut sender, "<jid>").await;
     lose_two_messages(&context, &mut sender).await;
     context.sockets.begin_failover(vec![true; SLOTS.into()]);
-    send_numbers(&context, &mut sender, 2..3, "</stream:stream>").await;
+    send_numbers(&context, &mut sender, 2..3, "</malformed>").await;
     assert_eq!(numbers_until(&mut receiver, 2).await, [0, 1, 2]);
 }
 

@@ -23,7 +23,6 @@ use super::Socket;
 use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
-use crate::poison::{INPUT_DEATHS_MAX, Reason};
 
 /// The capacity that an idle connection keeps.
 const IDLE_CAPACITY: usize = 4;
@@ -59,8 +58,6 @@ struct UnackedEvent {
     number: u64,
     /// The total size of all stanzas up to this one. The sum wraps around.
     bytes: u32,
-    /// The number of owners that died before they confirmed it.
-    deaths: u8,
     event: SessionEvent,
 }
 
@@ -92,7 +89,7 @@ impl UnackedEvents {
         let size = event.stanza().map_or(0, Stanza::content_bytes);
         let before = self.events.back().map_or(0, |unacked| unacked.bytes);
         let bytes = before.wrapping_add(u32::try_from(size).unwrap_or(u32::MAX));
-        self.events.push_back(UnackedEvent { number, bytes, deaths: 0, event });
+        self.events.push_back(UnackedEvent { number, bytes, event });
     }
 
     /// Replaces the request that this response completes by an event without content, so that no owner answers it again.
@@ -260,27 +257,9 @@ impl Socket {
         self.call_entity(&account, input, DeliveryContext::default());
     }
 
-    /// Counts the death of an owner for each unconfirmed event, and refuses the stanzas that reach their repetition limit.
-    pub(super) fn count_death(&mut self) {
-        let Some(account) = self.stream.account() else { return };
-        for UnackedEvent { deaths, event, .. } in &mut self.unacked.events {
-            *deaths = deaths.saturating_add(1);
-            if let Some(stanza) = event.stanza().filter(|_| *deaths >= INPUT_DEATHS_MAX) {
-                let (from, reason) = ((account, self.id), Reason::Repetitions);
-                *event = SessionEvent::SmEvent(self.context.refuse_poison_of_socket(
-                    from,
-                    event.number(),
-                    stanza,
-                    reason,
-                ));
-            }
-        }
-    }
-
     /// The owner of the session has died. The connection continues with the next owner, and the client notices nothing.
     pub(super) fn owner_lost(&mut self, ctx: &mut Context<Self>) {
         if self.sid.is_some() {
-            self.count_death();
             self.reattach();
             self.resend(ctx);
             return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()), false);

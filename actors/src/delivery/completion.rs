@@ -95,8 +95,6 @@ pub struct DeliveryContext {
     pub is_repeated: bool,
     /// The input is a client's acknowledgement that may wait for other traffic on its link.
     pub may_wait: bool,
-    /// The number of owners that died before they confirmed the input to this node.
-    pub deaths: u8,
     /// Identifies the input in the crash log, while inputs are recorded.
     pub fingerprint: Option<Fingerprint>,
     /// The entry that has brought the input from another site. The effects of the input do not inherit it.

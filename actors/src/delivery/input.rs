@@ -42,9 +42,11 @@ impl ClientInput {
                     Self::Event { sid: *sid, number: Some(*number), needs_dedup: true }
                 }
                 SmEvent::AckRequested(_) => Self::AckRequest { sid: *sid },
-                SmEvent::Enable { .. } | SmEvent::Acked(_) | SmEvent::Active(_) | SmEvent::Written(_) => {
-                    Self::Event { sid: *sid, number: None, needs_dedup: false }
-                }
+                SmEvent::Enable { .. }
+                | SmEvent::Acked(_)
+                | SmEvent::Active(_)
+                | SmEvent::Written(_)
+                | SmEvent::Closing => Self::Event { sid: *sid, number: None, needs_dedup: false },
             },
             Input::Login { request: SessionRequest::Resume { .. }, .. } => Self::Resumption,
             _ => Self::Other,
@@ -75,6 +77,16 @@ pub(crate) fn stanza_mut(input: &mut Input) -> Option<&mut Stanza> {
 /// Whether the input ends the streams of an account that moves to another site.
 pub(crate) fn is_relocation(input: &Input) -> bool {
     matches!(input, Input::Order(Order::Relocate))
+}
+
+/// Whether the input is the last event of a connection, which waits for its confirmation.
+pub(crate) fn is_closing(input: &Input) -> bool {
+    matches!(input, Input::SmEvent { event: SmEvent::Closing, .. })
+}
+
+/// Whether the input reports a loss. No sender repeats such an input after a refusal.
+pub(crate) fn is_loss(input: &Input) -> bool {
+    matches!(input, Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_))
 }
 
 /// Whether the input is a message to all occupants of a room.
@@ -152,8 +164,8 @@ pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
     {
         let place = if ClientInput::of(input) == ClientInput::Other { kind } else { "sender" };
         if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
-            // The kernel ends a process without memory by this signal. It leaves no core dump.
-            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+            // This avoids a core dump.
+            let _ = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable);
             std::process::abort();
         }
     }

@@ -150,7 +150,8 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) {
         let is_alone = self.context.membership.is_alone();
-        if is_alone && number.is_none() && !self.can_wait(&input) && self.unacked.is_clear() {
+        let is_closing = input::is_closing(&input);
+        if is_alone && number.is_none() && !is_closing && !self.can_wait(&input) && self.unacked.is_clear() {
             self.feed(input, DeliveryContext::of_socket(origin.0, origin.1), false, ctx);
             if is_due(origin.1) {
                 self.context.send_to_socket(origin.0, ToSocket::Handled(origin.1));
@@ -160,6 +161,9 @@ impl<M: EntityKind> EntityActor<M> {
         let (completion, open) = CompletionState::new();
         let bytes = input::stanza(&input).map_or(0, Stanza::content_bytes);
         self.unacked.open(sid, origin, number, bytes, open);
+        if is_closing {
+            self.unacked.report_promptly(sid);
+        }
         let mut delivery = DeliveryContext { origin: Some(origin), ..DeliveryContext::new(completion, None) };
         let mut treatment = Treatment::Run;
         if !is_alone

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
-use muster_cluster::{reached, simulation};
+use muster_cluster::{Slot, reached, simulation};
 use muster_proto::accounts::references::is_local;
 use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, ToSocket};
 use muster_proto::push::PushFailure;
@@ -27,6 +28,9 @@ use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
 use crate::runtime::mailbox::later;
 use crate::storage::Retry;
+
+/// The pause before an inherited machine checks again whether its slot has arrived.
+const VIEW_WAIT: Duration = Duration::from_millis(500);
 
 /// Whether the effect sends a message that its receiver may store.
 fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
@@ -332,7 +336,6 @@ impl<M: EntityKind> EntityActor<M> {
         let recovered = self.apply_copies();
         if let State::Inherited(machine, envelopes) = std::mem::replace(&mut self.state, State::Gone) {
             self.state = State::Ready(machine);
-            self.refuse_poisonous_effects();
             self.replicate();
             reached!("inputs-wait-for-pending-effects", if !self.tracker.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
             self.replay_pending(ctx);
@@ -340,18 +343,23 @@ impl<M: EntityKind> EntityActor<M> {
                 self.step(ctx, DeliveryContext::default(), |machine, step| then(machine, (), step));
             }
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
-            self.report_dead_socket_nodes();
+            self.report_dead_socket_nodes(ctx);
         }
     }
 
-    /// A machine that was between two owners has missed the deaths of that time. It would write to a lost connection for ever,
-    /// because another server does not resume.
-    fn report_dead_socket_nodes(&self) {
-        let (true, State::Ready(machine)) = (M::SHARES_CONNECTIONS, &self.state) else { return };
+    /// A machine that was between two owners has missed the deaths of that time. It would keep their connections for ever.
+    fn report_dead_socket_nodes(&mut self, ctx: &mut Context<Self>) {
+        let (State::Ready(machine), context) = (&self.state, &self.context) else { return };
+        // A machine can arrive before the view that has added a node. Its slot arrives after that view.
+        let has_view = context.membership.owns(M::ROLE, Slot(self.slot))
+            && !context.handovers.awaits(M::ROLE, self.slot);
         let nodes = BTreeSet::from_iter(machine.socket_nodes());
-        for node in nodes.into_iter().filter(|node| self.context.membership.is_dead(*node)) {
+        for node in nodes.into_iter().filter(|node| context.membership.is_dead(*node)) {
+            if !has_view {
+                return later(ctx, VIEW_WAIT, Self::report_dead_socket_nodes);
+            }
             let lost = Call::Input(Input::NodeLost(node), DeliveryContext::default());
-            self.context.call_if_running(M::ID, &self.address, lost);
+            context.call_if_running(M::ID, &self.address, lost);
         }
     }
 

@@ -10,7 +10,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::try_join_all;
 use muster_backoff::Backoff;
 use muster_cluster::simulation;
-use muster_proto::machine::{Effect, Input, Step};
+use muster_proto::machine::{Effect, Input, Order, Step};
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use muster_proto::store::StoreError;
 use tokio::sync::oneshot;
@@ -142,14 +142,16 @@ impl<M: EntityKind> EntityActor<M> {
     /// `asked` is the number of calls that waited when the registrar was asked.
     fn on_residence(&mut self, found: Result<Residence, StanzaError>, asked: usize, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = &self.state else { return };
-        let is_login = |it: &Envelope<Call>| matches!(it.body, Call::Input(Input::Login { .. }, _));
+        let may_be_guest = |it: &Envelope<Call>| {
+            matches!(it.body, Call::Input(Input::Login { .. } | Input::Order(Order::CheckSessions), _))
+        };
         match found {
             Ok(Residence::Moved(machine)) => self.load_moved(machine, ctx),
             Ok(Residence::Here) => self.load(ctx),
             Ok(Residence::Elsewhere) => self.pass_on(None, ctx),
             Ok(Residence::Unknown) if M::CLAIMS_NAME => self.answer_as_missing(asked, ctx),
             // A guest has no record.
-            Ok(Residence::Unknown) if envelopes.iter().any(is_login) => self.load(ctx),
+            Ok(Residence::Unknown) if envelopes.iter().any(may_be_guest) => self.load(ctx),
             Ok(Residence::Unknown) => {
                 let text = "This site does not know yet whether the account exists. Please try again later.";
                 self.pass_on(Some(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)), ctx);

@@ -171,7 +171,8 @@ impl<M: EntityKind> EntityActor<M> {
         let machine = machine.decompressed().unwrap_or(machine);
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
         self.needs_keys = !tracker.is_empty();
-        self.dedup_until = self.needs_keys.then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
+        self.dedup_until =
+            self.needs_keys.then(|| Instant::now() + tracker.time_until_silent(self.context.now()));
         (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
     }
 
@@ -341,7 +342,9 @@ impl<M: EntityKind> EntityActor<M> {
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
         let is_owed = || matches!(&input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
         let held_max = || if !M::FANS_OUT && is_owed() { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
-        let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
+        let condition = if input::is_loss(&input) {
+            return self.check_quarantine(input, delivery);
+        } else if self.context.panic_guard.is_over_budget(self.address.as_str()) {
             Condition::InternalServerError
         } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint

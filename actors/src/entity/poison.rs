@@ -2,8 +2,6 @@
 
 use super::{EntityActor, EntityKind, Input, input};
 use crate::delivery::completion::DeliveryContext;
-use crate::delivery::tracker::Item;
-use crate::poison::{EFFECT_DEATHS_MAX, Reason};
 
 impl<M: EntityKind> EntityActor<M> {
     /// Returns the input with its fingerprint. An input in quarantine is refused; then its replacement is returned, if it needs one.
@@ -25,20 +23,5 @@ impl<M: EntityKind> EntityActor<M> {
             return None;
         };
         Some((replacement, delivery))
-    }
-
-    /// Refuses the pending effects that have reached their repetition limit.
-    pub(super) fn refuse_poisonous_effects(&mut self) {
-        let exhausted = self.tracker.all_pending().filter(|pending| pending.deaths >= EFFECT_DEATHS_MAX);
-        for pending in exhausted.cloned().collect::<Vec<_>>() {
-            self.tracker.done(pending.number);
-            for item in &pending.items {
-                if let Item::Route(stanza) = item {
-                    self.context.refuse_poison(stanza, Reason::Repetitions, &DeliveryContext::default());
-                } else {
-                    self.context.report_poison(Some(&self.address), None, Reason::Repetitions);
-                }
-            }
-        }
     }
 }

@@ -154,6 +154,14 @@ impl<I> UnackedInputs<I> {
         }
     }
 
+    /// Informs the socket as soon as the newest input of the session is safe.
+    pub fn report_promptly(&mut self, sid: u64) {
+        let queue = self.queues.iter_mut().find(|queue| queue.sid == sid);
+        if let Some(entry) = queue.and_then(|queue| queue.entries.back_mut()) {
+            entry.is_due = true;
+        }
+    }
+
     /// Whether that input still waits.
     pub fn is_waiting(&mut self, sid: u64, index: u64) -> bool {
         self.entry(sid, index).is_some_and(|entry| matches!(entry.state, State::Waits(_)))

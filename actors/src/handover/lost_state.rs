@@ -9,6 +9,7 @@ use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Member, Slot, State, View, hash64, reached};
 use muster_proto::machine::{Input, LostAddresses};
+use muster_proto::session::Session;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
@@ -106,6 +107,7 @@ impl NodeContext {
     /// Tells the entities of this node which sessions and rooms are lost.
     pub fn handle_lost_state(self: &Arc<Self>, lost: LostState) {
         let slots: HashSet<SlotKey> = lost.slots.into_iter().collect();
+        self.kinds.of::<Session>().request_check();
         let survivors: HashSet<u64> = lost.survivors.into_iter().collect();
         let context = self.clone();
         let is_lost: LostAddresses = Arc::new(move |address| {

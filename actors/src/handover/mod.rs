@@ -66,7 +66,6 @@ impl NodeContext {
     fn apply_next_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
         let old = self.membership.table();
         let diff = TableDiff::between(&old, &new, self.membership.me());
-        self.quarantine.note_table(&old, &new);
         let lost_sessions = self.track_old_owners(&diff, new.epoch());
         let is_failover = lost_sessions.is_some();
         lost_sessions.into_iter().for_each(|lost| self.sockets.begin_failover(lost));

@@ -1,8 +1,13 @@
 //! Two files in the data directory that tell a process how its predecessors died.
 //!
-//! `in-progress` exists while a process runs, and has one fingerprint for each thread. `crashes.json` lists the recent deaths.
+//! `in-progress` exists while a process runs, and has one entry for each thread. `crashes.json` lists the recent deaths.
 //! Neither is flushed to the disk: the page cache survives the process, and no input ends the machine.
+//!
+//! A death blames its inputs only with evidence that the process has ended by itself. Either it has recorded a fatal signal, or the
+//! kernel has counted a kill for lack of memory. A process also blames an input whose step hangs.
 
+use std::cell::Cell;
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
@@ -11,65 +16,116 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_proto::machine::Timestamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Fingerprint;
 
 /// Threads beyond this number share their entries.
-const THREADS_MAX: usize = 512;
-const ENTRY_BYTES: usize = size_of::<u64>();
+const THREADS_MAX: usize = 511;
+/// An entry has two numbers. The first entry has a fatal signal and [`memory_kills`]. Each other one has a fingerprint and a serial number.
+const ENTRY_BYTES: usize = size_of::<u128>();
 /// The number of deaths that the file keeps.
 const CRASHES_MAX: usize = 32;
+/// A step hangs if this number of consecutive checks find it in progress.
+pub(super) const HANG_CHECKS: u32 = 10;
 
-/// The death of a process.
+/// The death of a process, or a step that hangs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Crash {
     /// A random name.
     pub(super) id: String,
     /// When the next process started.
     pub(super) at: Timestamp,
-    /// The inputs that the process was handling.
+    /// The inputs that it blames.
     pub(super) inputs: Vec<Fingerprint>,
+}
+
+impl Crash {
+    fn new(at: Timestamp, entries: impl Iterator<Item = (u64, u64)>) -> Self {
+        let inputs = entries.filter_map(|(input, _)| NonZeroU64::new(input)).map(Fingerprint).collect();
+        Self { id: format!("{:016x}", rand::random::<u64>()), at, inputs }
+    }
 }
 
 /// The files of this process.
 pub(super) struct CrashLog {
     path: PathBuf,
     in_progress: File,
-    /// The deaths of earlier processes with this data directory, oldest first.
-    pub(super) crashes: Vec<Crash>,
+    /// The crashes of this process and of earlier ones with this data directory, oldest first.
+    pub(super) crashes: Mutex<Vec<Crash>>,
+    /// The entries at the last check, each with the number of checks that have found it.
+    checked: Mutex<HashMap<(u64, u64), u32>>,
+}
+
+/// The number of processes that the kernel has killed for lack of memory since its start. 0 if it is unknown.
+pub(super) fn memory_kills() -> u64 {
+    let counters = fs::read_to_string("/proc/vmstat").unwrap_or_default();
+    counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
+}
+
+fn entries(bytes: &[u8]) -> impl Iterator<Item = (u64, u64)> {
+    let entries = bytes.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| u128::from_le_bytes(*entry));
+    entries.map(|entry| (entry as u64, (entry >> 64) as u64))
+}
+
+fn entry(first: u64, second: u64) -> [u8; ENTRY_BYTES] {
+    (u128::from(second) << 64 | u128::from(first)).to_le_bytes()
 }
 
 impl CrashLog {
     /// Reads the files of the previous process, and begins an empty record.
-    pub(super) fn open(directory: &Path, now: Timestamp) -> io::Result<Self> {
+    pub(super) fn open(directory: &Path, now: Timestamp, memory_kills: u64) -> io::Result<Self> {
         let (path, list) = (directory.join("in-progress"), directory.join("crashes.json"));
         let listed = fs::read(&list).ok().and_then(|json| serde_json::from_slice(&json).ok());
         let mut crashes: Vec<Crash> = listed.unwrap_or_default();
-        if let Ok(entries) = fs::read(&path) {
-            let entries = entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| u64::from_le_bytes(*entry));
-            let inputs = entries.filter_map(NonZeroU64::new).map(Fingerprint).collect();
-            crashes.push(Crash { id: format!("{:016x}", rand::random::<u64>()), at: now, inputs });
+        if let Ok(bytes) = fs::read(&path) {
+            let mut entries = entries(&bytes);
+            let is_by_itself =
+                entries.next().is_some_and(|(signal, kills)| signal != 0 || memory_kills > kills);
+            crashes.push(Crash::new(now, entries.filter(|_| is_by_itself)));
             crashes.drain(..crashes.len().saturating_sub(CRASHES_MAX));
             if let Err(error) = fs::write(&list, serde_json::to_vec(&crashes)?) {
                 tracing::warn!(file = %list.display(), %error, "the list of crashes cannot be written");
             }
         }
-        // The file keeps its block, so it also works on a full disk.
+        // The file keeps its blocks, so it also works on a full disk.
         let in_progress = File::options().write(true).create(true).truncate(false).open(&path)?;
-        in_progress.write_all_at(&[0; THREADS_MAX * ENTRY_BYTES], 0)?;
-        Ok(Self { path, in_progress, crashes })
+        in_progress.write_all_at(&[0; (1 + THREADS_MAX) * ENTRY_BYTES], 0)?;
+        in_progress.write_all_at(&entry(0, memory_kills), 0)?;
+        muster_openssl::record_fatal_signals(in_progress.try_clone()?);
+        Ok(Self { path, in_progress, crashes: crashes.into(), checked: Mutex::default() })
     }
 
     /// Records the input that this thread is handling.
     pub(super) fn record(&self, input: Option<Fingerprint>) {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
-            static OFFSET: usize = THREADS.fetch_add(1, Ordering::Relaxed) % THREADS_MAX * ENTRY_BYTES;
+            static OFFSET: usize = (1 + THREADS.fetch_add(1, Ordering::Relaxed) % THREADS_MAX) * ENTRY_BYTES;
+            static SERIAL: Cell<u64> = const { Cell::new(0) };
         }
-        let entry = input.map_or(0, |input| input.0.get()).to_le_bytes();
-        if self.in_progress.write_all_at(&entry, OFFSET.with(|offset| *offset as u64)).is_err() {
+        let entry = entry(input.map_or(0, |input| input.0.get()), SERIAL.replace(SERIAL.get() + 1));
+        self.write(&entry, OFFSET.with(|offset| *offset));
+    }
+
+    fn write(&self, bytes: &[u8], offset: usize) {
+        if self.in_progress.write_all_at(bytes, offset as u64).is_err() {
             crate::runtime::metrics::count_dropped("crash_log");
+        }
+    }
+
+    /// Notes that this process has survived these [`memory_kills`], and adds a crash for the steps that hang.
+    pub(super) fn check(&self, now: Timestamp, memory_kills: u64) {
+        self.write(&memory_kills.to_le_bytes(), size_of::<u64>());
+        let (bytes, mut checked) = (fs::read(&self.path).unwrap_or_default(), self.checked.lock());
+        let busy = entries(&bytes).skip(1).filter(|(input, _)| *input != 0);
+        *checked = busy.map(|entry| (entry, checked.get(&entry).map_or(1, |count| count + 1))).collect();
+        let hung = checked.iter().filter(|(_, count)| **count == HANG_CHECKS).map(|(entry, _)| *entry);
+        let (crash, mut crashes) = (Crash::new(now, hung), self.crashes.lock());
+        if !crash.inputs.is_empty() {
+            crashes.push(crash);
+            let excess = crashes.len().saturating_sub(CRASHES_MAX);
+            crashes.drain(..excess);
         }
     }
 

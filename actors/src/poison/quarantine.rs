@@ -11,9 +11,10 @@ use muster_cluster::{RoutingTable, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{CLUSTER, StoreError, table};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Fingerprint;
-use super::crash_log::{Crash, CrashLog};
+use super::crash_log::{Crash, CrashLog, memory_kills};
 use crate::runtime::clock::now;
 use crate::storage::{Batch, Storage};
 
@@ -29,6 +30,10 @@ const CRASHES_MAX: usize = 2;
 pub(super) const RETENTION_MS: u64 = 3_600_000;
 /// How long inputs are recorded after a single death, in milliseconds. After a second one they are recorded for [`RETENTION_MS`].
 const RECORDING_MS: u64 = 60_000;
+/// Deaths that follow each other within this time can be a cascade.
+const CASCADE_TIME: Duration = Duration::from_secs(2);
+/// The failover of such a death waits for this time, in which the dead node can restart and publish its crash.
+const CASCADE_PAUSE: Duration = Duration::from_secs(3);
 /// The timeout for one exchange with the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -45,6 +50,8 @@ pub struct Quarantine {
 struct CrashHistory {
     last: Option<Timestamp>,
     recording_until: Timestamp,
+    /// When the last failover began.
+    failover: Option<Instant>,
     /// Crashes of all nodes during which inputs were being handled, by id.
     crashes: BTreeMap<String, Crash>,
 }
@@ -69,9 +76,9 @@ impl Quarantine {
     /// Opens the crash log in the node's data directory. Without one, the node still refuses the inputs that other nodes have
     /// found.
     pub fn open(&self, directory: &Path) {
-        match CrashLog::open(directory, now()) {
+        match CrashLog::open(directory, now(), memory_kills()) {
             Ok(log) => {
-                self.log.get_or_init(|| log).crashes.iter().for_each(|crash| self.note_death(crash.at))
+                self.log.get_or_init(|| log).crashes.lock().iter().for_each(|crash| self.note_death(crash.at))
             }
             Err(error) => {
                 tracing::error!(folder = %directory.display(), %error, "this node cannot record which messages cause a crash");
@@ -85,13 +92,20 @@ impl Quarantine {
     }
 
     /// Begins to record inputs if a member has died between two tables. A member that has drained does not count.
-    pub fn note_table(&self, old: &RoutingTable, new: &RoutingTable) {
+    ///
+    /// Returns the pause before the new table is applied. Without it, poison would end many nodes before the first has restarted.
+    pub fn note_table(&self, old: &RoutingTable, new: &RoutingTable) -> Option<Duration> {
         let mut were_up = old.view().members.iter().filter(|member| member.state == State::Up);
         let has_died =
             were_up.any(|member| new.member_of(member.incarnation).is_none_or(|it| it.state == State::Down));
-        if has_died && self.log.get().is_some() {
-            self.note_death(now());
+        if !has_died || self.log.get().is_none() {
+            return None;
         }
+        self.note_death(now());
+        let failover = &mut self.deaths.lock().failover;
+        let pause = failover.filter(|at| at.elapsed() < CASCADE_TIME).map(|_| CASCADE_PAUSE);
+        *failover = Some(Instant::now() + pause.unwrap_or_default());
+        pause
     }
 
     fn note_death(&self, at: Timestamp) {
@@ -120,6 +134,7 @@ impl Quarantine {
 
     /// Exchanges crashes with the store, and decides which inputs are refused. The node's own crashes count without the store, too.
     pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) {
+        self.log.get().into_iter().for_each(|log| log.check(now, memory_kills()));
         let exchanged = tokio::time::timeout(STORE_TIME_MAX, self.exchange(storage, now)).await;
         if !matches!(exchanged, Ok(Ok(()))) {
             tracing::debug!(
@@ -128,7 +143,7 @@ impl Quarantine {
             );
         }
         let mut deaths = self.deaths.lock();
-        deaths.crashes.extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash.clone())));
+        deaths.crashes.extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash)));
         deaths.crashes.retain(|_, crash| is_recent(crash.at, now));
         let mut counts: HashMap<Fingerprint, usize> = HashMap::new();
         for crash in deaths.crashes.values() {
@@ -149,7 +164,7 @@ impl Quarantine {
     async fn exchange(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
         let fields = CRASHES.raw().all(CLUSTER).read(storage).await?;
         let missing = self.own_crashes(now).filter(|crash| fields.iter().all(|(id, _)| *id != crash.id));
-        let mut writes: Vec<_> = missing.map(|crash| CRASHES.set(CLUSTER, &crash.id, crash)).collect();
+        let mut writes: Vec<_> = missing.map(|crash| CRASHES.set(CLUSTER, &crash.id, &crash)).collect();
         for (id, json) in fields {
             match CRASHES.decode_value(CLUSTER, &id, json)? {
                 Some(crash) if is_recent(crash.at, now) => drop(self.deaths.lock().crashes.insert(id, crash)),
@@ -159,8 +174,8 @@ impl Quarantine {
         if writes.is_empty() { Ok(()) } else { storage.write(Batch::unfenced(writes)).await }
     }
 
-    fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = &Crash> {
-        let all = self.log.get().into_iter().flat_map(|log| &log.crashes);
+    fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = Crash> {
+        let all = self.log.get().into_iter().flat_map(|log| log.crashes.lock().clone());
         all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
     }
 }

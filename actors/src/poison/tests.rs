@@ -1,6 +1,8 @@
-//! Each path that repeats an input has a limit, and the quarantine finds exactly the input that ended processes.
+//! The quarantine finds exactly the input that ended processes, and other deaths blame nothing.
 
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use jid::BareJid;
@@ -14,8 +16,9 @@ use muster_proto::stanza::Stanza;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::crash_log::{CrashLog, HANG_CHECKS};
 use super::quarantine::RETENTION_MS;
-use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
+use super::{Fingerprint, Quarantine};
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::DeliveryTracker;
@@ -26,7 +29,8 @@ use crate::storage::{Memory, Storage};
 use crate::testing;
 
 const ROMEO: &str = "romeo@capulet.lit/orchard";
-const IN_DOUBT: &str = "may not have been delivered";
+/// The number of owners that die with an innocent input.
+const DEATHS: u64 = 10;
 
 fn romeo() -> BareJid {
     "romeo@capulet.lit".parse().unwrap()
@@ -55,11 +59,13 @@ async fn start(directory: &Path, storage: &dyn Storage) -> Quarantine {
     quarantine
 }
 
-/// A process handles one message, dies during the next, and is restarted.
+/// A process handles one message, aborts during the next, and is restarted.
 async fn crash(directory: &Path, storage: &dyn Storage) -> Quarantine {
     let process = start(directory, storage).await;
     drop(process.record(fingerprint("honest")));
     std::mem::forget(process.record(fingerprint("poison")));
+    let file = std::fs::File::options().write(true).open(directory.join("in-progress")).unwrap();
+    file.write_all_at(&[6], 0).unwrap();
     start(directory, storage).await
 }
 
@@ -122,6 +128,63 @@ async fn inputs_are_recorded_after_a_death_but_not_after_a_planned_stop() {
     assert!(quarantine.is_active());
 }
 
+fn overflow_stack(depth: u64) -> u64 {
+    if std::hint::black_box(true) { overflow_stack(depth + 1) + depth } else { 0 }
+}
+
+/// The test runs itself in processes that end in different ways.
+#[test]
+fn only_a_process_that_ends_by_itself_blames_its_input() {
+    const NAME: &str = "poison::tests::only_a_process_that_ends_by_itself_blames_its_input";
+    if let Ok(how) = std::env::var("ENDS_BY") {
+        rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable).unwrap();
+        let log = CrashLog::open(Path::new("."), now(), 0).unwrap();
+        log.record(fingerprint("input"));
+        match how.as_str() {
+            "abort" => std::process::abort(),
+            "overflow" => drop(overflow_stack(0)),
+            _ => rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL)
+                .unwrap(),
+        }
+    }
+    for (how, memory_kills, is_blamed) in
+        [("abort", 0, true), ("overflow", 0, true), ("kill", 1, true), ("kill", 0, false)]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let mut process = Command::new(std::env::current_exe().unwrap());
+        process.args(["--exact", NAME]).env("ENDS_BY", how).current_dir(&directory);
+        assert_eq!(process.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().code(), None);
+        let crashes = CrashLog::open(directory.path(), now(), memory_kills).unwrap().crashes.into_inner();
+        assert_eq!(crashes[0].inputs.first().copied(), fingerprint("input").filter(|_| is_blamed), "{how}");
+    }
+}
+
+#[test]
+fn a_step_that_hangs_is_blamed_once_and_frequent_steps_are_not() {
+    for hangs in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let log = CrashLog::open(directory.path(), now(), 0).unwrap();
+        for check in 0..3 * HANG_CHECKS {
+            if check == 0 || !hangs {
+                log.record(fingerprint("input"));
+            }
+            log.check(now(), 0);
+        }
+        assert_eq!(log.crashes.lock().len(), usize::from(hangs));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_death_directly_after_a_failover_pauses_the_next_one() {
+    let (quarantine, directory) = (Quarantine::default(), tempfile::tempdir().unwrap());
+    quarantine.open(directory.path());
+    let table = |state| testing::table(1, &[("other", 8, state)]);
+    for (seconds, pauses) in [(0, false), (1, true), (4, true), (6, false), (3, false)] {
+        tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
+        assert_eq!(quarantine.note_table(&table(State::Up), &table(State::Down)).is_some(), pauses);
+    }
+}
+
 #[test]
 fn a_stanza_in_quarantine_is_refused_and_counted_and_the_next_one_is_delivered() {
     for is_managed in [false, true] {
@@ -146,63 +209,58 @@ fn a_stanza_in_quarantine_is_refused_and_counted_and_the_next_one_is_delivered()
 }
 
 #[test]
-fn an_unconfirmed_delivery_is_refused_at_the_third_death_of_its_owner() {
+fn an_unconfirmed_delivery_outlasts_many_deaths_of_its_owner() {
     actix::System::new().block_on(async {
-        let (context, mut client) = node_with_romeo(false).await;
+        let (context, _client) = node_with_romeo(false).await;
         let table =
             |other| Arc::new(testing::table(other, &[("alone", 7, State::Up), ("other", other, State::Up)]));
-        let (alone, first) = (context.membership.table(), table(10));
+        let first = table(10);
         let is_remote = |to: &String| first.owner(Role::Sessions, slot(to)).unwrap().incarnation.0 != 7;
         let to = (0..).map(|number| format!("user{number}@capulet.lit")).find(is_remote).unwrap();
         context.membership.set_table(first);
-        context.route(message(&to, "poison"), DeliveryContext::default());
-        for (dead, next) in [(10, table(11)), (11, table(12)), (12, alone)] {
-            assert_eq!(context.deliveries.count(), 1);
-            context.change_table(&next, &HashSet::from_iter([dead]));
+        context.route(message(&to, "honest"), DeliveryContext::default());
+        for dead in 10..10 + DEATHS {
+            context.change_table(&table(dead + 1), &HashSet::from_iter([dead]));
+            let kept = context.deliveries.of(dead + 1).lock().messages[0].as_ref().unwrap().routed.clone();
+            assert_eq!(kept.stanza(), Some(&message(&to, "honest")));
         }
-        exchange(&mut client, "", IN_DOUBT).await;
     });
 }
 
 #[test]
-fn a_socket_repeats_a_stanza_after_two_deaths_and_refuses_it_after_three() {
-    for (deaths, expected) in [(INPUT_DEATHS_MAX - 1, "first!"), (INPUT_DEATHS_MAX, IN_DOUBT)] {
-        actix::System::new().block_on(async {
-            let (context, mut client) = node_with_romeo(false).await;
-            let alone = context.membership.table();
-            context.membership.set_table(Arc::new(testing::table(2, &[("other", 8, State::Up)])));
-            // The stream answers this request itself, after its socket has handled all earlier calls.
-            let barrier =
-                "<iq type='set' id='barrier'><session xmlns='urn:ietf:params:xml:ns:xmpp-session'/></iq>";
-            exchange(&mut client, &xml(ROMEO, "first"), "").await;
-            for death in 1..=deaths {
-                exchange(&mut client, barrier, "barrier").await;
-                if death == deaths {
-                    context.membership.set_table(alone.clone());
-                }
-                context.sockets.begin_failover(vec![true; u16::MAX.into()]);
-                context.sockets.finish_failover();
+fn a_socket_repeats_a_stanza_after_many_deaths() {
+    actix::System::new().block_on(async {
+        let (context, mut client) = node_with_romeo(false).await;
+        let alone = context.membership.table();
+        context.membership.set_table(Arc::new(testing::table(2, &[("other", 8, State::Up)])));
+        // The stream answers this request itself, after its socket has handled all earlier calls.
+        let barrier =
+            "<iq type='set' id='barrier'><session xmlns='urn:ietf:params:xml:ns:xmpp-session'/></iq>";
+        exchange(&mut client, &xml(ROMEO, "first"), "").await;
+        for death in 1..=DEATHS {
+            exchange(&mut client, barrier, "barrier").await;
+            if death == DEATHS {
+                context.membership.set_table(alone.clone());
             }
-            exchange(&mut client, "", expected).await;
-            exchange(&mut client, &xml(ROMEO, "second"), "second!").await;
-        });
-    }
+            context.sockets.begin_failover(vec![true; u16::MAX.into()]);
+            context.sockets.finish_failover();
+        }
+        exchange(&mut client, "", "first!").await;
+    });
 }
 
 #[test]
-fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
-    for (deaths, expected) in [(EFFECT_DEATHS_MAX - 1, "effect!"), (EFFECT_DEATHS_MAX, IN_DOUBT)] {
-        actix::System::new().block_on(async {
-            let (context, mut client) = node_with_romeo(false).await;
-            let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
-            let mut tracker = DeliveryTracker::default();
-            tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
-            (1..deaths).for_each(|_| tracker.count_death());
-            let machine = Box::new(Session::new(juliet.clone()));
-            let replica = EntitySnapshot { machine, tracker, old_holders: vec![] };
-            context.kinds.of::<Session>().inherit(slot(juliet.as_str()).0, &juliet, replica);
-            context.resume_pending(&[(Session::ID, juliet)]);
-            exchange(&mut client, "", expected).await;
-        });
-    }
+fn a_pending_effect_is_repeated_after_many_deaths() {
+    actix::System::new().block_on(async {
+        let (context, mut client) = node_with_romeo(false).await;
+        let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
+        let mut tracker = DeliveryTracker::default();
+        tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
+        (1..DEATHS).for_each(|_| tracker.count_death());
+        let machine = Box::new(Session::new(juliet.clone()));
+        let replica = EntitySnapshot { machine, tracker, old_holders: vec![] };
+        context.kinds.of::<Session>().inherit(slot(juliet.as_str()).0, &juliet, replica);
+        context.resume_pending(&[(Session::ID, juliet)]);
+        exchange(&mut client, "", "effect!").await;
+    });
 }

@@ -15,7 +15,6 @@ use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
 use crate::message::{Attempt, NodeMessage, RoutedMessage};
-use crate::poison::Reason;
 use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::view_acks::MessageOrigin;
 use crate::state::registry::Kinds;
@@ -208,20 +207,19 @@ impl NodeContext {
     pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<u64>) {
         let is_new_here =
             self.membership.table().view().member_of(Incarnation(self.membership.me())).is_none();
-        let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut refused, mut void) = (Vec::new(), Vec::new());
         {
             let mut unconfirmed = self.deliveries.unconfirmed.write();
             if is_new_here {
                 // Messages of a previous incarnation of this node are void: other nodes own its sessions now.
                 void.extend(unconfirmed.values_mut().map(|it| it.get_mut().clear()));
             }
-            let mut orphans: Vec<InFlight> = dead
+            let orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
                 .flat_map(|unconfirmed| unconfirmed.into_inner().messages.into_iter().flatten())
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
-            exhausted.extend(orphans.extract_if(.., InFlight::count_death));
             let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {
                 owner_of(&in_flight.routed, &self.kinds, new) == Some(self.membership.me())
             });
@@ -252,12 +250,6 @@ impl NodeContext {
             }
         }
         drop(void);
-        for InFlight { routed, delivery, .. } in exhausted {
-            if let Some(stanza) = routed.stanza() {
-                self.refuse_poison(stanza, Reason::Repetitions, &delivery);
-            }
-            delivery.completion.settle();
-        }
         for (routed, delivery) in refused {
             self.route_message(routed, delivery);
         }

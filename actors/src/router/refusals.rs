@@ -13,26 +13,25 @@ use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::key_source::KeySource;
 use crate::other_sites::NodeEvent;
-use crate::poison::Reason;
+use crate::poison;
 
 impl NodeContext {
-    /// Counts and logs a refusal. `sender` is the account or room from which the input or effect came.
-    pub fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>, reason: Reason) {
-        crate::runtime::metrics::muster_poison_refused_total(reason.name()).increment(1);
+    /// Counts and logs a refusal. `sender` is the account or room from which the input came.
+    fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>) {
+        crate::runtime::metrics::muster_poison_refused_total().increment(1);
         tracing::error!(
-            reason = reason.name(),
             from = sender.map(|jid| display(self.redacted(jid))),
             to = stanza.and_then(|stanza| stanza.to.as_ref()).map(|jid| display(self.redacted(jid))),
             kind = stanza.map(|stanza| stanza.kind.name()),
             bytes = stanza.map(Stanza::content_bytes),
-            "a possible poison message was refused"
+            "a poison message was refused; two processes have crashed or hung while they handled it"
         );
     }
 
     /// Routes an error to the sender of a stanza. The caller settles the completion.
-    pub fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, reason: Reason, delivery: &DeliveryContext) {
-        self.report_poison(stanza.from.as_ref(), Some(stanza), reason);
-        if let Some(error) = reason.answer(stanza) {
+    fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, delivery: &DeliveryContext) {
+        self.report_poison(stanza.from.as_ref(), Some(stanza));
+        if let Some(error) = poison::answer(stanza) {
             self.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }
@@ -40,20 +39,19 @@ impl NodeContext {
     /// Refuses a stanza that a connection of `account` has read. `number` is its number in a managed stream.
     ///
     /// Returns the event that replaces the stanza, so that the numbers of the connection have no gap.
-    pub fn refuse_poison_of_socket(
+    fn refuse_poison_of_socket(
         self: &Arc<Self>,
         (account, socket): (&jid::BareJid, SocketId),
         number: Option<u32>,
         stanza: &Stanza,
-        reason: Reason,
     ) -> SmEvent {
         // Only stanzas of other servers and components have a sender here. Their errors may need another connection.
         let error = if stanza.from.is_some() {
-            self.refuse_poison(stanza, reason, &DeliveryContext::default());
+            self.refuse_poison(stanza, &DeliveryContext::default());
             None
         } else {
-            self.report_poison(Some(account), Some(stanza), reason);
-            reason.answer(stanza)
+            self.report_poison(Some(account), Some(stanza));
+            poison::answer(stanza)
         };
         if let Some(number) = number {
             return SmEvent::Answered(number, error);
@@ -131,16 +129,16 @@ impl NodeContext {
             }
             (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
             (Input::Stanza(stanza), _) => {
-                self.refuse_poison(&stanza, Reason::Quarantine, delivery);
+                self.refuse_poison(&stanza, delivery);
                 return None;
             }
             (input, _) => {
-                self.report_poison(Some(address), None, Reason::Quarantine);
+                self.report_poison(Some(address), None);
                 self.report_refusal(input, Condition::InternalServerError, delivery);
                 return None;
             }
         };
-        let event = self.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
+        let event = self.refuse_poison_of_socket((address, socket), number, &stanza);
         Some(Input::SmEvent { sid, socket, event })
     }
 }

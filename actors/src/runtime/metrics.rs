@@ -29,8 +29,7 @@ muster_metrics::declare! {
             "replica_ack", "replica_nack", "replica_removal", "response", "slot_request", "slots_moved",
             "unreadable", "view_ack"],
     ): "Items dropped on purpose, by kind.";
-    pub Counter muster_poison_refused_total(reason = ["repetitions", "quarantine"]):
-        "Possible poison messages that were refused, by reason.";
+    pub Counter muster_poison_refused_total(): "Poison messages that were refused.";
     pub Counter muster_panics_total(): "Steps that panicked: each is a bug; please report it.";
     pub Counter muster_logins_total(): "Successful logins.";
     pub Counter muster_resumptions_total(): "Sessions that clients have resumed on this node (XEP-0198).";

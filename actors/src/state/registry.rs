@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
@@ -112,7 +112,7 @@ pub struct EntityRegistry {
     count: AtomicUsize,
     sessions: AtomicUsize,
     sleeping_devices: AtomicUsize,
-    is_check_requested: AtomicBool,
+    check_requests: AtomicUsize,
 }
 
 /// An entity in memory.
@@ -196,7 +196,7 @@ impl EntityRegistry {
             count: AtomicUsize::new(0),
             sessions: AtomicUsize::new(0),
             sleeping_devices: AtomicUsize::new(0),
-            is_check_requested: AtomicBool::new(false),
+            check_requests: AtomicUsize::new(0),
         }
     }
 
@@ -432,14 +432,14 @@ impl EntityRegistry {
         self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
     }
 
-    /// Makes the hourly check of this node's sleeping accounts due now.
+    /// Makes the hourly checks of this node's accounts due now.
     pub fn request_check(&self) {
-        self.is_check_requested.store(true, Ordering::Relaxed);
+        self.check_requests.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether a check was requested since the last call.
-    pub(crate) fn take_check_request(&self) -> bool {
-        self.is_check_requested.swap(false, Ordering::Relaxed)
+    /// The number of these requests so far.
+    pub(crate) fn check_requests(&self) -> usize {
+        self.check_requests.load(Ordering::Relaxed)
     }
 
     /// See [`Summary::pings`]. An account without a summary gives `None`, too.

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::kinds::EntityKind;
 use crate::message::RoutedMessage;
-use crate::poison::INPUT_DEATHS_MAX;
 use crate::runtime::membership::Membership;
 
 // queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER}; {SLOW_RESEND_AFTER} while the node confirms late | The sender gets `resource-constraint`.
@@ -171,14 +170,6 @@ impl InFlight {
     /// Whether [`Deliveries::expect_receipt`] has made this entry.
     pub(crate) fn is_receipt(&self) -> bool {
         matches!(&self.routed, RoutedMessage::Fanout(_, to) if to.is_empty())
-    }
-
-    /// Counts the death of the receiving node. Returns whether the message has reached its repetition limit.
-    ///
-    /// Only the quarantine refuses an order or the end of a connection, because neither has a sender who could repeat it.
-    pub(crate) fn count_death(&mut self) -> bool {
-        self.delivery.deaths = self.delivery.deaths.saturating_add(1);
-        self.delivery.deaths >= INPUT_DEATHS_MAX && self.routed.stanza().is_some()
     }
 
     /// Splits a message to many receivers, because they may have different owners now.

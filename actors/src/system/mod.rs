@@ -464,6 +464,10 @@ impl System {
         let mut tables = self.cluster.watch();
         loop {
             let table = tables.borrow_and_update().clone();
+            if let Some(pause) = self.context.quarantine.note_table(&self.context.membership.table(), &table)
+            {
+                tokio::time::sleep(pause).await;
+            }
             self.context.diagnostics.share_traces(&table);
             self.context.apply_table(table, NodeContext::handle_message);
             // Only members are told of a change, and a node that died may have told only some of them.

@@ -1,6 +1,6 @@
-//! Checks the sleeping accounts of this node's slots: see [`muster_proto::session::sleeping`].
+//! Checks the accounts of this node's slots that an [`Index`] lists.
 //!
-//! A slot is due once an hour. It is also due when this node gets it, because its accounts may have lost their rooms in a restart.
+//! A slot is due once an hour. It is also due when this node gets it, because its accounts may have lost rooms or sessions in a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::{Role, Slot};
+use muster_proto::events::sessions::{self, ANNOUNCED};
 use muster_proto::hooks::FEATURES;
-use muster_proto::machine::ClusterTime;
+use muster_proto::machine::{ClusterTime, Order};
 use muster_proto::session::Session;
 use muster_proto::session::sleeping::{self, PARTITIONS, SLEEPING, UNINDEXED};
 use muster_proto::stanza::Stanza;
@@ -33,6 +34,15 @@ const LOAD_PAUSE: Duration = Duration::from_millis(5);
 /// The pause for an account whose summary is enough: at most 500 in a second.
 const PING_PAUSE: Duration = Duration::from_millis(2);
 
+/// A stored list of accounts, by slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Index {
+    /// See [`sleeping`].
+    Sleeping,
+    /// See [`sessions`].
+    Announced,
+}
+
 /// The last check of one partition of the index.
 #[derive(Clone, Default)]
 struct LastCheck {
@@ -51,6 +61,12 @@ impl System {
         self.context.kinds.of::<Session>().is_running(crate::state::replicas::slot_of(account), account)
     }
 
+    /// The numbers of entities and of replicas on this node.
+    pub fn entity_counts(&self) -> (usize, usize) {
+        let kinds = || self.context.kinds.iter();
+        (kinds().map(|it| it.count()).sum(), kinds().map(|it| it.replicas.count()).sum())
+    }
+
     /// Whether that entity has an actor.
     pub fn has_actor(&self, account: &BareJid) -> bool {
         self.context.kinds.of::<Session>().has_actor(crate::state::replicas::slot_of(account), account)
@@ -58,22 +74,33 @@ impl System {
 
     /// Starts the task that checks the rooms and the deadlines of sleeping devices.
     pub fn check_sleeping_accounts(&self) {
-        let (system, mut is_indexed) = (self.clone(), false);
+        self.check_index("sleeping-accounts", Index::Sleeping);
+    }
+
+    /// Starts the task that writes the last events of lost sessions.
+    pub fn check_announced_sessions(&self) {
+        self.check_index("announced-sessions", Index::Announced);
+    }
+
+    fn check_index(&self, task: &'static str, index: Index) {
+        let (system, mut is_indexed, mut requests) = (self.clone(), index != Index::Sleeping, 0);
         let mut checks = vec![LastCheck::default(); usize::from(PARTITIONS)];
-        self.tasks().every("sleeping-accounts", INTERVAL, async move || {
+        self.tasks().every(task, INTERVAL, async move || {
             let context = &system.context;
-            if system.is_ready().is_err() {
+            if system.is_ready().is_err() || index == Index::Announced && context.options.receivers.is_empty()
+            {
                 return Ok(Next::Interval);
             }
             if !is_indexed {
                 index_old_entries(context).await?;
                 is_indexed = true;
             }
-            if context.kinds.of::<Session>().take_check_request() {
+            let requested = context.kinds.of::<Session>().check_requests();
+            if std::mem::replace(&mut requests, requested) != requested {
                 checks.fill(LastCheck::default());
             }
             for (partition, last) in (0..PARTITIONS).zip(checks.iter_mut()) {
-                check_partition(context, partition, last).await?;
+                check_partition(context, index, partition, last).await?;
             }
             Ok(Next::Interval)
         });
@@ -97,6 +124,7 @@ async fn index_old_entries(context: &NodeContext) -> Result<(), StoreError> {
 /// Checks the due slots of a partition.
 async fn check_partition(
     context: &Arc<NodeContext>,
+    index: Index,
     partition: u16,
     last: &mut LastCheck,
 ) -> Result<(), StoreError> {
@@ -110,35 +138,58 @@ async fn check_partition(
     let owns = |slot: u16| context.membership.owns(Role::Sessions, Slot(slot));
     let own: BTreeSet<u16> = sleeping::partition_slots(partition).filter(|slot| owns(*slot)).collect();
     let mut due = &own - &last.slots;
-    let mut pages = SLEEPING.pages(sleeping::partition_name(partition), PAGE_SIZE);
+    let table = if index == Index::Sleeping { &SLEEPING } else { &ANNOUNCED };
+    let mut pages = table.pages(sleeping::partition_name(partition), PAGE_SIZE);
     while let Some(first) = due.first().copied() {
         // A page begins in a due slot, so a node skips the long lists of other nodes.
         pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
         let Some(fields) = pages.next_names(&*context.storage).await? else { break };
-        let (mut pause, mut stanzas) = (Duration::ZERO, Vec::new());
+        let (mut pause, mut stanzas, mut announced) = (Duration::ZERO, Vec::new(), Vec::new());
         for (slot, account) in fields.iter().filter_map(|field| sleeping::read_field(field)) {
             due = due.split_off(&slot);
             if due.contains(&slot) && owns(slot) {
-                pause += check_account(context, slot, &account, &mut stanzas).await?;
+                pause += match index {
+                    Index::Sleeping => check_account(context, slot, &account, &mut stanzas).await?,
+                    Index::Announced => check_sessions(context, slot, account, &mut announced).await?,
+                };
             }
         }
-        route_and_wait(context, stanzas).await;
+        route_and_wait(context, stanzas, announced).await;
         sleep(pause).await;
     }
     (last.epoch, last.slots) = (epoch, own);
     Ok(())
 }
 
-/// Waits until the stanzas are handled, so that a busy cluster checks more slowly.
-async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>) {
+/// Sends the stanzas, and the orders for these accounts. Waits until they are handled, so that a busy cluster checks more slowly.
+async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>, announced: Vec<BareJid>) {
     let handled = until_safe(|done| {
         for stanza in stanzas {
             context.route(stanza, DeliveryContext::new(done.clone(), None));
+        }
+        for account in announced {
+            context.order_here(&account, Order::CheckSessions, DeliveryContext::new(done.clone(), None));
         }
         done.settle();
     });
     // One slow account or room must not stop the check of the others.
     let _ = handled.await;
+}
+
+/// Adds an account to those that must check their sessions, and returns the pause for it.
+async fn check_sessions(
+    context: &NodeContext,
+    slot: u16,
+    account: BareJid,
+    announced: &mut Vec<BareJid>,
+) -> Result<Duration, StoreError> {
+    let is_loaded = context.kinds.of::<Session>().is_running(slot, &account);
+    if context.is_account(&account) && context.options.is_here(&account) {
+        announced.push(account);
+    } else if !context.options.is_moving(&account) {
+        Store::write(&*context.storage, vec![sessions::index_write(&account, false)]).await?;
+    }
+    Ok(if is_loaded { Duration::ZERO } else { LOAD_PAUSE })
 }
 
 /// Adds the stanzas that check an account, and returns the pause for it.

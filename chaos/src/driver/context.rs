@@ -131,9 +131,7 @@ impl TrafficContext<'_> {
         let found = history.messages.get_mut(message)?;
         if refused {
             found.refused_at.get_or_insert(at);
-            if find(stanza, b"may not have been delivered").is_some() {
-                history.in_doubt.insert(message);
-            } else if find(stanza, b"do not send it again").is_some() {
+            if find(stanza, b"do not send it again").is_some() {
                 let what = format!("the honest message {message} is in quarantine");
                 history.violations.push(Violation { at, invariant: POISON_CONTAINED, what });
             }

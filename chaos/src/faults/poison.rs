@@ -92,6 +92,6 @@ fn is_refused(injection: &Injection<'_>, logged: usize) -> bool {
 
 fn refusals_in_logs(injection: &Injection<'_>) -> usize {
     let logs = injection.testbed.nodes.iter().filter_map(|node| std::fs::read_to_string(node.log()).ok());
-    let is_refusal = |line: &&str| line.contains("poison message was refused") && line.contains("quarantine");
+    let is_refusal = |line: &&str| line.contains("poison message was refused");
     logs.map(|log| log.lines().filter(is_refusal).count()).sum()
 }

@@ -31,8 +31,6 @@ pub struct History {
     pub receipts: Vec<ReceivedMessage>,
     /// The archive id (XEP-0359) of each received message.
     pub archive_ids: BTreeSet<(MessageId, String)>,
-    /// Refused messages whose error says that they may have been delivered.
-    pub in_doubt: BTreeSet<MessageId>,
     /// The addresses of persistent rooms, by number.
     pub persistent_rooms: BTreeMap<usize, String>,
     /// Whether faults have overlapped.
@@ -120,6 +118,8 @@ pub struct FinalState {
     pub rooms: Vec<FinalRoomState>,
     /// By node: whether a new client could log in and send itself a message.
     pub probes: Vec<(usize, Result<(), String>)>,
+    /// The ids of messages that never arrived, although the server has closed their stream cleanly.
+    pub lost_by_scripts: Vec<String>,
     /// Acknowledged messages to absent users.
     pub left_for_absent: usize,
     /// How many of them were delivered after a restart of all nodes.

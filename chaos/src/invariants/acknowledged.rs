@@ -10,6 +10,16 @@ pub(super) const KEPT: Invariant = Invariant {
     check,
 };
 
+pub(super) const CLOSED_CLEANLY: Invariant = Invariant {
+    name: "clean-close-loses-nothing",
+    description: "a message arrives if the server has answered the closing tag after it without an error",
+    source: "RFC 6120 §4.4; docs/faults.md",
+    check: |history, conditions| {
+        let lost = history.final_state.lost_by_scripts.iter().filter(|_| conditions.has_only_single_faults);
+        lost.map(|id| format!("the message {id} never arrived")).collect()
+    },
+};
+
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let lost = history.messages.iter().enumerate().filter(|(number, message)| {
         message.kind != Kind::Room

@@ -65,6 +65,7 @@ pub struct Invariant {
 /// The invariants of every run.
 pub const ALL: &[Invariant] = &[
     acknowledged::KEPT,
+    acknowledged::CLOSED_CLEANLY,
     duplicates::NONE_RESUMED,
     duplicates::NONE_OF_ANY_KIND,
     order::PER_PAIR,

@@ -8,7 +8,7 @@ pub(crate) const POISON_CONTAINED: &str = "poison-is-contained";
 
 pub(super) const REACH_NOBODY: Invariant = Invariant {
     name: "refused-reaches-nobody",
-    description: "a refused message reaches no client and is not in its receiver's archive, unless the error says that this is unknown",
+    description: "a refused message reaches no client and is not in its receiver's archive",
     source: "RFC 6120 §8.3; docs/faults.md",
     check: reach_nobody,
 };
@@ -17,13 +17,13 @@ pub(super) const CONTAINED: Invariant = Invariant {
     name: POISON_CONTAINED,
     description: "a poison message is refused, counted and logged after a bounded number of deaths; other deaths refuse nothing",
     source: "docs/faults.md, poison messages",
-    check: contained,
+    check: |history, _| recorded_violations(history, POISON_CONTAINED),
 };
 
 fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
     let wrong = history.messages.iter().enumerate().filter(|(number, message)| {
         // A server cannot know what another server has read from a connection that was lost.
-        let is_known = message.kind != Kind::Federated && !history.in_doubt.contains(number);
+        let is_known = message.kind != Kind::Federated;
         message.refused_at.is_some()
             && is_known
             && !history.may_be_handled_twice(message)
@@ -36,14 +36,6 @@ fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
             format!("message {number} was refused, and reached its receiver: {message:?}")
         })
         .collect()
-}
-
-fn contained(history: &History, _: &RunConditions) -> Vec<String> {
-    let mut found = recorded_violations(history, POISON_CONTAINED);
-    if history.poison_deaths.is_empty() {
-        found.extend(history.in_doubt.iter().map(|number| format!("message {number} was taken for poison")));
-    }
-    found
 }
 
 #[cfg(test)]
@@ -61,7 +53,5 @@ mod tests {
         history.messages[0].arrived_at = Some(Duration::ZERO);
         history.final_state.archives = vec![(Archive::Account(1), vec![1])];
         assert_eq!(reach_nobody(&history, &terms()).len(), 2);
-        history.in_doubt.insert(0);
-        assert_eq!((reach_nobody(&history, &terms()).len(), contained(&history, &terms()).len()), (1, 1));
     }
 }

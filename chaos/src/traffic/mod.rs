@@ -12,6 +12,7 @@ mod platform;
 mod poison;
 mod probes;
 mod rooms;
+mod scripts;
 mod sleepers;
 mod tokens;
 
@@ -116,7 +117,7 @@ pub const OF_OVERLOAD: [&str; 3] = ["talkers", "idle", "rooms"];
 pub const PLATFORM: &str = "platform";
 
 /// All kinds.
-pub const ALL: [Kind; 18] = [
+pub const ALL: [Kind; 19] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -165,6 +166,12 @@ pub const ALL: [Kind; 18] = [
         name: "probes",
         description: "stanzas of all kinds, with and without stream management; not with sites",
         make: probes::make,
+        by_name: false,
+    },
+    Kind {
+        name: "scripts",
+        description: "clients that send one message and close their stream; not with sites",
+        make: scripts::make,
         by_name: false,
     },
     Kind {

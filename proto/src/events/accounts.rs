@@ -3,7 +3,7 @@
 use jid::BareJid;
 use serde_json::{Value, json};
 
-use super::{EventKind, Receiver, journal, message, occupancy, of_operation, write};
+use super::{EventKind, Receiver, journal, message, occupancy, of_operation, sessions, write};
 use crate::accounts::{self, AccountEnvironment};
 use crate::classify::{Content, classify};
 use crate::hooks::{Cx, Event};
@@ -53,9 +53,10 @@ pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         Event::Unavailable(_) => EventKind::Unavailable,
         _ => return,
     };
-    let client = cx.sid.and_then(|sid| cx.session.resource(sid));
-    let details = json!({ "client": client.map(|client| client.jid.resource().as_str()) });
-    emit(cx, kind, || details);
+    if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
+        let (sid, name) = (client.sid, client.jid.resource().as_str().to_owned());
+        sessions::announce(cx, kind, sid, &name);
+    }
 }
 
 /// Records what a room confirms to an ended session, although no client gets that presence.

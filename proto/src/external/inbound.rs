@@ -42,6 +42,7 @@ impl<P: Protocol> ExternalDomain<P> {
             },
             // Only streams of clients send these.
             SmEvent::Enable { .. } | SmEvent::Active(_) | SmEvent::Written(_) => {}
+            SmEvent::Closing => {}
         }
     }
 

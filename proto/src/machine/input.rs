@@ -130,6 +130,8 @@ pub enum Order {
     CheckArchive,
     /// A message of another partition of this external domain.
     Partition(Box<crate::external::partition::PartitionMessage>),
+    /// The account can have lost sessions: write their last events. See [`crate::events::sessions`].
+    CheckSessions,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

@@ -45,8 +45,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::ARCHIVE;
 use crate::events::journal::{self, JOURNAL_HEADS};
+use crate::events::sessions;
 use crate::hooks::state::StateKind;
-use crate::hooks::{Event, FEATURES, FeatureChange, States};
+use crate::hooks::{Cx, Event, FEATURES, FeatureChange, States};
 use crate::machine::{ClusterTime, Env, Input, Machine, Order, SocketId, Step, answers};
 use crate::pubsub::Nodes;
 use crate::session::offline::OFFLINE;
@@ -181,6 +182,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<verifiers::KeptVerifier>(),
         StateKind::of::<Generation>(),
         StateKind::of::<crate::events::LastEvent>(),
+        StateKind::of::<sessions::AnnouncedSessions>(),
         StateKind::of::<Nodes>(),
         StateKind::of::<crate::pubsub::last::DelayedItems>(),
     ];
@@ -253,6 +255,9 @@ impl Machine for Session {
         self.notice_groups(step);
         let is_stanza_of_client =
             matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
+        if matches!(input, Input::Login { .. } | Input::Order(_)) {
+            sessions::end_lost(&mut Cx::of_account(self, step));
+        }
         match input {
             Input::Login { socket, request, instead_of } => {
                 self.handle_session_request(socket, request, instead_of, step)
@@ -277,6 +282,7 @@ impl Machine for Session {
             Input::Order(Order::Relocate) => self.end_for_move(step),
             Input::Order(Order::EndStreams) => self.end_streams(step),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
+            Input::Order(Order::CheckSessions) => sessions::check_index(&mut Cx::of_account(self, step)),
             Input::Shutdown => self.end_if_inactive(step),
             Input::Order(Order::CheckArchive) if self.exists => crate::archive::check_limits(self, step),
             Input::Order(Order::Unreachable(_) | Order::Partition(_) | Order::CheckArchive)

@@ -35,6 +35,11 @@ impl Session {
                     self.refresh_presence(sid, step);
                 }
             }
+            // The client may be gone. With a negative priority, messages to the account go to other clients or wait offline.
+            (None, SmEvent::Closing) if resource.wants_messages() => {
+                let presence = resource.presence.clone().map(|presence| (presence, -1));
+                self.commit(Change::Presence(sid, presence), step);
+            }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
             (None, SmEvent::Written(id)) => self.on_written(sid, id, step),
@@ -66,7 +71,7 @@ impl Session {
             }
             SmEvent::Acked(h) => self.acked(sid, h, step),
             SmEvent::AckRequested(number) => managed.acknowledge(number, socket, step),
-            SmEvent::Enable { .. } | SmEvent::Active(_) | SmEvent::Written(_) => {}
+            SmEvent::Enable { .. } | SmEvent::Active(_) | SmEvent::Written(_) | SmEvent::Closing => {}
         }
     }
 

@@ -79,16 +79,17 @@ pub fn read_field(field: &str) -> Option<(u16, BareJid)> {
     Some((slot.parse().ok()?, BareJid::stored(account).ok()?))
 }
 
-/// Adds an account to [`SLEEPING`], or removes it.
-pub fn index_write(account: &BareJid, is_listed: bool) -> Write {
+/// The record and the field of an account in an index by slot.
+pub(crate) fn index_entry(account: &BareJid) -> (String, String) {
     let hash = xxh3_64_with_seed(account.as_str().as_bytes(), SLOT_SEED);
     let slot = (hash % u64::from(PARTITIONS * SLOTS_PER_PARTITION)) as u16;
-    let field = slot_prefix(slot) + account.as_str();
-    SLEEPING.set_or_remove(
-        partition_name(slot / SLOTS_PER_PARTITION),
-        field.as_str(),
-        is_listed.then_some(&()),
-    )
+    (partition_name(slot / SLOTS_PER_PARTITION), slot_prefix(slot) + account.as_str())
+}
+
+/// Adds an account to [`SLEEPING`], or removes it.
+pub fn index_write(account: &BareJid, is_listed: bool) -> Write {
+    let (partition, field) = index_entry(account);
+    SLEEPING.set_or_remove(partition, field.as_str(), is_listed.then_some(&()))
 }
 
 /// Tells an account to check the rooms and the deadlines of its sleeping devices. Only the server sends from its domain.

@@ -36,6 +36,8 @@ pub enum SmEvent {
     /// All stanzas before [`ToSocket::ReportWritten`](crate::machine::ToSocket::ReportWritten) with this id were
     /// written to the connection. Clients without stream management report this too.
     Written(u64),
+    /// The peer sends nothing more. Its connection waits until this event and all earlier ones are safe.
+    Closing,
 }
 
 impl SmEvent {
@@ -44,7 +46,7 @@ impl SmEvent {
         match self {
             Self::Stanza(number, _) | Self::Answered(number, _) => Some(number.wrapping_sub(1)),
             Self::AckRequested(number) => Some(*number),
-            Self::Enable { .. } | Self::Acked(_) | Self::Active(_) | Self::Written(_) => None,
+            Self::Enable { .. } | Self::Acked(_) | Self::Active(_) | Self::Written(_) | Self::Closing => None,
         }
     }
 }

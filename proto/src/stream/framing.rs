@@ -174,6 +174,15 @@ impl<'a> StreamStep<'a> {
         });
     }
 
+    /// The peer has closed its stream in this state. The server's closing tag confirms all stanzas, so it waits for them.
+    pub(super) fn answer_close(&mut self, state: &super::State, reason: super::CloseReason) -> super::State {
+        if !matches!(state, super::State::Open(_)) {
+            return self.end(reason);
+        }
+        self.push(Effect::AwaitSafe);
+        super::State::PeerDone(Box::new(reason))
+    }
+
     /// Closes the stream and the connection. Returns the final state.
     pub(super) fn end(&mut self, reason: super::CloseReason) -> super::State {
         self.write(Framing::close);

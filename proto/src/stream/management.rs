@@ -267,6 +267,11 @@ impl Stream {
         self.sm_counters.is_some()
     }
 
+    /// Whether the peer gets acknowledgements, and so knows which stanzas it must send again.
+    pub fn peer_gets_acks(&self) -> bool {
+        self.sm_counters.as_ref().is_some_and(|counters| !counters.is_unacknowledged)
+    }
+
     /// Whether the connection ends without the end of the stream: the node stops, and the client can resume at another one.
     /// RFC 7395 §3.6 expects `<close/>` before a WebSocket closes.
     pub(super) fn skips_stream_close(&self, error: &StreamError) -> bool {

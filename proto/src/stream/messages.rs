@@ -76,7 +76,7 @@ impl Stream {
                 }
             }
             let is_complete = self.advance(&mut text, step);
-            if self.is_closed() {
+            if matches!(self.state, State::PeerDone(_) | State::Closed) {
                 return Ok(());
             }
             self.messages.iter_mut().for_each(|messages| messages.is_complete = is_complete);

@@ -108,6 +108,8 @@ pub enum Input<'a> {
     Relay(relay::RelayFrame),
     /// The connection to the home has ended or could not be made. The text is for the log.
     RelayLost(String),
+    /// The answer to [`Effect::AwaitSafe`].
+    Safe,
     /// A timer has fired.
     Timeout(Timeout),
     /// The server ends the stream.
@@ -228,6 +230,9 @@ pub enum Effect {
     },
     /// The client is connected to one site, and its account has its home at another.
     Relay(relay::RelayEffect),
+    /// The peer has closed its stream. Answer with [`Input::Safe`] when all its stanzas are safe, or with [`Input::End`].
+    /// Stanzas can still be written (RFC 6120 §4.4).
+    AwaitSafe,
     /// The stream has ended: write the remaining bytes, and close TLS and the connection.
     Close(CloseReason),
 }
@@ -330,6 +335,8 @@ enum State {
     AwaitingDomain,
     /// Two servers negotiate TLS and authenticate.
     Server(server::Phase),
+    /// The peer has closed its stream for this reason. The server's closing tag waits for [`Input::Safe`].
+    PeerDone(Box<CloseReason>),
     /// The stream has ended.
     Closed,
 }
@@ -432,7 +439,10 @@ impl Stream {
     /// stops reading. Bytes that were read already are kept, up to the limit of one stanza.
     pub fn wants_bytes(&self) -> bool {
         !self.is_waiting_for_server()
-            && !matches!(self.state, State::TlsHandshake | State::RelayEnding | State::Closed)
+            && !matches!(
+                self.state,
+                State::TlsHandshake | State::RelayEnding | State::PeerDone(_) | State::Closed
+            )
     }
 
     /// Whether the client waits for this server: for a look-up, a derivation, a session.

@@ -40,6 +40,8 @@ impl Stream {
         let securing = matches!(state, State::TlsHandshake);
         let next = match (state, input) {
             (State::Closed, _) => return,
+            (State::PeerDone(reason), Input::Safe) => Ok(step.end(*reason)),
+            (state @ State::PeerDone(_), input) if !matches!(input, Input::End(_)) => Ok(state),
             // Before a login, another site sends only the elements of that login. With bytes it could register accounts.
             (_, Input::Bytes([_, ..])) if matches!(self.peer, Peer::Relayed(_)) => {
                 Err(StreamCondition::NotAuthorized.into())
@@ -169,6 +171,7 @@ impl Stream {
                 | Input::Connected
                 | Input::Bytes(_)
                 | Input::PeerClosed
+                | Input::Safe
                 | Input::Encrypted(_)
                 | Input::Verified(_)
                 | Input::Credentials(_)
@@ -204,7 +207,7 @@ impl Stream {
         }
         match self.state {
             // Unencrypted bytes after <starttls/> may come from an attacker (RFC 6120 §5.4.3.3).
-            State::TlsHandshake | State::Closed => self.pending = Vec::new(),
+            State::TlsHandshake | State::PeerDone(_) | State::Closed => self.pending = Vec::new(),
             _ if !self.is_batch_full(bytes.len() - rest.len(), step)
                 && self.pending.len() + rest.len() > step.options.limits.stanza_bytes_max =>
             {
@@ -260,7 +263,7 @@ impl Stream {
     fn event(&mut self, state: State, event: Event, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
         match (state, event) {
             (state, Event::Header(header)) => self.handle_header(state, header, step),
-            (_, Event::End) => Ok(step.end(CloseReason::Closed)),
+            (state, Event::End) => Ok(step.answer_close(&state, CloseReason::Closed)),
             (
                 state,
                 Event::Stanza(_) | Event::Malformed(..) | Event::InvalidSender(..) | Event::Skipped(..),
@@ -307,7 +310,7 @@ impl Stream {
             (state, name @ ("open" | "close"), namespace) if self.framing() != Framing::Document => {
                 match (name, namespace) {
                     ("open", ns::FRAMING) => self.handle_header(state, messages::header(element), step),
-                    (_, ns::FRAMING) => Ok(step.end(CloseReason::Closed)),
+                    (_, ns::FRAMING) => Ok(step.answer_close(&state, CloseReason::Closed)),
                     // RFC 7395 §3.3.2.
                     _ => Err(StreamCondition::InvalidNamespace.into()),
                 }
@@ -317,7 +320,7 @@ impl Stream {
                 Err(StreamError::with_text(StreamCondition::BadFormat, "a stream begins with <open/>"))
             }
             // The client reports a stream error and disconnects (RFC 6120 §4.9.1.1).
-            (_, "error", ns::STREAM) => Ok(step.end(CloseReason::Closed)),
+            (state, "error", ns::STREAM) => Ok(step.answer_close(&state, CloseReason::Closed)),
             (State::AwaitingStartTls, "starttls", ns::TLS) => {
                 step.element(&Element::bare("proceed", ns::TLS));
                 step.push(Effect::StartTls);

@@ -1,12 +1,14 @@
 //! Scripted clients on a simulated cluster. These tests need slow links, or a fault at an exact moment.
 
 mod added_kind;
+mod closing;
 mod crowds;
 mod filters;
 mod groups;
 mod guests;
 mod handovers;
 mod impaired;
+mod leftovers;
 mod limits;
 mod links;
 mod outages;
@@ -97,6 +99,14 @@ async fn blacklist(admin: &mut Connection) -> Element {
 
 fn has_blacklist(scene: &FaultTargets, place: usize) -> bool {
     scene.nodes.ask(place, |system| system.options().runtime_settings.has_lists()).unwrap()
+}
+
+/// The node that owns this address.
+fn owner_of(scene: &FaultTargets, address: &str) -> usize {
+    let ring =
+        |place| scene.nodes.ask(place, |system| system.ring(&address.parse().unwrap()).owner).flatten();
+    let owner = (0..scene.nodes.count()).find_map(ring).unwrap();
+    (0..scene.nodes.count()).find(|place| crate::environment::name(*place).to_string() == owner).unwrap()
 }
 
 /// A node that neither owns this address nor has the connections.

@@ -46,6 +46,12 @@ pub enum Invariant {
     ServiceReturns,
     /// When all is quiet, no delivery between nodes is in progress.
     NothingUnderWay,
+    /// The server answers a closing tag with its own only after the earlier messages are stored or refused (RFC 6120 §4.4).
+    CleanClose,
+    /// Long after the last client has left, no node has an entity or a replica.
+    NothingLeft,
+    /// Each `connected` and `available` event is followed by its end, once (docs/events.md).
+    SessionsEnd,
     /// Without another fault, a node stops in order within its time limit.
     LeavesInTime,
     /// Logins, chats and rooms within a site are not delayed by its links. No acknowledgement waits for another site.
@@ -84,6 +90,7 @@ impl Invariant {
             Self::ExactCount => FaultTolerance::Always,
             Self::Membership | Self::ViewConverges | Self::ServiceReturns => FaultTolerance::Always,
             Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,
+            Self::CleanClose | Self::NothingLeft | Self::SessionsEnd => FaultTolerance::Always,
             Self::LocalService | Self::OneCrossing | Self::Residency => FaultTolerance::Always,
             Self::OneHome | Self::SitesConverge | Self::DataUnchanged => FaultTolerance::Always,
             Self::WallHolds | Self::InJournal | Self::UnreadCounts => FaultTolerance::Always,

@@ -14,6 +14,7 @@ mod external;
 mod fault;
 mod history;
 mod invariant;
+mod leftovers;
 mod log;
 mod network;
 mod nodes;

@@ -221,7 +221,7 @@ impl Nodes {
         if let Some(uplink) = &all.setting.uplink {
             tokio::task::spawn_local(uplink.listen(place, system.clone()));
         }
-        all.tasks.iter().for_each(|tasks| tasks.start(place, system.clone()));
+        all.start_tasks(place, &system);
         drop(outside);
         drop(guard);
         let run = NodeProcess {
@@ -355,6 +355,14 @@ impl Nodes {
 }
 
 impl NodesState {
+    fn start_tasks(&self, place: HostId, system: &System) {
+        match &self.tasks {
+            Some(tasks) => tasks.start(place, system.clone()),
+            None if system.options().receivers.is_empty() => {}
+            None => system.check_announced_sessions(),
+        }
+    }
+
     fn gone(&self, place: HostId, silently: bool) {
         self.network.gone(place, silently);
         self.setting.uplink.iter().for_each(|uplink| uplink.gone(place, silently));

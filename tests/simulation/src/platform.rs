@@ -143,7 +143,7 @@ impl Platform {
 }
 
 /// The events in the queues of a receiver.
-async fn waiting(stores: &[Store], receiver: &str) -> Vec<Value> {
+pub(crate) async fn waiting(stores: &[Store], receiver: &str) -> Vec<Value> {
     let mut all = vec![];
     for (store, queue) in stores.iter().flat_map(|store| (0..QUEUES).map(move |queue| (store, queue))) {
         let events = store.select(EVENTS.all(events::queue(receiver, queue))).await;

@@ -1,4 +1,5 @@
 //! Clients that check [`Invariant::OncePerConnection`]. Every second one has stream management. None resumes its session.
+//! Beside each, a script sends single messages, and checks [`Invariant::CleanClose`].
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -24,6 +25,7 @@ fn account(number: usize) -> String {
 pub(crate) async fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, count: usize, rng: &mut Rng) {
     for number in 0..count {
         scene.store.put(Batch::unfenced(vec![runner::account(&account(number))])).await;
+        tokio::task::spawn_local(run_script(scene.clone(), oracle.clone(), number, rng.fork()));
         let (scene, oracle, mut rng) = (scene.clone(), oracle.clone(), rng.fork());
         tokio::task::spawn_local(async move {
             while oracle.phase() == Phase::Talk {
@@ -72,5 +74,30 @@ async fn connect(
                 Ok(None) => {}
             }
         }
+    }
+}
+
+/// Logs in repeatedly, and sends the closing tag together with a message to the own account.
+async fn run_script(scene: FaultTargets, oracle: Rc<Oracle>, number: usize, mut rng: Rng) {
+    let user = format!("s{number}");
+    scene.store.put(Batch::unfenced(vec![runner::account(&format!("{user}@{DOMAIN}"))])).await;
+    while oracle.phase() == Phase::Talk {
+        let (node, pause, body) = (scene.nodes.choose(&mut rng), rng.millis(200, 1_500), rng.draw());
+        let script = async {
+            let mut connection = Connection::open(&scene.network, node, &user).await?;
+            connection
+                .send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>")
+                .await?;
+            let is_bound = connection.expect("iq").await?.attr("type") == Some("result");
+            sleep(pause).await;
+            let message = format!("<message to='{user}@{DOMAIN}' type='chat'><body>{body}</body></message>");
+            connection.send(&format!("{message}</stream:stream>")).await?;
+            // Only an error can precede the closing tag.
+            connection.receive().await.map(drop).or_else(|why| if is_bound { Err(why) } else { Ok(()) })
+        };
+        if script.await.is_err_and(|why| why.is_clean()) && scene.store.find(&body.to_string()).is_empty() {
+            oracle.fault(Invariant::CleanClose, &format!("the message {body} of {user} is not stored"));
+        }
+        sleep(rng.millis(50, 200)).await;
     }
 }

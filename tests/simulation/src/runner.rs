@@ -21,7 +21,7 @@ use muster_proto::sasl::Credentials;
 use muster_proto::store::Write;
 use muster_proto::wire::VERSION;
 use parking_lot::Mutex;
-use tokio::task::LocalSet;
+use tokio::task::{JoinHandle, LocalSet};
 use tokio::time::{Instant, sleep};
 
 use crate::archives;
@@ -33,6 +33,7 @@ use crate::external::{self, COMPONENT, Promise, SERVER};
 use crate::fault::{self, FaultTargets, ScheduledFault};
 use crate::history::History;
 use crate::invariant::{FaultTolerance, Invariant};
+use crate::leftovers;
 use crate::log;
 use crate::network::{Network, OUTSIDE};
 use crate::nodes::{self, NodeConfig, Nodes, SETTLE, SETTLE_LONG};
@@ -108,6 +109,8 @@ pub struct Script {
     pub platform: bool,
     /// A deliberate defect of these.
     pub defect: Option<Defect>,
+    /// All clients leave at the end, and the nodes must forget them. Not with `external`, `probes` or `platform`.
+    pub ends_empty: bool,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
     /// The background tasks of each node. Not with `external`.
@@ -123,11 +126,9 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
         return play_script(seed, races::ALL[(seed / 6) as usize % races::ALL.len()](), loud);
     }
     let probes = if seed % 5 == 1 { 4 } else { 0 };
-    play_script(
-        seed,
-        Script { paired: seed % 4 == 3, probes, platform: seed % 11 == 10, ..Script::default() },
-        loud,
-    )
+    let (paired, platform) = (seed % 4 == 3, seed % 11 == 10);
+    let ends_empty = seed % 25 == 4 && !platform;
+    play_script(seed, Script { paired, probes, platform, ends_empty, ..Script::default() }, loud)
 }
 
 /// Runs the history of a seed with given parameters.
@@ -164,6 +165,9 @@ pub(crate) fn simulate<F: Future + 'static>(
         }
         if script.platform {
             nodes.configure(platform::configure);
+        }
+        if script.ends_empty {
+            nodes.configure(leftovers::configure);
         }
         script.tasks.iter().for_each(|tasks| nodes.set_tasks(tasks.clone()));
         clusters.borrow_mut().push(nodes.clone());
@@ -335,17 +339,12 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     }
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
-        tokio::task::spawn_local(client.with_short_sessions(script.short_sessions).run());
+        tokio::task::spawn_local(client.with_short_sessions(script.short_sessions).run())
     };
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
-    awake.iter().for_each(|role| begin(role, &mut rng));
+    let mut clients = Vec::from_iter(awake.iter().map(|role| begin(role, &mut rng)));
     sleep(Duration::from_secs(2)).await;
-    let is_well = acts.iter().all(|act| act.fault.is_wanted());
-    inject_faults(acts, &scene, &mut rng).await;
-    let has_steps = script.limits.handover_step_entities < Limits::default().handover_step_entities;
-    if is_well && nodes.longest_drain() > if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX } {
-        oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
-    }
+    inject_and_time_drains(acts, &script.limits, &scene, &oracle, &mut rng).await;
     sleep(rng.millis(500, 2_000)).await;
 
     heal(&scene);
@@ -355,7 +354,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     sleep(settle.min(REST)).await;
     look_under_way(&scene, &oracle).await;
     sleep(settle.saturating_sub(REST)).await;
-    sleepers.iter().for_each(|role| begin(role, &mut rng));
+    clients.extend(sleepers.iter().map(|role| begin(role, &mut rng)));
     exchange_last_messages(&oracle, &roles).await;
     let epoch = converged(&scene, &oracle);
     oracle.judge(&roles);
@@ -363,10 +362,30 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     if let Some(platform) = platform {
         platform.check(std::slice::from_ref(&store), &oracle).await;
     }
+    if script.ends_empty {
+        clients.iter().for_each(JoinHandle::abort);
+        leftovers::check(&scene, &oracle).await;
+    }
     nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
     store.faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
     let demanded = |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
     verdict(&oracle, demanded, epoch, &history)
+}
+
+/// Plays the faults. If all are planned operations, no drain may exceed its time limit.
+async fn inject_and_time_drains(
+    acts: Vec<ScheduledFault>,
+    limits: &Limits,
+    scene: &FaultTargets,
+    oracle: &Oracle,
+    rng: &mut Rng,
+) {
+    let (is_well, nodes) = (acts.iter().all(|act| act.fault.is_wanted()), &scene.nodes);
+    inject_faults(acts, scene, rng).await;
+    let has_steps = limits.handover_step_entities < Limits::default().handover_step_entities;
+    if is_well && nodes.longest_drain() > if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX } {
+        oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
+    }
 }
 
 /// Lets each client write to all its receivers, and waits for these messages.

@@ -213,6 +213,7 @@ impl Machines {
                 self.answer_for_others();
                 self.settle();
             }
+            Effect::AwaitSafe => self.feed(number, Input::Safe),
             Effect::Close(ending) => self.close_line(number, ending.is_resumable()),
         }
     }

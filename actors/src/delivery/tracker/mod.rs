@@ -145,8 +145,6 @@ pub struct PendingEffects {
     /// Messages to others, and writes to the store.
     #[serde(serialize_with = "wire::known")]
     pub items: Vec<Item>,
-    /// The number of owners that died while these effects were pending.
-    pub deaths: u8,
 }
 
 /// An effect that must survive the death of its owner.
@@ -263,7 +261,7 @@ impl DeliveryTracker {
         let next = self.last.wrapping_add(1);
         let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
         self.last = if begins { clock } else { next };
-        let mut pending = PendingEffects { number: self.last, items, deaths: 0 };
+        let mut pending = PendingEffects { number: self.last, items };
         self.all_pending.push_back(pending.clone());
         let lists = effects.iter().filter_map(|effect| match effect {
             Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
@@ -289,10 +287,9 @@ impl DeliveryTracker {
         }
     }
 
-    /// The owner has died with the effects that are pending now.
+    /// The owner has died.
     pub fn count_death(&mut self) {
         self.failovers = self.failovers.saturating_add(1);
-        self.all_pending.iter_mut().for_each(|pending| pending.deaths = pending.deaths.saturating_add(1));
     }
 
     /// The number of owners that have died with this entity.
@@ -319,6 +316,13 @@ impl DeliveryTracker {
 
     fn remove_silent(&mut self, now: u32) {
         self.sources.retain(|source| u64::from(now.saturating_sub(source.at)) <= SILENT_SECONDS);
+    }
+
+    /// The time until all sources have been silent for [`SILENT_SECONDS`]. A change of the owner does not restart it.
+    pub fn time_until_silent(&self, now: ClusterTime) -> Duration {
+        let all = self.sources.iter().chain(self.large.iter().flat_map(|large| large.sources.values()));
+        let silence = all.map(|source| u64::from(seconds(now).saturating_sub(source.at))).min();
+        Duration::from_secs(SILENT_SECONDS.saturating_sub(silence.unwrap_or(SILENT_SECONDS)))
     }
 
     /// Whether a new tracker would repeat numbers of this one, because a burst of steps has overtaken the clock.

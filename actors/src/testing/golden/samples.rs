@@ -134,6 +134,7 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Partition(Box::new(PartitionMessage::Query(1))),
         Order::Partition(Box::new(PartitionMessage::Relay(SOCKET, ORIGIN, iq()))),
         Order::Partition(Box::new(PartitionMessage::Acked(ORIGIN))),
+        Order::CheckSessions,
     ]
 }
 
@@ -156,7 +157,7 @@ fn delta() -> TrackerDelta {
         pending_earlier: vec![],
         seen_earlier: key().into_iter().collect(),
         seen: key(),
-        pending: Some(PendingEffects { number: 9, items: items(), deaths: 0 }),
+        pending: Some(PendingEffects { number: 9, items: items() }),
         done: vec![7, 8],
         copies: Some(Some(Box::new(crate::delivery::tracker::CopyHolders {
             owner: 3,
@@ -356,6 +357,7 @@ pub(super) fn words() -> Vec<SmEvent> {
         SmEvent::AckRequested(6),
         SmEvent::Active(true),
         SmEvent::Written(7),
+        SmEvent::Closing,
     ]
 }
 

@@ -13,6 +13,9 @@ use super::{errors, partitions};
 /// The pause between two runs, and the time limit of one.
 const INTERVAL: Duration = Duration::from_secs(600);
 
+/// The pause before the first run. It is short, because each restart adds batch ids and can come before the second run.
+const FIRST_PAUSE: Duration = Duration::from_secs(30);
+
 /// Deletes the batch ids of processes that have not written for an hour. So it locks no row that a writer needs.
 /// The marks of writer 0 count the changes of access, and stay.
 const FORGET_MARKS: &str = "DELETE FROM marks WHERE writer <> 0 AND at < now() - interval '1 hour'
@@ -20,8 +23,9 @@ const FORGET_MARKS: &str = "DELETE FROM marks WHERE writer <> 0 AND at < now() -
 
 /// Runs until the thread of the store ends.
 pub(super) async fn repeat(server: Arc<Server>) {
+    let mut pause = FIRST_PAUSE;
     loop {
-        time::sleep(INTERVAL).await;
+        time::sleep(std::mem::replace(&mut pause, INTERVAL)).await;
         if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server, partitions::DROP_LIMITS)).await
             && !crate::has_outage()
         {

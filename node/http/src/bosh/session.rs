@@ -51,6 +51,8 @@ pub(super) struct Request {
 struct HeldRequest {
     rid: u64,
     until: Instant,
+    /// The request terminates the session. Its answer waits for the end of the stream, which confirms all stanzas.
+    is_last: bool,
     reply: oneshot::Sender<String>,
 }
 
@@ -133,11 +135,14 @@ impl BoshSession {
                     None => return,
                 },
                 read = reader.read_buf(&mut self.from_stream), if may_read => match read {
-                    Ok(0) | Err(_) => self.is_closed = true,
+                    Ok(0) | Err(_) => (self.is_closed, self.has_failed) = (true, true),
                     Ok(count) => self.read_elements(count),
                 },
                 written = writer.write_buf(&mut self.to_stream), if !self.to_stream.is_empty() && !self.is_closed => {
-                    self.is_closed |= written.is_err();
+                    // The stream has ended. The reader learns how.
+                    if written.is_err() {
+                        self.to_stream.clear();
+                    }
                     self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
                     if self.to_stream.is_empty() {
                         self.to_stream = BytesMut::new();
@@ -192,10 +197,13 @@ impl BoshSession {
             self.to_stream.extend_from_slice(&body.payloads);
             self.memory.extend(memory);
             self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
-            if body.attribute("type") == Some("terminate") {
+            let is_last = body.attribute("type") == Some("terminate");
+            if is_last {
                 self.send_to_stream(&el("close", ns::FRAMING));
             }
-            self.held.push_back(HeldRequest { rid: self.next_rid, until: Instant::now() + self.wait, reply });
+            let until =
+                Instant::now() + if is_last { Duration::from_secs(WAIT_SECONDS_MAX) } else { self.wait };
+            self.held.push_back(HeldRequest { rid: self.next_rid, until, is_last, reply });
             self.next_rid += 1;
         }
     }
@@ -240,9 +248,11 @@ impl BoshSession {
         while let Some(first) = self.held.front() {
             let has_data = !self.outbox.is_empty() || self.is_closed;
             let can_deliver = has_data && self.held.iter().any(|held| !held.reply.is_closed());
-            if self.is_terminated
-                || !can_deliver && self.held.len() <= self.hold && first.until > Instant::now()
-            {
+            let may_wait = match first.is_last && !self.is_closed {
+                true => self.held.len() <= self.hold + 1 && self.outbox.len() < OUTBOX_BYTES_MAX,
+                false => !can_deliver && self.held.len() <= self.hold,
+            };
+            if self.is_terminated || may_wait && first.until > Instant::now() {
                 return;
             }
             let Some(HeldRequest { rid, reply, .. }) = self.held.pop_front() else { return };
@@ -372,6 +382,21 @@ mod tests {
         assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
         receive(&mut session);
         assert!(second.try_recv().unwrap().contains(DATA));
+    }
+
+    #[test]
+    fn the_answer_to_a_termination_waits_for_the_end_of_the_stream() {
+        let text =
+            format!("<body xmlns='{}' to='a' rid='1' wait='0' hold='0' type='terminate'/>", ns::HTTP_BIND);
+        let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
+        let (mut session, (reply, mut answered)) =
+            (BoshSession::new("s".into(), &body).unwrap(), oneshot::channel());
+        session.handle_request(Request { body, memory: vec![], reply });
+        receive(&mut session);
+        assert!(answered.try_recv().is_err());
+        session.is_closed = true;
+        session.respond_to_held();
+        assert!(answered.try_recv().unwrap().contains(&format!("type='terminate'>{DATA}")));
     }
 
     #[test]

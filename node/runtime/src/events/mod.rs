@@ -143,6 +143,7 @@ pub fn start(system: System, settings: Arc<StoredSettings>) {
 /// As [`start`], with other clients for the webhooks. A simulation supplies its own.
 pub fn start_with(system: System, settings: Arc<StoredSettings>, new_client: Box<NewClient>) {
     backlog::start(&system);
+    system.check_announced_sessions();
     let mut known = settings.config();
     let mut all = queues(&known, &*new_client);
     let list = move || {

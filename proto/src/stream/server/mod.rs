@@ -142,7 +142,7 @@ impl Stream {
                 text.chars().filter(|char| !char.is_control()).take(REASON_CHARS_MAX).collect();
             let why = format!("the other server says: {condition} {text}");
             let error = StreamError::with_text(StreamCondition::RemoteConnectionFailed, why);
-            return Ok(step.end(CloseReason::Failed(error)));
+            return Ok(step.answer_close(&state, CloseReason::Failed(error)));
         }
         match (&state, element.name(), &*element.ns()) {
             (State::Open(_), "a" | "r", ns::SM) => self.handle_sm_element(state, element, step),

@@ -46,6 +46,7 @@ fn play(mut scene: Scene, chunks: &[&[u8]]) -> (String, Vec<String>) {
                 Effect::RequestSession(_) => {
                     scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None))
                 }
+                Effect::AwaitSafe => scene.answers(Input::Safe),
                 Effect::Close(ending) => {
                     assert!(scene.effects.is_empty() && scene.stream.is_closed());
                     assert!(written.ends_with("</stream:stream>"));

@@ -309,6 +309,7 @@ fn only_a_clean_close_or_a_violation_prevents_resumption() {
     scene.says(
         "<stream:error><undefined-condition xmlns='urn:ietf:params:xml:ns:xmpp-streams'/></stream:error>",
     );
+    scene.becomes_safe();
     scene.hears();
     assert!(matches!(scene.next(), Effect::Close(CloseReason::Closed)), "the client has given up");
 }

@@ -155,6 +155,13 @@ impl Scene {
         self.effects.remove(0)
     }
 
+    /// The stream has written nothing yet, and waits until the stanzas of the peer are safe. They are now.
+    #[track_caller]
+    fn becomes_safe(&mut self) {
+        assert!(matches!(self.next(), Effect::AwaitSafe) && self.effects.is_empty());
+        self.answers(Input::Safe);
+    }
+
     /// The stream ended with this condition, and the client was informed.
     #[track_caller]
     fn ends_with(&mut self, condition: StreamCondition) {

@@ -236,3 +236,23 @@ fn internal_elements_are_not_read_in_any_spelling() {
         assert!(scene.hears().contains("<service-unavailable") && scene.effects.is_empty());
     }
 }
+
+#[test]
+fn the_closing_tag_waits_until_the_stanzas_are_safe_or_follows_an_error() {
+    for is_safe in [true, false] {
+        let mut scene = Scene::bound();
+        scene.says("<message/></stream:stream><message/>");
+        assert!(matches!(scene.next(), Effect::Stanza(_)) && !scene.stream.wants_bytes());
+        for input in [Input::PeerClosed, Input::Timeout(Timeout::Idle), Input::Bytes(b"<message/>")] {
+            scene.answers(input);
+        }
+        if is_safe {
+            scene.becomes_safe();
+            assert_eq!(scene.hears(), "</stream:stream>");
+        } else {
+            assert!(matches!(scene.next(), Effect::AwaitSafe));
+            scene.answers(Input::End(StreamCondition::ResourceConstraint.into()));
+            scene.ends_with(StreamCondition::ResourceConstraint);
+        }
+    }
+}

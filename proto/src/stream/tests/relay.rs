@@ -217,11 +217,8 @@ fn a_name_in_the_first_response_is_relayed_and_the_namespaces_of_the_header_stay
         "<authenticate {SASL2} mechanism='PLAIN'><bind xmlns='urn:xmpp:bind:0'/></authenticate>"
     ));
     assert!(journey.says(&format!("<response {SASL2}>{message}</response>")).contains("<bound"));
-    assert_eq!(journey.says("<message><x:y/></message></s:stream>"), "</stream:stream>");
-    assert!(matches!(
-        journey.others[1..],
-        [(HOME, Effect::Stanza(_)), (HOME, Effect::Close(CloseReason::Closed))]
-    ));
+    assert_eq!(journey.says("<message><x:y/></message></s:stream>"), "");
+    assert!(matches!(journey.others[1..], [(HOME, Effect::Stanza(_)), (HOME, Effect::AwaitSafe)]));
 }
 
 #[test]

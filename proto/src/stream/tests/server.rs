@@ -57,6 +57,7 @@ impl Side {
                         bytes: 0,
                     }));
                 }
+                Effect::AwaitSafe => self.scene.answers(Input::Safe),
                 other => self.happened.push(other),
             }
         }

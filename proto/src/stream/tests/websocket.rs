@@ -107,6 +107,7 @@ fn each_element_is_a_document_in_a_message() {
     let text = "<message xmlns='jabber:client' to='romeo@montague.lit'><body>Ay me!</body></message>";
     assert_eq!(heard(&bytes), [text]);
     scene.sends(CLOSE);
+    scene.becomes_safe();
     assert_eq!(scene.hears_messages(), [CLOSE, "[8 [3, 232]]"]);
     assert!(matches!(scene.next(), Effect::Close(CloseReason::Closed)));
 }

@@ -22,6 +22,11 @@ pub const DOMAIN: &str = "verona.lit";
 pub struct DisconnectReason(pub String);
 
 impl DisconnectReason {
+    /// Whether the server has closed its stream without an error.
+    pub fn is_clean(&self) -> bool {
+        self.0 == "closed"
+    }
+
     fn because(why: impl ToString) -> Self {
         Self(why.to_string())
     }

@@ -19,6 +19,8 @@ pub struct BlockingClient {
     stream: TcpStream,
     framer: Framer,
     received: VecDeque<String>,
+    /// The closing tag of the server has arrived.
+    has_ended: bool,
 }
 
 impl BlockingClient {
@@ -29,7 +31,8 @@ impl BlockingClient {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(ANSWER_TIME_MAX))?;
         let address = format!("{account}/probe");
-        let mut client = Self { address, stream, framer: Framer::default(), received: VecDeque::new() };
+        let mut client =
+            Self { address, stream, framer: Framer::default(), received: VecDeque::new(), has_ended: false };
         let header = format!(
             "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
         );
@@ -50,6 +53,13 @@ impl BlockingClient {
     /// Writes XML.
     pub fn send(&mut self, xml: &str) -> anyhow::Result<()> {
         self.stream.write_all(xml.as_bytes()).with_context(|| format!("{} cannot write", self.address))
+    }
+
+    /// Writes XML together with the closing tag. Returns whether the server answers with nothing but its own closing tag.
+    pub fn send_and_close(mut self, xml: &str) -> bool {
+        self.send(&format!("{xml}</stream:stream>")).is_ok()
+            && self.next(Instant::now() + ANSWER_TIME_MAX).is_err()
+            && self.has_ended
     }
 
     /// Asks to enter a room.
@@ -87,10 +97,12 @@ impl BlockingClient {
                 read => read?,
             };
             ensure!(length > 0, "the connection of {} was closed", self.address);
-            self.framer.feed(&buffer[..length], |frame| {
-                if let Frame::Stanza(element) = frame {
-                    self.received.push_back(String::from_utf8_lossy(element).into_owned());
+            self.framer.feed(&buffer[..length], |frame| match frame {
+                Frame::Stanza(element) => {
+                    self.received.push_back(String::from_utf8_lossy(element).into_owned())
                 }
+                Frame::End => self.has_ended = true,
+                Frame::Header(_) => {}
             });
         }
         Ok(self.received.pop_front())

@@ -1,0 +1,61 @@
+//! Checks [`Invariant::NothingLeft`] and [`Invariant::SessionsEnd`] at the end of a history.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_proto::events::EventKind::{Available, Connected, Disconnected, Unavailable};
+use muster_proto::events::Receiver;
+use muster_proto::events::sessions::ANNOUNCED;
+use muster_proto::options::Options;
+use tokio::time::{Instant, sleep};
+
+use crate::fault::FaultTargets;
+use crate::invariant::Invariant;
+use crate::oracle::Oracle;
+
+const RECEIVER: &str = "sessions";
+/// A session waits eleven minutes for its client. Its account then keeps its idempotency keys for as long.
+const QUIET_TIME_MAX: Duration = Duration::from_secs(1_400);
+
+/// Adds a receiver for the events of sessions. Without a sender, they stay in the store.
+pub(crate) fn configure(options: &mut Options) {
+    let (kinds, addresses) = (vec![Connected, Disconnected, Available, Unavailable], vec!["*".into()]);
+    options.receivers.push(Receiver { name: RECEIVER.into(), kinds, addresses, journal_max: None });
+}
+
+/// The sums of the entities and of the replicas of all nodes.
+pub(crate) fn count(scene: &FaultTargets) -> (usize, usize) {
+    let counts = (0..scene.nodes.count()).filter_map(|place| scene.nodes.ask(place, |it| it.entity_counts()));
+    counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1))
+}
+
+/// Waits for the end of all entities. No client may be running.
+pub(crate) async fn check(scene: &FaultTargets, oracle: &Oracle) {
+    let since = Instant::now();
+    while count(scene) != (0, 0) && since.elapsed() < QUIET_TIME_MAX {
+        sleep(Duration::from_secs(10)).await;
+    }
+    if count(scene) != (0, 0) {
+        oracle.fault(Invariant::NothingLeft, &format!("entities and replicas: {:?}", count(scene)));
+    }
+    unpaired_events(scene).await.iter().for_each(|what| oracle.fault(Invariant::SessionsEnd, what));
+}
+
+/// The events that break the alternation of beginnings and ends, and the stored records of open sessions.
+pub(crate) async fn unpaired_events(scene: &FaultTargets) -> Vec<String> {
+    let events = crate::platform::waiting(std::slice::from_ref(&scene.store), RECEIVER).await;
+    assert!(!events.is_empty());
+    let (mut open, mut wrong) = (BTreeSet::new(), vec![]);
+    for event in &events {
+        let kind = event["event"].as_str().unwrap_or_default();
+        let beginning = kind.trim_start_matches("dis").trim_start_matches("un");
+        let name = format!("{}/{} is {beginning}", event["address"], event["client"]);
+        if !(if kind == beginning { open.insert(name) } else { open.remove(&name) }) {
+            wrong.push(format!("{event} is out of turn"));
+        }
+    }
+    scene.store.scan(|record| {
+        wrong.extend((record.collection == ANNOUNCED.name).then(|| format!("{} has an entry", record.owner)));
+    });
+    wrong.into_iter().chain(open).collect()
+}
