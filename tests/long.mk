@@ -81,6 +81,10 @@ long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 long-real-scenes: needs web ## Play all scenes on real nodes: one node, a cluster and two sites
 	$(TEST) $(OPTIMISED) --test scenes -- --include-ignored ::real_
 
+.PHONY: long-scene-faults
+long-scene-faults: needs web ## Play all scenes with a kill and with a drain, for SCENE_SEEDS=20 further seeds
+	for seed in $$(seq $(or $(SCENE_SEEDS),20)); do SEED=$$seed $(TEST) $(OPTIMISED) --test scenes -- ::with_kill ::with_drain || exit; done
+
 .PHONY: long-crowds
 long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains
 	OCCUPANTS=$(OCCUPANTS) CONNECTIONS=$(or $(CONNECTIONS),200000) $(TEST) $(OPTIMISED) --lib -- conversations::crowds --include-ignored --nocapture --test-threads 1

@@ -55,6 +55,7 @@ jobs:
           - push
           - real-scenes
           - restarts
+          - scene-faults
           - site-faults
           - site-recovery
           - site-steps

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::hooks::{
     self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Transient, Verdict,
 };
-use crate::machine::{Ask, ClusterTime, Machine, Step};
+use crate::machine::{Ask, ClusterTime, Machine, RunningRequest, Step};
 use crate::pubsub;
 use crate::rules::block_lists::ListEvent;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
@@ -30,9 +30,12 @@ pub struct Host {
     requests: Requests<Host>,
 }
 
-/// A host has no log.
+/// A host has no state, so its log only carries its open requests.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Change {}
+pub enum Change {
+    /// A step of an open request.
+    InputRecorded,
+}
 
 impl Machine for Host {
     type Input = Stanza;
@@ -58,7 +61,11 @@ impl Machine for Host {
         match stanza.kind {
             Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, step),
             Kind::Iq(_) if !hooks::is_well_formed(&stanza) => step.refuse(&stanza, Condition::BadRequest),
-            Kind::Iq(_) => hooks::respond(cx.step.features.answer_at_host(&mut cx, &stanza), &stanza, step),
+            Kind::Iq(_) => step.serve(step.running(&stanza), |step| {
+                let answer =
+                    step.features.answer_at_host(&mut Cx::new(address_kind, self, None, step), &stanza);
+                hooks::respond(answer, &stanza, step);
+            }),
             kind => match (cx.step.features.filter_at_host(&mut cx, &mut stanza), kind) {
                 (Verdict::Refuse(error), _) => step.refuse(&stanza, error),
                 (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed))
@@ -77,8 +84,10 @@ impl Machine for Host {
         }
     }
 
-    fn apply(&mut self, change: Change) {
-        match change {}
+    fn apply(&mut self, _: Change) {}
+
+    fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
+        step.serve(request, |step| self.handle(iq, step));
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {

@@ -7,6 +7,7 @@ mod ask;
 mod gather;
 mod input;
 mod replay;
+mod requests;
 mod socket;
 mod time;
 
@@ -24,6 +25,8 @@ use crate::write_queue::QueueState;
 
 pub use ask::{Answer, Ask, Read, ReplyTo};
 pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
+pub(crate) use requests::Suspension;
+pub use requests::{CurrentRequest, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, Undo};
 pub use socket::{Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput};
 pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 
@@ -105,6 +108,17 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// the number has decreased.
     fn on_takeover(&mut self, _writes: usize, _step: &mut Step<'_, Self>) {}
 
+    /// Called for each [open request](OpenRequest) of a former owner. Returns whether the request can run again.
+    fn prepare_repetition(&mut self, _request: &Stanza) -> bool {
+        true
+    }
+
+    /// Reverts a change of such a request.
+    fn undo(&mut self, _undo: Undo, _step: &mut Step<'_, Self>) {}
+
+    /// Serves such a request again, without the checks that it has passed on its arrival.
+    fn repeat_request(&mut self, _request: RunningRequest, _stanza: Stanza, _step: &mut Step<'_, Self>) {}
+
     /// Whether the machine can be unloaded and built again from the store without a difference.
     fn is_idle(&self) -> bool;
 
@@ -149,8 +163,10 @@ pub struct Out<M: Machine> {
     pub delivered: Vec<u64>,
     /// The machine has no replica, so the changes are not kept.
     pub is_unrecorded: bool,
-    /// A former owner has begun this request of a client, and has died before its answer.
-    pub is_repeated: bool,
+    /// The request that the step works on at the moment.
+    pub current_request: Option<CurrentRequest>,
+    /// The requests whose record at the replica can need an update.
+    pub requests: Vec<RunningRequest>,
     /// The effects, to be performed after the changes are committed.
     pub effects: Vec<Effect<M>>,
     /// An account or a room is over its budget.
@@ -232,7 +248,8 @@ impl<M: Machine> Default for Out<M> {
             may_lose_ack: false,
             delivered: Vec::new(),
             is_unrecorded: false,
-            is_repeated: false,
+            current_request: None,
+            requests: Vec::new(),
             effects: Vec::new(),
             budget_excess: None,
             expired: None,
@@ -279,7 +296,9 @@ impl<'a, M: Machine> Step<'a, M> {
         F: FnOnce(&mut M, Result<T, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
         let Select { query, decode } = select;
-        let then: OnReply<M> = Box::new(|machine, reply, step| then(machine, reply.and_then(decode), step));
+        let then = self.continuation(|machine, reply: Result<Reply, _>, step| {
+            then(machine, reply.and_then(decode), step)
+        });
         self.out.effects.push(Effect::Query(query.into(), then));
     }
 
@@ -294,7 +313,8 @@ impl<'a, M: Machine> Step<'a, M> {
     where
         F: FnOnce(&mut M, &mut Step<'_, M>) + Send + 'static,
     {
-        let then: OnPersisted<M> = Box::new(move |machine, (), step| then(machine, step));
+        self.keep_request();
+        let then = self.continuation(move |machine, (), step| then(machine, step));
         self.out.effects.push(Effect::Persist(writes, Some(then)));
     }
 
@@ -304,7 +324,12 @@ impl<'a, M: Machine> Step<'a, M> {
     where
         F: FnOnce(&mut M, Result<(), StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        let then: OnReply<M> = Box::new(|machine, reply, step| then(machine, reply.map(drop), step));
+        // The store may have the write of a former owner, so an error could be false.
+        if self.begin_write() {
+            return self.persist_then(writes, |machine, step| then(machine, Ok(()), step));
+        }
+        let then =
+            self.continuation(|machine, reply: Result<Reply, _>, step| then(machine, reply.map(drop), step));
         self.out.effects.push(Effect::Store(writes, then));
     }
 }

@@ -10,7 +10,8 @@ use muster_proto::{Element, Jid, ns};
 use crate::pattern;
 use crate::stage::SceneState;
 
-const FENCE: &str = "fence-";
+/// The beginning of the ids of stanzas that only wait for others.
+pub(crate) const FENCE: &str = "fence-";
 
 /// A client in a scene.
 #[derive(Clone)]
@@ -87,11 +88,22 @@ impl Player {
             Some(StreamEvent::Element(element) | StreamEvent::Header(element)) => element,
             other => self.fails(&filled, &describe(other.as_ref())),
         };
-        let wrong = pattern::mismatch(&pattern::parse(&filled), &heard, self.jid().as_ref());
+        let wrong = self.mismatch(&filled, &heard);
         if let Some(wrong) = wrong {
             self.fails(&filled, &format!("{}\nbecause in {wrong}", String::from(&heard)));
         }
         heard
+    }
+
+    /// How a received element differs from a pattern.
+    fn mismatch(&self, pattern: &str, heard: &Element) -> Option<String> {
+        let compare =
+            |heard: &Element| pattern::mismatch(&pattern::parse(pattern), heard, self.jid().as_ref());
+        let wrong = compare(heard)?;
+        let mut prompt = heard.clone();
+        let is_late =
+            self.0.play.backend().has_resumptions() && prompt.remove_child("delay", ns::DELAY).is_some();
+        (!is_late || compare(&prompt).is_some()).then_some(wrong)
     }
 
     /// The next things heard are like these, in any order.
@@ -105,9 +117,7 @@ impl Player {
                 Some(StreamEvent::Element(element)) => element,
                 other => self.fails(&wanted, &describe(other.as_ref())),
             };
-            let fits = |at: &usize| {
-                pattern::mismatch(&pattern::parse(&filled[*at]), &heard, self.jid().as_ref()).is_none()
-            };
+            let fits = |at: &usize| self.mismatch(&filled[*at], &heard).is_none();
             match left.iter().position(fits) {
                 Some(position) => found[left.remove(position)] = Some(heard),
                 None => self.fails(&wanted, &String::from(&heard)),

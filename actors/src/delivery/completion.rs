@@ -91,6 +91,10 @@ pub struct DeliveryContext {
     pub is_forwarded: bool,
     /// The input is an IQ request from a connection of the entity. The effects of the input do not inherit this.
     pub is_request: bool,
+    /// That request only reads, so it can run again if its response is lost.
+    pub is_query: bool,
+    /// An earlier step of the input has routed a response.
+    pub has_responded: bool,
     /// A former owner has begun that request.
     pub is_repeated: bool,
     /// The input is a client's acknowledgement that may wait for other traffic on its link.
@@ -120,6 +124,11 @@ impl DeliveryContext {
     /// The context of an effect of the input.
     pub fn for_effect(&self, source: KeySource) -> Self {
         self.clone().into_effect(source)
+    }
+
+    /// The context of a response. The key of the first one does not depend on the number of queries, which can differ in a repetition.
+    pub fn for_response(&self, source: KeySource, is_first: bool) -> Self {
+        Self { replies: if is_first { 0 } else { self.replies }, ..self.clone() }.into_effect(source)
     }
 
     /// The context of the only or last effect. It takes over the completion.

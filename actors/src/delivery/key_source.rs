@@ -29,17 +29,10 @@ pub enum KeySource {
     SiteFanout(u64),
     /// The record that the input has reached the client of this session.
     Delivered { sid: u64 },
-    /// The record that the work on a request has ended.
-    Outcome(Outcome),
-}
-
-/// How the work of an entity on a request has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The replica has the response, or the request as deferred work or as a pending effect.
-    Replicated,
-    /// The response went to a client without stream management. Only its socket knows whether the response has arrived.
-    Sent,
+    /// The record that the replica has the response to a socket's request, or the request itself.
+    Settled,
+    /// The record that this owner has got a routed request. Its successor ignores the record.
+    Received { owner: u64 },
 }
 
 impl KeySource {
@@ -61,7 +54,8 @@ impl KeySource {
             Self::Refusal(number) => (0, number),
             Self::SiteFanout(part) => (1, part),
             Self::Delivered { sid } => (u64::MAX - 1, sid),
-            Self::Outcome(outcome) => (u64::MAX, outcome as u64),
+            Self::Settled => (u64::MAX, 0),
+            Self::Received { owner } => (u64::MAX - 2, owner),
         }
     }
 }

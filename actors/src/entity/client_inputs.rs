@@ -9,14 +9,14 @@ use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
 use muster_proto::machine::{Input, SocketId, Step, ToSocket};
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::{Condition, ErrorType, Stanza};
+use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::stream::StreamError;
 use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, CompletionState, DeliveryContext};
-use crate::delivery::exactly_once::{self, Connection, EffectNumbering, Treatment, Turn};
+use crate::delivery::exactly_once::{self, Connection, Treatment, Turn};
 use crate::delivery::input::ClientInput;
 use crate::delivery::tracker::TrackerTime;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
@@ -47,7 +47,9 @@ impl<M: EntityKind> EntityActor<M> {
         match (turn, kind, delivery.origin) {
             (Turn::AfterRelocation, ..) => self.resuming.push((input, delivery)),
             (Turn::Never, _, Some((socket, _))) => {
-                self.context.send_to_socket(socket, ToSocket::Interrupt(StreamError::session_ended()));
+                // The step that has ended the session can still wait for the backup node. Its stream error tells the reason.
+                let end = ToSocket::Interrupt(StreamError::session_ended());
+                self.step(ctx, DeliveryContext::default(), |_, step| step.socket(socket, end));
             }
             (Turn::AfterRepetition, ..) => {
                 reached!("client-event-after-gap");
@@ -107,7 +109,11 @@ impl<M: EntityKind> EntityActor<M> {
             _ => false,
         };
         let time = tracker_time::<M>(&self.context);
-        if exactly_once::treat_routed(key, &mut self.tracker, time, is_new_attempt) != Treatment::Skip {
+        // An external domain replicates each stanza.
+        let is_request = !M::SHARES_CONNECTIONS && input::stanza(&input).is_some_and(Stanza::is_request);
+        let owner = is_request.then(|| self.context.membership.me());
+        if exactly_once::treat_routed(key, owner, &mut self.tracker, time, is_new_attempt) != Treatment::Skip
+        {
             return self.feed(input, delivery, true, ctx);
         }
         crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
@@ -171,14 +177,9 @@ impl<M: EntityKind> EntityActor<M> {
         {
             delivery.key = Some(key);
             delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
+            delivery.is_query = input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));
             let time = || tracker_time::<M>(&self.context);
             treatment = exactly_once::treat_event(&input, key, &mut self.tracker, time);
-        }
-        if treatment == Treatment::ReportLoss
-            && let Some(error) = input::stanza(&input).and_then(lost_response)
-        {
-            // The error has the key of the response, so the socket writes only one of them.
-            self.send_keyed(origin.0, ToSocket::Stanza(error), &delivery, &mut EffectNumbering::default());
         }
         delivery.is_repeated = treatment != Treatment::Run;
         if delivery.is_repeated
@@ -191,8 +192,7 @@ impl<M: EntityKind> EntityActor<M> {
                 repeated.push_back(((newest.number, sid), delivery.completion.clone()));
             }
         }
-        let runs = matches!(treatment, Treatment::Run | Treatment::RunAgain);
-        match if runs { Some(input) } else { input::without_stanza(input) } {
+        match if treatment != Treatment::Skip { Some(input) } else { input::without_stanza(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.confirm_duplicate(delivery, ctx),
         }
@@ -368,11 +368,6 @@ impl<M: EntityKind> EntityActor<M> {
 
 fn tracker_time<M: EntityKind>(context: &NodeContext) -> TrackerTime {
     context.store_outage.tracker_time(context.now()).with_fanout(M::FANS_OUT)
-}
-
-fn lost_response(request: &Stanza) -> Option<Stanza> {
-    let text = "The server has handled this request, but its response was lost in a failure.";
-    request.error(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
 }
 
 /// Reports safe inputs to the machine and, if requested, to the socket.

@@ -9,7 +9,7 @@ use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
 use muster_cluster::{Slot, reached, simulation};
 use muster_proto::accounts::references::is_local;
-use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, ToSocket};
+use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
@@ -22,6 +22,7 @@ use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::exactly_once::{EffectNumbering, has_continuation};
+use crate::delivery::input::is_response;
 use crate::delivery::key_source::KeySource;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
@@ -133,7 +134,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Performs the effects of one step.
     pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
         let UncommittedEffects { effects, mut delivery, pending, commits, .. } = held;
-        if effects.iter().filter(|effect| has_continuation(effect, M::IS_ACCOUNT)).nth(1).is_some() {
+        if effects.iter().filter(|effect| has_continuation(effect)).nth(1).is_some() {
             delivery.fork();
         }
         if commits {
@@ -155,17 +156,13 @@ impl<M: EntityKind> EntityActor<M> {
         });
         // The tracker keeps all effects of the step until its writes are done.
         let mut held_bytes = pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum());
-        let mut fanouts = None;
-        let mut names = EffectNumbering::default();
+        let (mut fanouts, mut names) = (None, EffectNumbering::default());
+        let is_first_response = !delivery.has_responded;
+        delivery.has_responded |= effects.iter().any(|it| matches!(it, Effect::Route(it) if is_response(it)));
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
-            if let Effect::Socket(socket, ToSocket::Unreplicated(output)) = effect {
-                self.send_unreplicated(socket, output, &delivery);
-                continue;
-            }
-            // Other messages to a socket need no confirmation.
             if let Effect::Socket(socket, message) = effect {
-                self.send_keyed(socket, message, &delivery, &mut names);
+                self.send_output(socket, message, &delivery, own.as_ref(), &mut names);
                 continue;
             }
             let effect_delivery = match (&effect, pending.zip(own.as_ref())) {
@@ -176,6 +173,9 @@ impl<M: EntityKind> EntityActor<M> {
             };
             let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
             match effect {
+                Effect::Route(stanza) if own.is_none() && is_response(&stanza) => {
+                    self.context.route(stanza, delivery.for_response(source, is_first_response));
+                }
                 // This is the only effect, so it takes over the responsibility.
                 Effect::Route(stanza) if own.is_none() && effects.as_slice().is_empty() => {
                     return self.context.route(stanza, delivery.into_effect(source));
@@ -190,24 +190,34 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Sends a message to a socket. A stanza without a number gets a key, which is the same if another owner repeats the step.
-    pub(super) fn send_keyed(
-        &self,
+    /// `pending` is the context of the step's pending effects.
+    fn send_output(
+        &mut self,
         socket: SocketId,
         message: ToSocket,
         delivery: &DeliveryContext,
+        pending: Option<&DeliveryContext>,
         names: &mut EffectNumbering,
     ) {
-        let message = match message {
+        match message {
+            ToSocket::Unreplicated(output) => self.send_unreplicated(socket, output, delivery),
+            ToSocket::KeyedStanza(..) => {
+                self.send_response(socket, message, &pending.unwrap_or(delivery).completion)
+            }
             ToSocket::Stanza(stanza) if !self.context.membership.is_alone() => {
+                // The confirmation of a client's own request follows the response on the same link.
+                let is_passed_on = is_response(&stanza) && !delivery.is_request;
                 match names.stanza_key(self.name_hash, delivery, (socket, &stanza), self.tracker.failovers())
                 {
-                    Some(key) => ToSocket::KeyedStanza(key, stanza),
-                    None => ToSocket::Stanza(stanza),
+                    Some(key) if is_passed_on => {
+                        self.send_response(socket, ToSocket::KeyedStanza(key, stanza), &delivery.completion)
+                    }
+                    Some(key) => self.context.send_to_socket(socket, ToSocket::KeyedStanza(key, stanza)),
+                    None => self.context.send_to_socket(socket, ToSocket::Stanza(stanza)),
                 }
             }
-            message => message,
-        };
-        self.context.send_to_socket(socket, message);
+            message => self.context.send_to_socket(socket, message),
+        }
     }
 
     /// Checks again soon whether effects can be performed, and whether the entity can move.
@@ -365,7 +375,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
+        let mut requests = Vec::new();
         for PendingEffects { number, items, .. } in self.tracker.to_repeat() {
+            if let [Item::Request(request)] = &items[..] {
+                requests.push(((**request).clone(), number));
+                continue;
+            }
             let delivery = self.pending_delivery(number, Completion::default());
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
@@ -381,7 +396,12 @@ impl<M: EntityKind> EntityActor<M> {
                 match item {
                     Item::Route(stanza) => self.context.route(stanza, effect_delivery),
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
-                    Item::LongFanout(..) => effect_delivery.completion.settle(),
+                    Item::LongFanout(..) | Item::Request(_) => effect_delivery.completion.settle(),
+                    Item::Response(socket, key, stanza) => {
+                        let key = StanzaKey { failovers: StanzaKey::REPEATED, ..key };
+                        self.send_response(socket, ToSocket::KeyedStanza(key, stanza), &delivery.completion);
+                        effect_delivery.completion.settle();
+                    }
                     Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
                     Item::Store(writes) => {
                         reached!("new-owner-repeats-write");
@@ -394,5 +414,6 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let writes = self.replayed_writes as usize;
         self.step(ctx, DeliveryContext::default(), |machine, step| machine.on_takeover(writes, step));
+        self.repeat_requests(requests, ctx);
     }
 }

@@ -17,6 +17,7 @@ mod poison;
 mod queries;
 mod questions;
 mod replica;
+mod requests;
 mod session_count;
 mod size;
 mod socket_copies;
@@ -41,8 +42,8 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
+use crate::delivery::input;
 use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS};
-use crate::delivery::{exactly_once, input};
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
@@ -409,12 +410,9 @@ impl<M: EntityKind> EntityActor<M> {
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
         let mut step = Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env() }, out };
-        step.out.is_repeated = delivery.is_repeated;
         let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
-        let is_unchanged_request = stepped && delivery.is_request && !step.out.changed;
-        if is_unchanged_request && exactly_once::has_effects_beside_response(&step.out.effects) {
-            machine.record_input(&mut step);
-        }
+        let updates =
+            if stepped { requests::finish_step(machine.as_mut(), &delivery, &mut step) } else { vec![] };
         let Step { env: Env { now, date, .. }, mut out } = step;
         if !stepped {
             self.send_batch();
@@ -435,7 +433,7 @@ impl<M: EntityKind> EntityActor<M> {
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
         forget_refused(&mut self.tracker, &mut delivery, &out.effects, &context);
-        let (lsn, pending) = self.record_step(&mut out, &delivery, now, ctx);
+        let (lsn, pending) = self.record_step(&mut out, &delivery, updates, now, ctx);
         let commits = out.changed || out.counted;
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);

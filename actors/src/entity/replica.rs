@@ -7,6 +7,7 @@ use muster_cluster::Lsn;
 use muster_proto::machine::{ClusterTime, Out};
 use tokio::time::Instant;
 
+use super::requests::RequestUpdates;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::exactly_once;
@@ -39,12 +40,16 @@ impl<M: EntityKind> EntityActor<M> {
         &mut self,
         out: &mut Out<M>,
         delivery: &DeliveryContext,
+        updates: RequestUpdates,
         now: ClusterTime,
         ctx: &mut Context<Self>,
     ) -> (Lsn, Option<u32>) {
         let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
+        let has_requests = !updates.is_empty();
+        delta.pending_earlier = self.record_requests(updates, now);
         if out.changed && !self.context.membership.is_alone() {
-            delta.seen = exactly_once::step_key(delivery, &out.effects, M::IS_ACCOUNT);
+            exactly_once::keep_responses(self.name_hash, delivery, has_requests, &mut out.effects);
+            delta.seen = exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
                 self.tracker
                     .record(key, self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));
@@ -52,8 +57,13 @@ impl<M: EntityKind> EntityActor<M> {
             }
             delta.pending = self.tracker.add_pending(&out.effects, now);
         }
+        if has_requests {
+            self.settle_repeated();
+        }
         let was_stale = self.replica.is_stale();
-        if !(out.changed || out.counted) || self.defer_step(out, delivery, delta.seen).is_some() {
+        if !(out.changed || out.counted)
+            || !has_requests && self.defer_step(out, delivery, delta.seen).is_some()
+        {
             if !was_stale && self.replica.is_stale() {
                 later(ctx, STALE_WAIT, |owner: &mut Self, ctx| owner.flush_if(owner.replica.is_stale(), ctx));
             }

@@ -1,7 +1,8 @@
 //! Hosted domains and their services as a kind of entity.
 
 use jid::{BareJid, Jid};
-use muster_proto::host::Host;
+use muster_proto::host::{Change, Host};
+use muster_proto::machine::{Machine, Step};
 use muster_proto::options::Options;
 use muster_proto::stanza::Stanza;
 
@@ -13,5 +14,9 @@ impl EntityKind for Host {
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         options.is_host_address(to).then(|| to.to_bare())
+    }
+
+    fn record_input(&mut self, step: &mut Step<'_, Self>) {
+        self.commit(Change::InputRecorded, step);
     }
 }

@@ -177,7 +177,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     fn count(&mut self, _sid: u64, _number: u32, _step: &mut Step<'_, Self>) {}
 
     /// Commits a change without content, so that the replica gets the key of the input and the effects of the step.
-    /// Only a kind whose connections can lack a queue of sent stanzas needs this.
+    /// Only a kind that answers requests needs this.
     fn record_input(&mut self, _step: &mut Step<'_, Self>) {}
 
     /// The time for which the confirmation of an entry from a backlog waits, so that slow clients can catch up.

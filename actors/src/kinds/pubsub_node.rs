@@ -1,6 +1,7 @@
 //! The nodes of publish-subscribe services as a kind of entity.
 
 use jid::{BareJid, Jid};
+use muster_proto::machine::Step;
 use muster_proto::options::Options;
 use muster_proto::pubsub::{NodeContainer, PubsubNode};
 use muster_proto::stanza::Stanza;
@@ -14,6 +15,10 @@ impl EntityKind for PubsubNode {
 
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         Self::entity_for(to, stanza, options)
+    }
+
+    fn record_input(&mut self, step: &mut Step<'_, Self>) {
+        Self::record_input(self, step);
     }
 
     fn records(&self) -> usize {

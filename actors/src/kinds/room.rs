@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
-use muster_proto::machine::{ClusterTime, Env, Input, Order};
+use muster_proto::machine::{ClusterTime, Env, Input, Machine, Order, Step};
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
 use muster_proto::rules::ask::Question;
@@ -46,6 +46,10 @@ impl EntityKind for Room {
 
     fn take_transient(&mut self, now: ClusterTime) -> Option<RestoreTransient<Self>> {
         Some(Box::new(Self::take_transient(self, now)?))
+    }
+
+    fn record_input(&mut self, step: &mut Step<'_, Self>) {
+        self.commit(room::Change::InputRecorded, step);
     }
 
     fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {

@@ -146,7 +146,8 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// Moves the changes and the pending effects of a step to the batch, if they may wait there.
     fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &mut TrackerDelta) -> bool {
-        if !self.is_complete || delta.copies.is_some() {
+        // A later step of the batch could close an open request, and a replica removes entries before it adds any.
+        if !self.is_complete || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
             return false;
         }
         let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else { return false };

@@ -106,7 +106,7 @@ impl<C> Unsent<C> {
     pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut TrackerDelta) {
         drop(changes.splice(..0, self.changes));
         delta.seen_earlier = self.seen;
-        delta.pending_earlier = self.pending;
+        drop(delta.pending_earlier.splice(..0, self.pending));
         delta.done = self.done;
     }
 }

@@ -40,8 +40,8 @@ impl NodeContext {
         routed: RoutedMessage,
         mut delivery: DeliveryContext,
     ) -> Result<(), DeliveryError> {
-        // A stanza from a timer or a task has no key yet, and this node may repeat it. A repeated request needs its response.
-        if delivery.key.is_none() && routed.stanza().is_some_and(|stanza| !stanza.is_request()) {
+        // A stanza from a timer or a task has no key yet, and this node may repeat it.
+        if delivery.key.is_none() && routed.stanza().is_some() {
             delivery.key = Some(IdempotencyKey::volatile());
         }
         let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());

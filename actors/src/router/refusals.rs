@@ -29,7 +29,7 @@ impl NodeContext {
     }
 
     /// Routes an error to the sender of a stanza. The caller settles the completion.
-    fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, delivery: &DeliveryContext) {
+    pub(crate) fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, delivery: &DeliveryContext) {
         self.report_poison(stanza.from.as_ref(), Some(stanza));
         if let Some(error) = poison::answer(stanza) {
             self.route(error, delivery.for_effect(KeySource::Refusal(0)));

@@ -58,12 +58,16 @@ impl Revocation {
         self.device.as_ref().map_or_else(|| account.to_string(), |device| format!("{account}/{device}"))
     }
 
-    async fn is_recorded(
+    /// Whether a record revokes the session that this revocation spares. That session's own record remains after a failover.
+    async fn is_overruled(
         &self,
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<bool, StoreError> {
-        REVOCATIONS.contains(account.domain().as_str(), &self.field(account)).read(host).await
+        let (domain, field) = (account.domain().as_str(), self.field(account));
+        // A damaged record counts too.
+        Ok(REVOCATIONS.contains(domain, &field).read(host).await?
+            && REVOCATIONS.get(domain, &field).read(host).await?.is_none_or(|it| it.except != self.except))
     }
 
     /// The writes that record the revocation and remove the invitations.
@@ -130,9 +134,9 @@ pub(super) async fn set_password(
     by: Option<u64>,
 ) -> Outcome {
     let revocation = Revocation { except: by, ..Revocation::default() };
-    // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no record exists.
+    // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no such record exists.
     let is_revoked =
-        async || Ok::<_, StoreError>(by.is_some() && revocation.is_recorded(host, address).await?);
+        async || Ok::<_, StoreError>(by.is_some() && revocation.is_overruled(host, address).await?);
     for _ in 0..if by.is_some() { 1 } else { ATTEMPTS_MAX } {
         let was_revoked = is_revoked().await?;
         let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;

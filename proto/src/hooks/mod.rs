@@ -11,7 +11,7 @@ mod transient;
 
 use minidom::Element;
 
-use crate::machine::{Machine, Step, store_error};
+use crate::machine::{Machine, Step, Undo, store_error};
 use crate::options::HostKind;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -197,6 +197,9 @@ impl Cx<'_, '_> {
             return then(self.session, Ok(()), self.step);
         };
         writes.push(write);
+        self.step.on_repetition(|| {
+            Undo::State(FeatureChange::replace::<S>(old.clone()), self.session.features.digest(S::NAME))
+        });
         self.step.store(writes, move |session, reply, step| {
             let Err(error) = reply else { return then(session, Ok(()), step) };
             if session.features.json(S::NAME) == new {

@@ -79,7 +79,11 @@ pub trait Responder: AccountOrService {
         let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
         let until = ClusterTime(step.now.0 + timeout_millis);
         let at = self.requests().0.partition_point(|request| request.until <= until);
-        self.requests().0.insert(at, Request { id: id.into(), to, until, then: Box::new(then) });
+        step.keep_request();
+        let suspension = step.suspend();
+        let then: OnAnswer<Self> =
+            Box::new(|machine, answer, step| step.resume(suspension, |step| then(machine, answer, step)));
+        self.requests().0.insert(at, Request { id: id.into(), to, until, then });
         self.send_request(iq, step);
     }
 

@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::machine::ClusterTime;
+use crate::sasl::Hash;
 use crate::stanza::Stanza;
 use crate::store::catalogue::Damaged;
 use crate::store::{Query, Select, StoreError, Write};
@@ -127,6 +128,11 @@ impl FeatureChange {
         Self { name: S::NAME.into(), what: StateUpdate::Stanza(stanza), decoded: Decoded::default() }
     }
 
+    /// The name of the state.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Replaces the state as a whole.
     pub(crate) fn replace<S: State>(json: Option<String>) -> Self {
         Self {
@@ -209,6 +215,11 @@ impl States {
     /// The JSON of the state with this name; `None` for the default state.
     pub fn json(&self, name: &str) -> Option<String> {
         Some(self.0.iter().find(|entry| entry.name() == name)?.json())
+    }
+
+    /// A hash of the state with this name.
+    pub(crate) fn digest(&self, name: &str) -> Vec<u8> {
+        Hash::Sha256.digest(self.json(name).unwrap_or_default().as_bytes()).to_vec()
     }
 
     /// All states as they are stored: names and JSON.

@@ -7,7 +7,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, Machine, Step, Then};
-use crate::accounts::{AccountQuery, Operation, Outcome};
+use crate::accounts::{AccountError, AccountQuery, Operation, Outcome};
 use crate::lists::ListQuery;
 use crate::push::DirectPush;
 use crate::rules::block_lists::ListEvent;
@@ -15,6 +15,9 @@ use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::site::reads::Gathered;
 use crate::store::{Query, StoreError};
+
+/// An operation waits five seconds for a lock. So many further attempts outlast the lock of a dead node.
+const LOCK_WAITS_MAX: u8 = 13;
 
 /// A query for the store or for the provider of accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +88,7 @@ impl<M: Machine> Step<'_, M> {
     where
         F: FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
     {
-        let then: Then<M, Answer> = Box::new(|machine, Answer(value), step| {
+        let then: Then<M, Answer> = self.continuation(|machine, Answer(value), step| {
             then(machine, *value.downcast().expect("the answer comes from this question"), step);
         });
         self.out.effects.push(Effect::Ask(Box::new(ask(ReplyTo(PhantomData))), then));
@@ -96,7 +99,26 @@ impl<M: Machine> Step<'_, M> {
     where
         F: FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send + 'static,
     {
-        self.ask(|to| Ask::Operate(account, operation, to), then);
+        match self.begin_write() {
+            true => self.operate_again(account, operation, LOCK_WAITS_MAX, Box::new(then)),
+            false => self.ask(|to| Ask::Operate(account, operation, to), then),
+        }
+    }
+
+    /// Repeats an operation of a former owner. That owner may have completed the operation, and may have died with its lock.
+    fn operate_again(&mut self, account: BareJid, operation: Operation, waits: u8, then: Then<M, Outcome>) {
+        let (address, attempt) = (account.clone(), operation.clone());
+        let ask = |to| Ask::Operate(address, attempt, to);
+        self.ask(ask, move |machine, outcome: Outcome, step| match (&operation, outcome) {
+            (_, Err(AccountError::Busy)) if waits > 0 => {
+                step.operate_again(account, operation, waits - 1, then)
+            }
+            (Operation::Create(_), Err(AccountError::Exists))
+            | (Operation::Close | Operation::Remove, Err(AccountError::Unknown)) => {
+                then(machine, Ok(()), step)
+            }
+            (_, outcome) => then(machine, outcome, step),
+        });
     }
 
     /// Derives keys from a password, and continues with `then`.

@@ -12,8 +12,8 @@ use super::quota::{fits, fits_others};
 use super::rights::error;
 use super::{PUBSUB, content_field, last, removal, watch};
 use crate::codecs::to_xml;
-use crate::hooks::{Cx, NodeChange, NodeHooks};
-use crate::machine::{SKEW_MILLIS_MAX, Step, Timestamp, store_error};
+use crate::hooks::{Cx, FeatureChange, NodeChange, NodeHooks};
+use crate::machine::{SKEW_MILLIS_MAX, Step, Timestamp, Undo, store_error};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 
@@ -212,6 +212,7 @@ pub(super) fn save<C: NodeContainer>(
     let changed = hooks.changed.zip(kind_of(&change));
     let none = Nodes::default();
     let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
+    cx.step.on_repetition(|| Undo::Nodes(FeatureChange::new::<Nodes>(&undo)));
     let creator = |change: &Change| change.config.as_ref().and_then(|config| config.creator.clone());
     let new_creator = creator(&change).filter(|new| creator(&undo).as_ref() != Some(new));
     let indexes = cx.session.change_node(&change, cx.step);

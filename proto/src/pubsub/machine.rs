@@ -17,7 +17,9 @@ use super::{PUBSUB, PUBSUB_NODES, PUBSUB_USAGE, approval, ownership, removal, se
 use crate::accounts::{AccountQuery, references};
 use crate::authorization::Requester;
 use crate::hooks::{AccountOrService, AddressKind, Cx, FEATURES, FeatureChange, IqAnswer, States};
-use crate::machine::{BudgetExcess, ClusterTime, Env, Input, Machine, Order, Step, answers, store_error};
+use crate::machine::{
+    BudgetExcess, ClusterTime, Env, Input, Machine, Order, RunningRequest, Step, Undo, answers, store_error,
+};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
@@ -108,6 +110,11 @@ impl PubsubNode {
             },
         };
         name.filter(|name| !name.is_empty())
+    }
+
+    /// Commits a change without content.
+    pub fn record_input(&mut self, step: &mut Step<'_, Self>) {
+        step.record(&FeatureChange::new::<Nodes>(&Change::default()));
     }
 
     fn only_node(&self) -> Option<&Node> {
@@ -302,6 +309,9 @@ impl Machine for PubsubNode {
             self.only_node().is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
         self.transient.resident_until = is_large.then_some(ClusterTime(step.now.0 + RESIDENT_MS));
         match input {
+            Input::Stanza(iq) if iq.is_request() => {
+                step.serve(step.running(&iq), |step| self.receive(iq, step))
+            }
             Input::Stanza(stanza) => self.receive(stanza, step),
             Input::Order(Order::Forget(account)) => {
                 self.in_order(step, move |node, step| node.forget(&account, step));
@@ -314,6 +324,22 @@ impl Machine for PubsubNode {
         // After a handover the replica is a clone of the machine, and its sums would miss this change.
         self.transient.origins.take();
         self.state.apply(change);
+    }
+
+    fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) {
+        if let Undo::Nodes(change) = undo {
+            self.commit(change, step);
+        }
+    }
+
+    fn prepare_repetition(&mut self, _: &Stanza) -> bool {
+        // A replica can be a clone of a machine that waited for the store.
+        self.transient.waiting = 0;
+        true
+    }
+
+    fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
+        step.serve(request, |step| self.receive(iq, step));
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {

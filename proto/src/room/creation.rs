@@ -13,7 +13,8 @@ use crate::xml::el;
 impl Room {
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
     pub(super) fn create_by_admin(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
-        if self.exists || self.writing.is_busy() {
+        let is_begun = self.locked && step.is_repeating();
+        if self.exists && !is_begun || self.writing.is_busy() {
             return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
         }
         let Some(requested) = iq.child("room", ns::INSPECTION) else {
@@ -31,7 +32,9 @@ impl Room {
         if config.name.len() > TEXT_BYTES_MAX {
             return step.refuse(&iq, too_long("name"));
         }
-        self.commit(Change::Created { config: initial, locked: true }, step);
+        if !is_begun {
+            self.commit(Change::Created { config: initial, locked: true }, step);
+        }
         if let Some(Ok(owner)) = requested.attr("owner").map(jid::BareJid::new) {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
             self.set_affiliation(&owner, Some(entry), step);

@@ -63,7 +63,7 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
-use crate::machine::{ClusterTime, Env, LostAddresses, Machine, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, LostAddresses, Machine, RunningRequest, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Stanza};
 use crate::store::{Query, Reply, StoreError};
@@ -332,6 +332,15 @@ impl Machine for Room {
         self.notice_groups(step);
     }
 
+    fn prepare_repetition(&mut self, _: &Stanza) -> bool {
+        self.writing.forget_requests();
+        true
+    }
+
+    fn repeat_request(&mut self, request: RunningRequest, stanza: Stanza, step: &mut Step<'_, Self>) {
+        step.serve(request, |step| self.handle_stanza(stanza, step));
+    }
+
     fn next_timer(&self) -> Option<ClusterTime> {
         let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
         own.into_iter().flatten().chain(self.features.next_timer()).min()
@@ -408,14 +417,17 @@ impl Room {
             Kind::Iq(kind) if stanza.to.as_ref().is_some_and(|to| to.is_full()) => {
                 self.relay(kind, stanza, step);
             }
-            Kind::Iq(kind) => self.iq(kind, stanza, step),
+            Kind::Iq(kind) if stanza.is_request() => {
+                step.serve(step.running(&stanza), |step| self.iq(kind, stanza, step));
+            }
+            Kind::Iq(_) => {}
         }
         broadcast::traced(trace, &mut step.out.effects[before..]);
     }
 
     /// An IQ to the room itself (§17.4).
     fn iq(&mut self, kind: IqType, iq: Stanza, step: &mut Step<'_, Self>) {
-        let Some(from) = iq.from.as_ref().filter(|_| iq.is_request()) else { return };
+        let Some(from) = &iq.from else { return };
         let user = Requester::of(from);
         let payload = iq.payload.as_ref().map(|payload| (&*payload.ns, &*payload.name));
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))

@@ -20,7 +20,7 @@ use crate::codecs;
 use crate::events::journal::JOURNAL_HEADS;
 use crate::hooks::{FEATURES, State};
 use crate::imported::IMPORTED;
-use crate::machine::{Env, Step, Timestamp, answers};
+use crate::machine::{Env, Step, Suspension, Timestamp, answers};
 use crate::ns;
 use crate::profile::VCARD;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
@@ -98,7 +98,7 @@ pub(super) struct PendingStoreRequests {
     /// A change of configuration or affiliations is being written. The next change waits, so that it is checked against
     /// the result.
     busy: bool,
-    waiting: VecDeque<Stanza>,
+    waiting: VecDeque<(Stanza, Suspension)>,
     /// Subject or invitations changed after the document was written.
     stale: bool,
     /// The document is being written with a newer subject or newer invitations.
@@ -131,6 +131,12 @@ impl Listing {
 impl PendingStoreRequests {
     pub(super) fn is_done(&self) -> bool {
         self.pending == 0 && self.waiting.is_empty()
+    }
+
+    /// A replica can be a clone of a room that waited for the store.
+    pub(super) fn forget_requests(&mut self) {
+        (self.pending, self.busy, self.refreshing) = (0, false, false);
+        self.waiting.clear();
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -208,7 +214,8 @@ impl Room {
         }
         self.writing.busy = true;
         self.writing.pending += 1;
-        step.store(writes, move |room, reply, step| {
+        let running = step.running(&request);
+        let written = move |room: &mut Self, reply: Result<(), StoreError>, step: &mut Step<'_, Self>| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
             let before = step.out.effects.len();
@@ -220,7 +227,8 @@ impl Room {
             room.write_stale(step);
             room.handle_waiting(step);
             room.destroy_if_empty(step);
-        });
+        };
+        step.serve(running, |step| step.store(writes, written));
     }
 
     /// Asks the store before a change, and continues with the answer. Later changes wait meanwhile.
@@ -235,7 +243,8 @@ impl Room {
     {
         self.writing.busy = true;
         self.writing.pending += 1;
-        step.query(query, move |room, reply, step| {
+        let running = step.running(&request);
+        let answered = move |room: &mut Self, reply: Result<u64, StoreError>, step: &mut Step<'_, Self>| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
             let (trace, before) = (request.trace, step.out.effects.len());
@@ -244,7 +253,8 @@ impl Room {
             room.write_stale(step);
             room.handle_waiting(step);
             room.destroy_if_empty(step);
-        });
+        };
+        step.serve(running, |step| step.query(query, answered));
     }
 
     /// Sends a query to the store without blocking later changes.
@@ -276,7 +286,10 @@ impl Room {
         if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
             return step.refuse(&request, Condition::ResourceConstraint);
         }
-        self.writing.waiting.push_back(request);
+        step.serve(step.running(&request), |step| {
+            step.keep_request();
+            self.writing.waiting.push_back((request, step.suspend()));
+        });
     }
 
     /// Writes a new subject or new invitations. If another change is being written, this write follows it.
@@ -309,8 +322,8 @@ impl Room {
 
     fn handle_waiting(&mut self, step: &mut Step<'_, Self>) {
         while !self.writing.busy {
-            let Some(request) = self.writing.waiting.pop_front() else { return };
-            self.handle_stanza(request, step);
+            let Some((request, suspension)) = self.writing.waiting.pop_front() else { return };
+            step.resume(suspension, |step| self.handle_stanza(request, step));
         }
     }
 

@@ -2,9 +2,9 @@
 
 use jid::BareJid;
 
-use super::Session;
+use super::{Change, Session};
 use crate::hooks::{self, AccountOrService, AddressKind, Cx, Event, Requests, Responder};
-use crate::machine::Step;
+use crate::machine::{Machine, Step, Undo};
 use crate::ns;
 use crate::options::HostKind;
 use crate::stanza::{Condition, Stanza};
@@ -17,9 +17,33 @@ impl Session {
 
     /// Answers an IQ to `place`. Results and errors are ignored.
     pub(super) fn answer(&mut self, address_kind: AddressKind, iq: &Stanza, step: &mut Step<'_, Self>) {
-        if !iq.is_request() {
-            return;
+        if iq.is_request() {
+            step.serve(step.running(iq), |step| self.serve_request(address_kind, iq, step));
         }
+    }
+
+    /// Whether an open request of a former owner can run again. Features need the session of a client.
+    pub(super) fn can_repeat(&self, iq: &Stanza) -> bool {
+        let is_of_client = iq.from.as_ref().is_some_and(|from| from.is_full() && self.is_own(from));
+        !is_of_client || self.sid_of_sender(iq).is_some()
+    }
+
+    /// Reverts a change of an open request, unless a later change has replaced it.
+    pub(super) fn revert(&mut self, undo: Undo, step: &mut Step<'_, Self>) {
+        match undo {
+            _ if !self.exists => {}
+            Undo::State(old, digest) if self.features.digest(old.name()) != digest => {}
+            Undo::State(change, _) | Undo::Nodes(change) => self.commit(Change::Feature(change), step),
+            Undo::Contact(contact, states) => _ = self.revert_contact(&contact, *states, step),
+        }
+    }
+
+    pub(super) fn serve_request(
+        &mut self,
+        address_kind: AddressKind,
+        iq: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let Some(payload) = iq.payload.as_ref().filter(|_| hooks::is_well_formed(iq)) else {
             return step.refuse(iq, Condition::BadRequest);
         };

@@ -48,7 +48,9 @@ use crate::events::journal::{self, JOURNAL_HEADS};
 use crate::events::sessions;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Cx, Event, FEATURES, FeatureChange, States};
-use crate::machine::{ClusterTime, Env, Input, Machine, Order, SocketId, Step, answers};
+use crate::machine::{
+    ClusterTime, Env, Input, Machine, Order, RunningRequest, SocketId, Step, Undo, answers,
+};
 use crate::pubsub::Nodes;
 use crate::session::offline::OFFLINE;
 use crate::session::roster::{REQUESTS, ROSTER};
@@ -318,6 +320,24 @@ impl Machine for Session {
         self.deliver_offline(step);
         self.follow_groups(step);
         self.inherit_deferred(step);
+        self.finish_step(first, step);
+    }
+
+    fn prepare_repetition(&mut self, iq: &Stanza) -> bool {
+        self.can_repeat(iq)
+    }
+
+    fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) {
+        self.revert(undo, step);
+    }
+
+    fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
+        let (first, address_kind) = (step.out.effects.len(), self.address_kind(iq.to.as_ref(), step));
+        step.serve(request, |step| {
+            if self.can_repeat(&iq) {
+                self.serve_request(address_kind, &iq, step);
+            }
+        });
         self.finish_step(first, step);
     }
 

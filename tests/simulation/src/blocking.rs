@@ -6,15 +6,20 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::mpsc::{self, Sender};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use muster_kit::client::{PATIENCE, Pipe, Received};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
 use crate::network::{HostId, OUTSIDE, Port};
 use crate::pipe::End;
+use crate::resuming::ResumingProxy;
 use crate::sites::{Layout, SITES, SiteId, World, simulate};
+
+/// A dead node keeps its lock on an account for this time, and a request waits for that lock.
+const LOCK_TIME: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn FnOnce(World) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
@@ -66,11 +71,25 @@ impl BlockingWorld {
     /// # Panics
     /// The node does not run.
     pub fn dial(&self, site: SiteId, place: HostId) -> Box<dyn Pipe> {
+        Box::new(BlockingPipe { world: self.clone(), end: Some(self.connect(site, place)) })
+    }
+
+    /// As [`Self::dial`], through a proxy with stream management that resumes at the node `fallback`.
+    /// The client must log in with PLAIN, bind a resource, and then write whole elements.
+    pub fn dial_resuming(&self, site: SiteId, place: HostId, fallback: HostId) -> Box<dyn Pipe> {
+        let ((writes, written), (output, received)) = (unbounded_channel(), unbounded_channel());
+        let proxy = ResumingProxy::new(self.connect(site, place), output);
+        self.run(async move |world| {
+            drop(tokio::task::spawn_local(proxy.run(written, world.site(site).network, fallback)))
+        });
+        Box::new(ProxyPipe { world: self.clone(), ends: Some((writes, received)) })
+    }
+
+    fn connect(&self, site: SiteId, place: HostId) -> End {
         let dial = async move |world: World| {
             timeout(PATIENCE, world.site(site).network.dial(OUTSIDE, place, Port::Clients)).await
         };
-        let end = self.run(dial).expect("the machine answers").expect("the node listens");
-        Box::new(BlockingPipe { world: self.clone(), end: Some(end) })
+        self.run(dial).expect("the machine answers").expect("the node listens")
     }
 }
 
@@ -120,5 +139,33 @@ impl Drop for BlockingPipe {
     fn drop(&mut self) {
         let end = self.end.take();
         self.world.submit(async move |_| drop(end));
+    }
+}
+
+/// A client's channels to its [`ResumingProxy`]. They move to the world's thread for each use, which keeps the order of tasks fixed.
+struct ProxyPipe {
+    world: BlockingWorld,
+    ends: Option<(UnboundedSender<String>, UnboundedReceiver<Vec<u8>>)>,
+}
+
+impl Pipe for ProxyPipe {
+    fn send(&mut self, bytes: &[u8]) {
+        let (ends, text) = (self.ends.take(), String::from_utf8_lossy(bytes).into_owned());
+        self.ends = self.world.run(async move |_| ends.inspect(|(writes, _)| drop(writes.send(text))));
+    }
+
+    fn receive(&mut self, _deadline: Instant) -> Received {
+        let mut ends = self.ends.take().expect("each job returns the channels");
+        let (received, ends) =
+            self.world.run(async move |_| (timeout(LOCK_TIME + PATIENCE, ends.1.recv()).await, ends));
+        self.ends = Some(ends);
+        received.map_or(Received::Nothing, |bytes| bytes.map_or(Received::Closed, Received::Bytes))
+    }
+}
+
+impl Drop for ProxyPipe {
+    fn drop(&mut self) {
+        let ends = self.ends.take();
+        self.world.submit(async move |_| drop(ends));
     }
 }

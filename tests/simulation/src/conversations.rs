@@ -17,6 +17,7 @@ mod partitions;
 mod passes;
 mod pubsub;
 mod replication;
+mod requests;
 mod sleep;
 mod socket_copies;
 

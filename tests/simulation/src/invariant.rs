@@ -18,7 +18,7 @@ pub enum Invariant {
     NotRefused,
     /// A resumed session receives no stanza twice (XEP-0198 §5).
     NotDoubled,
-    /// A connection gets no stanza twice, and one response to a request at most, with or without stream management.
+    /// A connection gets no stanza twice, and exactly one true response to each request, with or without stream management.
     OncePerConnection,
     /// Stanzas from one sender to one receiver arrive in order (RFC 6120 §10.1).
     PairOrder,

@@ -56,10 +56,14 @@ async fn connect(
     }
     let address = format!("{}/{name}", account(number));
     let mut probe = DuplicateProbe::new(name, address, account(peer), format!("probes@conference.{DOMAIN}"));
-    let mut received = 0;
+    let (mut received, mut has_ended) = (0, false);
     loop {
-        if oracle.phase() == Phase::Talk {
-            connection.send(&probe.compose()).await?;
+        match oracle.phase() {
+            Phase::Talk => connection.send(&probe.compose()).await?,
+            Phase::Last if !std::mem::replace(&mut has_ended, true) => {
+                connection.send(&probe.compose_last()).await?
+            }
+            Phase::Rest | Phase::Last => {}
         }
         let next = Instant::now() + rng.millis(50, 250);
         while let Ok(element) = timeout_at(next, connection.receive()).await {

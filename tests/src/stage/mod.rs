@@ -2,6 +2,7 @@
 
 #[cfg(feature = "real-nodes")]
 pub mod certificates;
+mod faults;
 mod homes;
 mod memory;
 #[cfg(feature = "real-nodes")]
@@ -31,6 +32,7 @@ use crate::pattern;
 use crate::player::Player;
 use crate::transcript::Transcript;
 
+pub use faults::NodeEnd;
 #[cfg(feature = "real-nodes")]
 pub use nodes::{ListenerKind, Nodes};
 pub use simulated::SimulatedNodes;
@@ -85,6 +87,11 @@ pub trait StageBackend {
 
     /// Whether the server's timers depend on the speed of the machine.
     fn has_real_time(&self) -> bool {
+        false
+    }
+
+    /// Whether a player can resume its session unnoticed. The server then adds a `<delay/>` to late stanzas (XEP-0198 §5).
+    fn has_resumptions(&self) -> bool {
         false
     }
 }
@@ -264,7 +271,7 @@ impl SceneState {
     }
 }
 
-/// Makes each scene four tests: in memory, and in the simulation on one node, on a cluster of three, and on sites.
+/// Makes each scene six tests. One runs in memory. The simulation has one node, three nodes, two sites, a kill and a drain.
 ///
 /// The feature `real-nodes` adds three long tests on real nodes. After `always on real nodes:`, only the test on sites is long.
 #[macro_export]
@@ -280,6 +287,16 @@ macro_rules! on_every_stage {
             #[test]
             fn memory() {
                 $crate::Stage::memory().play(scene);
+            }
+
+            #[test]
+            fn with_kill() {
+                $crate::stage::NodeEnd::Kill.play(module_path!(), scene);
+            }
+
+            #[test]
+            fn with_drain() {
+                $crate::stage::NodeEnd::Drain.play(module_path!(), scene);
             }
 
             $crate::on_every_stage!(@tests false node cluster sites);

@@ -30,7 +30,7 @@ pub struct SimulatedNodes {
     pub world: BlockingWorld,
     /// The seed of all random decisions.
     pub seed: u64,
-    site: SiteId,
+    pub(super) site: SiteId,
 }
 
 impl SimulatedNodes {
@@ -74,12 +74,16 @@ impl SimulatedNodes {
         Stage::new(self.backend(doors), self.mask())
     }
 
-    fn backend(&self, doors: impl IntoIterator<Item = usize>) -> Box<dyn StageBackend> {
+    pub(super) fn backend(&self, doors: impl IntoIterator<Item = usize>) -> Box<dyn StageBackend> {
         let doors = Vec::from_iter(doors);
         Box::new(SimulatedBackend { nodes: self.clone(), next: self.seed as usize % doors.len(), doors })
     }
 
-    fn mask(&self) -> LocalpartSuffix {
+    pub(super) fn dial_resuming(&self, number: usize, fallback: usize) -> Box<dyn Pipe> {
+        self.world.dial_resuming(self.site, number, fallback)
+    }
+
+    pub(super) fn mask(&self) -> LocalpartSuffix {
         LocalpartSuffix::of(self.seed as usize % SUFFIXES)
     }
 

@@ -1,17 +1,17 @@
 //! The decisions that give each input one effect, and each request one response (RFC 6120 §8.2.3). The entity actor only obeys them.
 //!
-//! A request can take several steps, and its continuation dies with the owner. So the next owner handles a request again, unless
-//! the tracker has its last step. That step is recorded under the key of its [`Outcome`].
+//! The sender of a request repeats it until a step of the request is replicated. From then on the replica has the response, or it
+//! has the [open request](muster_proto::machine::OpenRequest), which the next owner runs again.
 
 use std::collections::BTreeMap;
 
 use muster_cluster::hash64;
 use muster_proto::machine::{Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
-use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
 use super::completion::{DeliveryContext, IdempotencyKey};
 use super::input::{self, ClientInput, is_response};
-use super::key_source::{KeySource, Outcome};
+use super::key_source::KeySource;
 use super::tracker::{DeliveryTracker, Item, TrackerTime};
 
 /// The number of names that [`EffectNumbering`] searches linearly.
@@ -77,8 +77,6 @@ pub enum Treatment {
     RunAgain,
     /// The input has had its effect.
     Skip,
-    /// The request has had its effect, and its response may be lost.
-    ReportLoss,
 }
 
 /// The key of an event of a session's socket. `event` is its number at that socket. `None`: a repetition has no second effect.
@@ -99,14 +97,8 @@ pub fn treat_event(
 ) -> Treatment {
     // The socket repeats an answered request without its stanza.
     let is_request = input::stanza(input).map(Stanza::is_request);
-    if is_request != Some(false) && tracker.contains(key.derive(KeySource::Outcome(Outcome::Replicated))) {
+    if is_request != Some(false) && tracker.contains(key.derive(KeySource::Settled)) {
         return Treatment::Skip;
-    }
-    if matches!(input, Input::Client { stanza, .. } if stanza.kind == Kind::Iq(IqType::Set)) {
-        let sent = key.derive(KeySource::Outcome(Outcome::Sent));
-        if tracker.contains(sent) {
-            return if tracker.is_below_window(sent) { Treatment::Skip } else { Treatment::ReportLoss };
-        }
     }
     let runs_again = match tracker.is_below_window(key) {
         // After an outage of the store, inputs can be older than the tracker's records. The room knows whether it has got such a message.
@@ -126,53 +118,82 @@ pub fn treat_event(
 }
 
 /// Decides about an input from another entity, node or site, and records it. The machine can ask for a new attempt.
+///
+/// `owner` is this node, if the input is a request. A snapshot can bring the record to a successor while the response is only here.
 pub fn treat_routed(
     key: IdempotencyKey,
+    owner: Option<u64>,
     tracker: &mut DeliveryTracker,
     time: TrackerTime,
     is_new_attempt: impl FnOnce() -> bool,
 ) -> Treatment {
-    match tracker.record(key, time) {
+    let is_known = match owner {
+        Some(owner) => {
+            tracker.contains_at(key, time.now)
+                || tracker.record(key.derive(KeySource::Received { owner }), time)
+        }
+        None => tracker.record(key, time),
+    };
+    match is_known {
         false => Treatment::Run,
         true if is_new_attempt() => Treatment::RunAgain,
         true => Treatment::Skip,
     }
 }
 
-/// How a step with these effects answers a connection. `None`: it sends no response.
-fn outcome<M: Machine>(effects: &[Effect<M>]) -> Option<Outcome> {
+/// Whether a step with these effects answers a connection. If so, whether that response has a second copy.
+fn response_is_kept<M: Machine>(effects: &[Effect<M>]) -> Option<bool> {
     effects.iter().find_map(|effect| match effect {
-        Effect::Socket(_, ToSocket::SmStanza(_, stanza)) if is_response(stanza) => Some(Outcome::Replicated),
-        Effect::Socket(_, ToSocket::Stanza(stanza)) if is_response(stanza) => Some(Outcome::Sent),
+        Effect::Socket(_, ToSocket::SmStanza(_, it) | ToSocket::KeyedStanza(_, it)) if is_response(it) => {
+            Some(true)
+        }
+        Effect::Socket(_, ToSocket::Stanza(stanza)) if is_response(stanza) => Some(false),
         _ => None,
     })
 }
 
-/// Whether an entity continues after the effect, in a closure that no replica has.
-pub fn has_continuation<M: Machine>(effect: &Effect<M>, is_account: bool) -> bool {
-    match effect {
-        Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) | Effect::Persist(_, Some(_)) => true,
-        // The account itself asks another entity, for example for an upload slot.
-        Effect::Route(stanza) if is_account && stanza.is_request() => {
-            stanza.from.as_ref().is_none_or(|from| from.resource().is_none())
+/// Gives each response for a client without stream management a key, which makes it a pending effect of a replicated step.
+/// `has_open_request`: the step opens or closes a request. Without one, a query needs no copy, because its socket repeats it.
+pub fn keep_responses<M: Machine>(
+    entity: u64,
+    delivery: &DeliveryContext,
+    has_open_request: bool,
+    effects: &mut [Effect<M>],
+) {
+    if delivery.is_query && !has_open_request {
+        return;
+    }
+    let mut names = EffectNumbering::default();
+    for effect in effects {
+        let Effect::Socket(socket, message) = effect else { continue };
+        let ToSocket::Stanza(stanza) = &*message else { continue };
+        if is_response(stanza) {
+            let key = names.stanza_key(entity, delivery, (*socket, stanza), StanzaKey::REPEATED);
+            let key = key.filter(|_| !has_open_request).unwrap_or_else(|| {
+                let IdempotencyKey { source, number } = IdempotencyKey::volatile();
+                StanzaKey { source, number, failovers: StanzaKey::REPEATED }
+            });
+            *message = ToSocket::KeyedStanza(key, stanza.clone());
         }
-        _ => false,
     }
 }
 
-/// The key under which the tracker records a step that has changes and these effects.
+/// Whether an entity continues after the effect, in a closure that no replica has.
+pub fn has_continuation<M: Machine>(effect: &Effect<M>) -> bool {
+    matches!(effect, Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) | Effect::Persist(_, Some(_)))
+}
+
+/// The key under which the tracker records a step that has changes and these effects. `is_open`: the step opens a request.
 pub fn step_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
-    is_account: bool,
+    is_open: bool,
 ) -> Option<IdempotencyKey> {
     let key = delivery.key?;
-    if !delivery.is_request {
-        return Some(key);
-    }
-    let is_only_step = delivery.replies == 0 && !effects.iter().any(|it| has_continuation(it, is_account));
-    let outcome = outcome(effects).or(is_only_step.then_some(Outcome::Replicated));
-    Some(outcome.map_or(key, |outcome| key.derive(KeySource::Outcome(outcome))))
+    let is_only_step = || delivery.replies == 0 && !effects.iter().any(has_continuation);
+    let is_settled =
+        delivery.is_request && (is_open || response_is_kept(effects).unwrap_or_else(is_only_step));
+    Some(if is_settled { key.derive(KeySource::Settled) } else { key })
 }
 
 /// Whether a step of a socket's request must be replicated even without changes. The socket does not repeat an answered request,
@@ -181,12 +202,25 @@ pub fn has_effects_beside_response<M: Machine>(effects: &[Effect<M>]) -> bool {
     let must_survive = |effect: &Effect<M>| {
         Item::receiver_of(effect).is_some() || matches!(effect, Effect::Store(..) | Effect::Persist(..))
     };
-    outcome(effects).is_some() && effects.iter().any(must_survive)
+    response_is_kept(effects).is_some() && effects.iter().any(must_survive)
+}
+
+/// Whether a step refuses a message. Such a step must be replicated. Otherwise the next owner could deliver the message after all,
+/// for example when its sender is no longer blocked.
+pub fn refuses_message<M: Machine>(effects: &[Effect<M>]) -> bool {
+    effects.iter().any(|effect| match effect {
+        Effect::Route(it) | Effect::Socket(_, ToSocket::Stanza(it)) => {
+            it.kind == Kind::Message(MessageType::Error)
+        }
+        _ => false,
+    })
 }
 
 /// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the backup node.
 pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
-    !is_changed || effects.iter().all(|effect| matches!(effect, Effect::Socket(..)))
+    let is_for_socket =
+        |it: &Effect<M>| matches!(it, Effect::Socket(_, it) if !matches!(it, ToSocket::KeyedStanza(..)));
+    !is_changed || effects.iter().all(is_for_socket)
 }
 
 /// The key that the socket of a session keeps with its stanzas of a deferred step. `seen` is the [`step_key`].

@@ -28,8 +28,8 @@ fn tracker(keys: &[IdempotencyKey]) -> DeliveryTracker {
     tracker
 }
 
-fn ended(outcome: Outcome) -> IdempotencyKey {
-    KEY.derive(KeySource::Outcome(outcome))
+fn settled() -> IdempotencyKey {
+    KEY.derive(KeySource::Settled)
 }
 
 fn routed(replies: u32) -> DeliveryContext {
@@ -46,7 +46,7 @@ fn effects(names: &str) -> Vec<Effect<Session>> {
         "counted-response" => Effect::Socket(SOCKET, ToSocket::SmStanza(1, stanza(RESULT))),
         "response" => Effect::Socket(SOCKET, ToSocket::Stanza(stanza(RESULT))),
         "message" => Effect::Route(stanza(CHAT)),
-        "own-request" => Effect::Route(stanza(GET)),
+        "refusal" => Effect::Route(stanza("<message type='error' to='romeo@capulet.lit'/>")),
         "store" => Effect::Store(vec![], Box::new(|_, _, _| {})),
         "persist" => Effect::Persist(vec![], None),
         other => panic!("{other} is no effect"),
@@ -87,12 +87,11 @@ fn sessions_and_their_two_numberings_have_different_keys() {
 
 #[test]
 fn an_event_of_a_socket_has_one_effect() {
-    use Treatment::{ReportLoss, Run, RunAgain, Skip};
+    use Treatment::{Run, RunAgain, Skip};
     let plain = |xml| Input::Client { sid: 1, stanza: stanza(xml) };
     let managed = |event| Input::SmEvent { sid: 1, socket: SOCKET, event };
     let counted = |xml| managed(SmEvent::Stanza(100, stanza(xml)));
     let overtaking = |key| IdempotencyKey { number: 200, ..key };
-    let (replicated, sent) = (ended(Outcome::Replicated), ended(Outcome::Sent));
     let cases = [
         ("a new message", plain(CHAT), vec![], Run),
         ("a repeated message", plain(CHAT), vec![KEY], Skip),
@@ -103,11 +102,9 @@ fn an_event_of_a_socket_has_one_effect() {
         ("a new request", counted(SET), vec![], Run),
         ("an unfinished request", counted(SET), vec![KEY], RunAgain),
         ("a very old request", counted(SET), vec![overtaking(KEY)], Skip),
-        ("a finished request", counted(SET), vec![KEY, replicated], Skip),
-        ("an answered request", managed(SmEvent::Answered(100, None)), vec![replicated], Skip),
-        ("a query whose response may be lost", plain(GET), vec![KEY, sent], RunAgain),
-        ("a change whose response may be lost", plain(SET), vec![KEY, sent], ReportLoss),
-        ("a very old change", plain(SET), vec![overtaking(sent)], Skip),
+        ("an open or answered request", counted(SET), vec![KEY, settled()], Skip),
+        ("a request without its stanza", managed(SmEvent::Answered(100, None)), vec![settled()], Skip),
+        ("a query whose response may be lost", plain(GET), vec![KEY], RunAgain),
     ];
     for (name, input, keys, expected) in cases {
         assert_eq!(treat_event(&input, KEY, &mut tracker(&keys), time), expected, "{name}");
@@ -120,25 +117,37 @@ fn an_event_of_a_socket_has_one_effect() {
 
 #[test]
 fn a_routed_input_has_one_effect() {
-    let mut tracker = tracker(&[]);
-    let treatments = [false, false, true].map(|is_new| treat_routed(KEY, &mut tracker, time(), || is_new));
-    assert_eq!(treatments, [Treatment::Run, Treatment::Skip, Treatment::RunAgain]);
+    use Treatment::{Run, RunAgain, Skip};
+    let mut known = tracker(&[]);
+    let treatments =
+        [false, false, true].map(|is_new| treat_routed(KEY, None, &mut known, time(), || is_new));
+    assert_eq!(treatments, [Run, Skip, RunAgain]);
+    for (replicated, expected) in [(vec![], [Run, Skip, Run]), (vec![KEY], [Skip; 3])] {
+        let mut known = tracker(&replicated);
+        assert_eq!(
+            [1, 1, 2].map(|owner| treat_routed(KEY, Some(owner), &mut known, time(), || false)),
+            expected
+        );
+    }
 }
 
 #[test]
-fn only_the_last_step_of_a_request_records_its_outcome() {
-    let (replicated, sent) = (ended(Outcome::Replicated), ended(Outcome::Sent));
-    for (delivery, names, expected) in [
-        (DeliveryContext::default(), "response", None),
-        (routed(0), "response", Some(KEY)),
-        (request(0), "message", Some(replicated)),
-        (request(0), "store", Some(KEY)),
-        (request(0), "own-request", Some(KEY)),
-        (request(1), "message", Some(KEY)),
-        (request(1), "counted-response store", Some(replicated)),
-        (request(1), "response", Some(sent)),
+fn a_request_is_settled_when_the_replica_has_it_or_its_response() {
+    let query = |replies| DeliveryContext { is_query: true, ..request(replies) };
+    for (delivery, names, is_open, expected) in [
+        (DeliveryContext::default(), "response", false, None),
+        (routed(0), "response", false, Some(KEY)),
+        (request(0), "message", false, Some(settled())),
+        (request(0), "store", false, Some(KEY)),
+        (request(0), "store", true, Some(settled())),
+        (request(1), "message", false, Some(KEY)),
+        (query(1), "counted-response store", false, Some(settled())),
+        (request(1), "response", false, Some(settled())),
+        (query(0), "response", false, Some(KEY)),
     ] {
-        assert_eq!(step_key(&delivery, &effects(names), true), expected, "{names}");
+        let mut effects = effects(names);
+        keep_responses(1, &delivery, is_open, &mut effects);
+        assert_eq!(step_key(&delivery, &effects, is_open), expected, "{names} {delivery:?}");
     }
 }
 
@@ -154,6 +163,14 @@ fn effects_for_others_need_the_backup_node() {
         assert_eq!(has_effects_beside_response(&effects), is_beside_response, "{names}");
         assert_eq!([may_defer(true, &effects), may_defer(false, &effects)], [is_deferrable, true], "{names}");
     }
+}
+
+#[test]
+fn only_an_error_for_a_message_is_a_refusal() {
+    assert_eq!(
+        ["message response", "message refusal"].map(|it| refuses_message(&effects(it))),
+        [false, true]
+    );
 }
 
 #[test]

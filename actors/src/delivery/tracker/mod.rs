@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::{ClusterTime, Effect, Machine, Order};
+use muster_proto::machine::{
+    ClusterTime, Effect, Machine, OpenRequest, Order, SocketId, StanzaKey, ToSocket,
+};
 use muster_proto::session::unreplicated::Client;
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
@@ -157,6 +159,10 @@ pub enum Item {
     Store(Vec<Write>),
     /// A fan-out of a large room. Only a [`TrackerDelta`] has the difference here; a tracker keeps it apart.
     LongFanout(Stanza, Difference),
+    /// A request without a response. It has a number of its own.
+    Request(Box<OpenRequest>),
+    /// A response for a client without stream management.
+    Response(SocketId, StanzaKey, Stanza),
 }
 
 /// The change of a tracker, which is sent to the backup with the changes of the machine.
@@ -164,7 +170,7 @@ pub enum Item {
 pub struct TrackerDelta {
     /// The inputs that the earlier steps of a batch have handled, oldest first.
     pub seen_earlier: Vec<IdempotencyKey>,
-    /// The effects of these steps.
+    /// The effects of these steps, and the requests that the last step has opened.
     pub pending_earlier: Vec<PendingEffects>,
     /// The input that was handled.
     pub seen: Option<IdempotencyKey>,
@@ -185,7 +191,7 @@ fn sequence_of(stanza: &Stanza) -> Option<&str> {
 }
 
 impl Item {
-    /// The persistent form of an effect. Queries and messages to sockets have none.
+    /// The persistent form of an effect. Queries and most messages to sockets have none.
     fn of<M: Machine>(effect: &Effect<M>) -> Option<Self> {
         Some(match effect {
             Effect::Route(stanza) => Self::Route(stanza.clone()),
@@ -195,6 +201,9 @@ impl Item {
             Effect::Fanout { stanza, to } => Self::Fanout(stanza.clone(), to.clone()),
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
             Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
+            Effect::Socket(socket, ToSocket::KeyedStanza(key, it)) => {
+                Self::Response(*socket, *key, it.clone())
+            }
             Effect::Socket(..) | Effect::Query(..) | Effect::Ask(..) | Effect::Connect(_) => return None,
         })
     }
@@ -220,7 +229,7 @@ impl Item {
             Self::Route(stanza) => sequence_of(stanza),
             Self::Order(account, _) => Some(account.as_str()),
             Self::Fanout(..) | Self::LongFanout(..) => Some(""),
-            Self::Store(_) => None,
+            Self::Store(_) | Self::Request(_) | Self::Response(..) => None,
         }
     }
 
@@ -229,7 +238,7 @@ impl Item {
             Self::Route(stanza) | Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => {
                 stanza.facts == Facts::empty() || !stanza.facts.only_chat_state()
             }
-            Self::Order(..) | Self::Store(_) => true,
+            Self::Order(..) | Self::Store(_) | Self::Request(_) | Self::Response(..) => true,
         }
     }
 }
@@ -255,14 +264,7 @@ impl DeliveryTracker {
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
         }
-        // Numbers follow the clock in milliseconds, so they rise even after the tracker was empty. They rise by one, so
-        // that messages that overtake each other stay within the window.
-        let clock = u32::try_from(now.0 & u64::from(u32::MAX)).unwrap_or_default();
-        let next = self.last.wrapping_add(1);
-        let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
-        self.last = if begins { clock } else { next };
-        let mut pending = PendingEffects { number: self.last, items };
-        self.all_pending.push_back(pending.clone());
+        let mut pending = self.push(items, now);
         let lists = effects.iter().filter_map(|effect| match effect {
             Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
             _ => None,
@@ -271,6 +273,23 @@ impl DeliveryTracker {
             *difference = self.large.get_or_insert_default().receivers[log].append(self.last, to);
         }
         Some(pending)
+    }
+
+    /// Records an open request.
+    pub fn add_request(&mut self, request: OpenRequest, now: ClusterTime) -> PendingEffects {
+        self.push(vec![Item::Request(Box::new(request))], now)
+    }
+
+    fn push(&mut self, items: Vec<Item>, now: ClusterTime) -> PendingEffects {
+        // Numbers follow the clock in milliseconds, so they rise even after the tracker was empty. They rise by one, so
+        // that messages that overtake each other stay within the window.
+        let clock = u32::try_from(now.0 & u64::from(u32::MAX)).unwrap_or_default();
+        let next = self.last.wrapping_add(1);
+        let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
+        self.last = if begins { clock } else { next };
+        let pending = PendingEffects { number: self.last, items };
+        self.all_pending.push_back(pending.clone());
+        pending
     }
 
     /// The effects of that number are safe.

@@ -8,7 +8,8 @@ use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
 use muster_proto::machine::{
-    self, ClusterTime, Input, Machine, Order, Resumption, SessionRequest, SocketId, Timestamp, ToSocket,
+    self, ClusterTime, Input, Machine, OpenRequest, Order, Resumption, SessionRequest, SocketId, StanzaKey,
+    Timestamp, ToSocket, Undo,
 };
 use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
@@ -139,6 +140,7 @@ pub(super) fn orders() -> Vec<Order> {
 }
 
 pub(super) fn items() -> Vec<Item> {
+    let nodes = FeatureChange::new::<Nodes>(&Default::default());
     let mut items: Vec<Item> = orders().into_iter().map(|order| Item::Order(bare(JULIET), order)).collect();
     items.extend([
         Item::Route(message()),
@@ -148,6 +150,19 @@ pub(super) fn items() -> Vec<Item> {
             message(),
             Difference::between(&[bare(JULIET).into()], &[bare(JULIET).into(), Jid::new(ROMEO).unwrap()]),
         ),
+        Item::Request(Box::new(OpenRequest {
+            stanza: iq(),
+            first_write: Some(7),
+            undo: vec![
+                Undo::Nodes(nodes.clone()),
+                Undo::State(nodes, vec![1]),
+                Undo::Contact(
+                    bare(JULIET),
+                    Box::new([(Some(Default::default()), Some(presence())), (None, None)]),
+                ),
+            ],
+        })),
+        Item::Response(SOCKET, StanzaKey { source: 1, number: 2, failovers: 3 }, iq()),
     ]);
     items
 }
@@ -472,7 +487,7 @@ pub(super) fn all() -> Vec<Record> {
     let created = FeatureChange::new::<Nodes>(&from_json(json!({ "node": "news", "config": config })));
     let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
-    all.extend(of_kind::<Host>("capulet.lit", vec![]));
+    all.extend(of_kind::<Host>("capulet.lit", vec![muster_proto::host::Change::InputRecorded]));
     all.extend(super::site_logs::records());
     all
 }

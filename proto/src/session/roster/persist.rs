@@ -9,7 +9,7 @@ use jid::BareJid;
 use super::{Item, REQUESTS, ROSTER, Roster};
 use crate::accounts::references;
 use crate::hooks::Event;
-use crate::machine::{Machine, Step, store_error};
+use crate::machine::{Machine, Step, Undo, store_error};
 use crate::session::{Change, Session};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::Write;
@@ -41,9 +41,12 @@ impl Session {
         let Some(writes) = self.change_contact(&contact, &old, &new, step) else {
             return then(self, Ok(()), step);
         };
+        step.on_repetition(|| Undo::Contact(contact.clone(), Box::new([old.clone(), new.clone()])));
         step.store(writes, move |session, reply, step| {
             let Err(error) = reply else { return then(session, Ok(()), step) };
-            session.revert_contact(contact, old, new, step);
+            if session.revert_contact(&contact, [old, new], step) {
+                session.push_roster_item(&contact, step);
+            }
             then(session, Err(store_error(&error)), step);
         });
     }
@@ -70,7 +73,9 @@ impl Session {
             let before = self.roster.item(contact).map(Cow::into_owned);
             self.commit(Change::Item(contact.clone(), new.0.clone()), step);
             self.notify_features(None, &Event::Subscription(contact, before.as_ref()), step);
-            self.push_roster_item(contact, step);
+            if !step.is_repeating() {
+                self.push_roster_item(contact, step);
+            }
         }
         if old.1 != new.1 {
             writes.push(REQUESTS.set_or_remove(&self.address, contact, new.1.as_ref()));
@@ -79,21 +84,21 @@ impl Session {
         (!writes.is_empty() && !self.anonymous).then_some(writes)
     }
 
-    /// Reverts a change that could not be stored, unless the contact has changed again since.
-    fn revert_contact(
+    /// Reverts a change, unless the contact has changed again since. Returns whether the item was reverted.
+    pub(in crate::session) fn revert_contact(
         &mut self,
-        contact: BareJid,
-        old: StoredContact,
-        new: StoredContact,
+        contact: &BareJid,
+        [old, new]: [StoredContact; 2],
         step: &mut Step<'_, Self>,
-    ) {
-        if self.roster.personal(&contact) == new.0.as_ref() && old.0 != new.0 {
+    ) -> bool {
+        let reverts_item = self.roster.personal(contact) == new.0.as_ref() && old.0 != new.0;
+        if reverts_item {
             self.commit(Change::Item(contact.clone(), old.0), step);
-            self.push_roster_item(&contact, step);
         }
-        if self.requests.get(&contact) == new.1.as_ref() && old.1 != new.1 {
-            self.commit(Change::Request(contact, old.1), step);
+        if self.requests.get(contact) == new.1.as_ref() && old.1 != new.1 {
+            self.commit(Change::Request(contact.clone(), old.1), step);
         }
+        reverts_item
     }
 }
 

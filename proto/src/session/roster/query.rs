@@ -110,7 +110,7 @@ impl Session {
         // An empty item would keep a shared contact in the roster after the end of the group.
         let is_needed = item != Item::default() || self.roster.personal(&contact).is_some();
         let item = (is_needed || !self.roster.is_shared(&contact)).then_some(item);
-        if self.roster.personal(&contact) == item.as_ref() && !step.out.is_repeated {
+        if self.roster.personal(&contact) == item.as_ref() && !step.is_repeating() {
             self.push_roster_item(&contact, step); // §2.3.2: a set is pushed, whatever it changes
         }
         // A subscription answers the request for it.

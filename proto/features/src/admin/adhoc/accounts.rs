@@ -1,8 +1,7 @@
 //! Commands that change accounts (XEP-0133 §4.1, §4.2, §4.5, §4.7).
 
 use jid::{BareJid, Jid};
-use muster_proto::accounts::Operation;
-use muster_proto::accounts::registration;
+use muster_proto::accounts::{AccountQuery, Operation, registration};
 use muster_proto::form::{Field, FieldKind, Form};
 use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Effect, Env, Order};
@@ -77,9 +76,14 @@ impl<M: Responder> Command<M> for AddUser {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
-        cx.step.derive_keys(password, move |_, credentials, step| {
-            let operation = Operation::Create(Box::new(credentials));
-            sequence::run(operation, vec![address], "The account was added.", call, step);
+        // After a failover, only this query tells an older account from the one that the former owner has created.
+        cx.step.query(AccountQuery::exists(&address), move |_, exists, step| match exists {
+            Err(error) => call.store_failed(&error, step),
+            Ok(true) if !step.is_repeating() => call.fail(&format!("{address} exists already."), step),
+            Ok(_) => step.derive_keys(password, move |_, credentials, step| {
+                let operation = Operation::Create(Box::new(credentials));
+                sequence::run(operation, vec![address], "The account was added.", call, step);
+            }),
         });
         Ok(())
     }

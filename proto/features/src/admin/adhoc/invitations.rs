@@ -92,7 +92,7 @@ impl<M: Responder> Command<M> for CreateAccount {
             step.query(reserved, move |session, reserved, step| match (found, reserved) {
                 (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
                 (Ok(true), _) => call.fail(&format!("{name} exists already."), step),
-                (_, Ok(Some(reservation))) if reservation.expires > step.date => {
+                (_, Ok(Some(reservation))) if reservation.expires > step.date && !step.is_repeating() => {
                     call.fail(&format!("{name} is reserved by another invitation."), step);
                 }
                 _ if step.options.sites.is_enabled() => {

@@ -1,0 +1,119 @@
+//! Keeps the [open requests](OpenRequest) of a machine in its tracker, and brings responses to clients without stream management.
+
+use actix::Context;
+use muster_proto::machine::{
+    ClusterTime, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, SocketId, Step, ToSocket,
+    UnreplicatedOutput,
+};
+
+use super::{Call, EntityActor, EntityKind};
+use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::exactly_once;
+use crate::delivery::tracker::PendingEffects;
+use crate::message::NodeMessage;
+use crate::poison::Fingerprint;
+
+/// The updates of the replica that the requests of a step need.
+pub(super) type RequestUpdates = Vec<(RunningRequest, ReplicaUpdate)>;
+
+/// Ends a step of a machine. The step gets a change if the replica must learn of its requests or its effects.
+pub(super) fn finish_step<M: EntityKind>(
+    machine: &mut M,
+    delivery: &DeliveryContext,
+    step: &mut Step<'_, M>,
+) -> RequestUpdates {
+    if !step.out.changed && delivery.key.is_some() {
+        // An address that does not exist gets no replica, because anybody can write to many of them.
+        let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
+        if delivery.is_request && exactly_once::has_effects_beside_response(&step.out.effects)
+            || exactly_once::refuses_message(&step.out.effects) && exists()
+        {
+            machine.record_input(step);
+        }
+    }
+    let (requests, mut updates) = (std::mem::take(&mut step.out.requests), Vec::new());
+    // One request can cause the change for which another one needs its record.
+    for _ in 0..2 {
+        let update = |request: &RunningRequest| Some((request.clone(), request.update(step.out.changed)?));
+        for request in &requests {
+            if !updates.iter().any(|(known, _): &(RunningRequest, _)| known.is(request)) {
+                updates.extend(update(request));
+            }
+        }
+        if step.out.changed || updates.is_empty() {
+            break;
+        }
+        machine.record_input(step);
+    }
+    updates
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Applies the updates to the tracker. Returns the new entries. The next frame to the backup node has all of this.
+    pub(super) fn record_requests(
+        &mut self,
+        updates: RequestUpdates,
+        now: ClusterTime,
+    ) -> Vec<PendingEffects> {
+        let mut entries = Vec::new();
+        for (request, ReplicaUpdate { removed, added }) in updates {
+            if let Some(record) = added.filter(|_| !self.context.membership.is_alone()) {
+                let entry = self.tracker.add_request(record, now);
+                request.set_entry(self.replica_entry(entry.number));
+                entries.push(entry);
+            }
+            if let Some(number) = removed {
+                self.tracker.done(number);
+                self.replica.defer_done(number);
+            }
+        }
+        entries
+    }
+
+    fn replica_entry(&self, number: u32) -> ReplicaEntry {
+        let mailbox = self.mailbox.clone();
+        let on_loss = Box::new(move || drop(mailbox.send(Call::EffectsSafe(number), usize::MAX)));
+        ReplicaEntry { number, on_loss }
+    }
+
+    /// Runs the open requests of a former owner again. Each has its number in the tracker.
+    pub(super) fn repeat_requests(&mut self, requests: Vec<(OpenRequest, u32)>, ctx: &mut Context<Self>) {
+        if requests.is_empty() {
+            return;
+        }
+        // The requests run in one step, so the quarantine treats them as one input.
+        let stanzas = Vec::from_iter(requests.iter().map(|(request, _)| &request.stanza));
+        let fingerprint =
+            self.context.quarantine.is_active().then(|| Fingerprint::of_event(&self.address, &stanzas));
+        if self.context.quarantine.contains(fingerprint) {
+            for (request, number) in requests {
+                self.context.refuse_poison(&request.stanza, &DeliveryContext::default());
+                self.on_effects_safe(number, ctx);
+            }
+            return;
+        }
+        let requests = requests.into_iter().map(|(it, number)| (it, self.replica_entry(number))).collect();
+        let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
+        self.step(ctx, delivery, |machine, step| step.repeat_requests(machine, requests));
+    }
+
+    /// Sends a response with a key. The completion stays open until the node of the socket has the response.
+    pub(super) fn send_response(&self, socket: SocketId, response: ToSocket, completion: &Completion) {
+        let context = &self.context;
+        let receipt = match &response {
+            ToSocket::KeyedStanza(_, stanza) if socket.node != context.membership.me() => {
+                context.deliveries.expect_receipt(&context.membership, socket.node, stanza, completion)
+            }
+            _ => None,
+        };
+        context.send_to_socket(socket, response);
+        if let Some(number) = receipt {
+            let output =
+                UnreplicatedOutput { receipt: Some((number, false)), ..UnreplicatedOutput::default() };
+            let message = NodeMessage::Socket { socket, message: ToSocket::Unreplicated(Box::new(output)) };
+            if context.send(socket.node, message).is_err() {
+                context.confirmed(socket.node, std::iter::once(number));
+            }
+        }
+    }
+}

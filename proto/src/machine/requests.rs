@@ -1,0 +1,307 @@
+//! Open requests: each request gets one true response (RFC 6120 §8.2.3), although its continuations die with the owner.
+//!
+//! A machine handles a request inside [`Step::serve`], and each continuation runs there too. The replica gets the request with its
+//! first change or write, and loses it with the step that responds. In between, the request is *open*.
+//!
+//! A new owner reverts the changes of all open requests, and runs these requests again. So each one meets the same state, repeats
+//! its write, and has the same outcome.
+
+use std::fmt::{self, Debug, Formatter};
+use std::sync::Arc;
+
+use jid::BareJid;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, Machine, Step, Then, ToSocket};
+use crate::hooks::FeatureChange;
+use crate::session::Item;
+use crate::stanza::{IqType, Kind, Stanza};
+
+/// The record of an open request at the replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenRequest {
+    /// The request. A room also keeps a join or an invitation that waits for the store.
+    pub stanza: Stanza,
+    /// The random bits of the step that began its first write. A repetition chooses the same ids with them.
+    pub first_write: Option<u64>,
+    /// The changes that the machine has made ahead of the writes, oldest first.
+    pub undo: Vec<Undo>,
+}
+
+/// Reverts a change of an open request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Undo {
+    /// The inverse of a change of publish-subscribe nodes.
+    Nodes(FeatureChange),
+    /// The former state of a feature. It applies only while the state has this digest.
+    State(FeatureChange, Vec<u8>),
+    /// The former and the new roster item and subscription request of a contact.
+    Contact(BareJid, Box<[(Option<Item>, Option<Stanza>); 2]>),
+}
+
+/// A request that a machine works on. Its continuations share this handle.
+#[derive(Clone)]
+pub struct RunningRequest(Arc<Mutex<Progress>>);
+
+struct Progress {
+    record: OpenRequest,
+    run: Run,
+    /// The number of continuations that have not run.
+    waits: usize,
+    is_answered: bool,
+    /// The replica needs the present record, even if the machine has no changes.
+    is_due: bool,
+    entry: Option<ReplicaEntry>,
+}
+
+/// How a run of a request relates to the work of former owners.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Run {
+    /// No former owner has kept the request.
+    First,
+    /// A former owner has accepted the request, and has begun no write.
+    Again,
+    /// This run repeats the steps of a former owner, up to its first write.
+    Repeating,
+    /// This run has repeated that write.
+    Repeated,
+}
+
+/// The place of an open request at the replica.
+pub struct ReplicaEntry {
+    /// Its number among the pending effects.
+    pub number: u32,
+    /// Removes the entry if the request loses its continuations, for example in a panic.
+    pub on_loss: Box<dyn FnOnce() + Send>,
+}
+
+/// The change of a replica that a step of a request needs.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ReplicaUpdate {
+    /// The number of the entry that ends.
+    pub removed: Option<u32>,
+    /// The record for a new entry: see [`RunningRequest::set_entry`].
+    pub added: Option<OpenRequest>,
+}
+
+/// The request of a continuation, from [`Step::suspend`].
+#[derive(Clone, Debug)]
+pub(crate) struct Suspension(Option<RunningRequest>);
+
+/// The request that a step works on.
+pub struct CurrentRequest {
+    request: RunningRequest,
+    /// Whether new continuations belong to the request. Nothing shows the end of a join or an invitation, so the background work
+    /// of their later steps must not keep them open.
+    owns_continuations: bool,
+}
+
+impl RunningRequest {
+    fn new(record: OpenRequest, run: Run) -> Self {
+        let progress = Progress { record, run, waits: 0, is_answered: false, is_due: false, entry: None };
+        Self(Arc::new(Mutex::new(progress)))
+    }
+
+    /// Decides what the replica needs after a step. `is_changed`: the step is replicated in any case, so the sender of the request
+    /// cannot repeat it any more.
+    pub fn update(&self, is_changed: bool) -> Option<ReplicaUpdate> {
+        let mut progress = self.0.lock();
+        let is_open = progress.is_open();
+        let is_due = match (is_open, progress.entry.is_some()) {
+            (true, has_entry) => progress.is_due || is_changed && !has_entry,
+            (false, has_entry) => progress.is_due || has_entry,
+        };
+        progress.is_due = false;
+        is_due.then(|| ReplicaUpdate {
+            removed: progress.entry.take().map(|entry| entry.number),
+            added: is_open.then(|| progress.record.clone()),
+        })
+    }
+
+    /// Whether both handles belong to one request.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Notes where the replica has the request.
+    pub fn set_entry(&self, entry: ReplicaEntry) {
+        self.0.lock().entry = Some(entry);
+    }
+}
+
+impl Debug for RunningRequest {
+    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a request")
+    }
+}
+
+impl Progress {
+    fn is_open(&self) -> bool {
+        self.waits > 0 && !self.is_answered
+    }
+
+    fn is_response<M: Machine>(&self, effect: &Effect<M>) -> bool {
+        let request = &self.record.stanza;
+        let response = match effect {
+            Effect::Route(stanza) if stanza.to == request.from => stanza,
+            Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => stanza,
+            _ => return false,
+        };
+        response.is_answer() && response.id == request.id
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.entry.take().into_iter().for_each(|entry| (entry.on_loss)());
+    }
+}
+
+impl<M: Machine> Step<'_, M> {
+    /// The handle of a stanza for [`Step::serve`]. It is new, unless this step works on that stanza already.
+    pub(crate) fn running(&self, stanza: &Stanza) -> RunningRequest {
+        let is_same = |request: &&RunningRequest| {
+            let progress = request.0.lock();
+            let known = &progress.record.stanza;
+            (known.kind, &known.id, &known.from) == (stanza.kind, &stanza.id, &stanza.from)
+        };
+        let record = || OpenRequest { stanza: stanza.clone(), first_write: None, undo: Vec::new() };
+        self.request().filter(is_same).cloned().unwrap_or_else(|| RunningRequest::new(record(), Run::First))
+    }
+
+    fn request(&self) -> Option<&RunningRequest> {
+        self.out.current_request.as_ref().map(|current| &current.request)
+    }
+
+    /// Works on a request.
+    pub(crate) fn serve(&mut self, request: RunningRequest, work: impl FnOnce(&mut Self)) {
+        let outer = self.enter(request, true);
+        work(self);
+        self.exit(outer);
+    }
+
+    /// Keeps the current request open until [`Step::resume`] gets the result.
+    pub(crate) fn suspend(&self) -> Suspension {
+        let current = self.out.current_request.as_ref().filter(|current| current.owns_continuations);
+        Suspension(current.map(|current| current.request.clone()).inspect(|it| it.0.lock().waits += 1))
+    }
+
+    /// Continues the work on a request.
+    pub(crate) fn resume(&mut self, Suspension(request): Suspension, work: impl FnOnce(&mut Self)) {
+        let outer = request.map(|request| {
+            let mut progress = request.0.lock();
+            progress.waits = progress.waits.saturating_sub(1);
+            let is_iq = progress.record.stanza.is_request();
+            drop(progress);
+            self.enter(request, is_iq)
+        });
+        work(self);
+        outer.into_iter().for_each(|outer| self.exit(outer));
+    }
+
+    /// A continuation that belongs to the current request.
+    pub(super) fn continuation<A: 'static>(
+        &self,
+        then: impl FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
+    ) -> Then<M, A> {
+        let suspension = self.suspend();
+        Box::new(move |machine, answer, step| step.resume(suspension, |step| then(machine, answer, step)))
+    }
+
+    fn enter(&mut self, request: RunningRequest, owns_continuations: bool) -> OuterWork {
+        let (first_effect, random) = (self.out.effects.len(), self.env.random);
+        let progress = request.0.lock();
+        let was_repeating = progress.run == Run::Repeating;
+        self.env.random = progress.record.first_write.filter(|_| was_repeating).unwrap_or(random);
+        drop(progress);
+        let request = self.out.current_request.replace(CurrentRequest { request, owns_continuations });
+        OuterWork { request, first_effect, random, was_repeating }
+    }
+
+    fn exit(&mut self, outer: OuterWork) {
+        self.env.random = outer.random;
+        let inner = std::mem::replace(&mut self.out.current_request, outer.request);
+        let Some(CurrentRequest { request, .. }) = inner else { return };
+        let mut progress = request.0.lock();
+        // The former owner has sent what accompanies the write.
+        if outer.was_repeating && progress.run == Run::Repeated {
+            let is_sent = |effect: &mut Effect<M>| {
+                matches!(effect, Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..))
+            };
+            self.out.effects.extract_if(outer.first_effect.., is_sent).for_each(drop);
+        }
+        let mut effects = self.out.effects.iter().skip(outer.first_effect);
+        progress.is_answered = progress.is_answered || effects.any(|effect| progress.is_response(effect));
+        // Another entity will answer this change. A repetition could choose another one, as for an instant node.
+        let is_passed_on = progress.waits == 0 && progress.record.stanza.kind == Kind::Iq(IqType::Set);
+        progress.is_due = !progress.is_answered && (progress.is_due || is_passed_on);
+        if progress.is_open() || progress.is_due || progress.entry.is_some() {
+            drop(progress);
+            self.out.requests.push(request);
+        }
+    }
+
+    /// Replicates the current request, because it waits for something that its sender does not wait for.
+    pub(crate) fn keep_request(&self) {
+        if let Some(mut progress) = self.request().map(|request| request.0.lock()) {
+            progress.is_due |= progress.entry.is_none();
+        }
+    }
+
+    /// The current request begins a write. Returns whether a former owner may have completed that write.
+    pub(super) fn begin_write(&self) -> bool {
+        let Some(mut progress) = self.request().map(|request| request.0.lock()) else { return false };
+        progress.is_due |= progress.record.first_write.is_none();
+        progress.record.first_write.get_or_insert(self.random);
+        if progress.run == Run::Repeating {
+            progress.run = Run::Repeated;
+        }
+        progress.run == Run::Repeated
+    }
+
+    /// Notes how a new owner reverts a change that the current request has made ahead of its write.
+    pub(crate) fn on_repetition(&self, undo: impl FnOnce() -> Undo) {
+        if let Some(request) = self.request().filter(|_| !self.out.is_unrecorded) {
+            let mut progress = request.0.lock();
+            progress.record.undo.push(undo());
+            progress.is_due = true;
+        }
+    }
+
+    /// Whether a former owner has accepted the current request, and has not answered it.
+    pub fn is_taken_over(&self) -> bool {
+        self.request().is_some_and(|request| request.0.lock().run != Run::First)
+    }
+
+    /// Whether a former owner has run this step of the current request, and has begun the write that follows.
+    pub fn is_repeating(&self) -> bool {
+        self.request().is_some_and(|request| request.0.lock().run == Run::Repeating)
+    }
+
+    /// Runs the open requests of a former owner again, in their order.
+    pub fn repeat_requests(&mut self, machine: &mut M, mut requests: Vec<(OpenRequest, ReplicaEntry)>) {
+        for (record, _) in requests.iter_mut().rev() {
+            let undo = std::mem::take(&mut record.undo);
+            if machine.prepare_repetition(&record.stanza) {
+                undo.into_iter().rev().for_each(|undo| machine.undo(undo, self));
+            }
+        }
+        for (record, entry) in requests {
+            let stanza = record.stanza.clone();
+            let run = if record.first_write.is_some() { Run::Repeating } else { Run::Again };
+            let request = RunningRequest::new(record, run);
+            request.set_entry(entry);
+            request.0.lock().is_due = true;
+            machine.repeat_request(request, stanza, self);
+        }
+    }
+}
+
+/// The work that a step continues after a request.
+struct OuterWork {
+    request: Option<CurrentRequest>,
+    first_effect: usize,
+    random: u64,
+    was_repeating: bool,
+}
