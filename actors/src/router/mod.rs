@@ -155,6 +155,14 @@ impl NodeContext {
         account: &BareJid,
         order: Order,
     ) -> Result<(), RequestError> {
+        // An account that waits for its own operation cannot leave, so the order must not wait for it at the next owner.
+        let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()).0);
+        if self.handovers.leaving.destination((registry.kind.role, slot)).is_some() {
+            let call = |done| Call::Input(Input::Order(order.clone()), DeliveryContext::new(done, None));
+            if until_safe(|done| registry.call_if_running(slot, account, call(done))).await.is_ok() {
+                return Ok(());
+            }
+        }
         let send = |completion| self.order(account, order, DeliveryContext::new(completion, None));
         match self.options.location(account) {
             Location::At(_) if self.sites.are_retries_full() => Err(RequestError::Busy),
