@@ -248,6 +248,7 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(CHAOS) prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
 	$(UNTIMED) --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/restart $(EACH_ONCE) --fault restart-all --nodes 1
 	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --outage-seconds 6 --load pairs,rooms,churn
 
 .PHONY: test-clients

@@ -46,6 +46,7 @@ use crate::runtime::sabotage;
 use crate::state::moving_slots::Handovers;
 use crate::state::registry::Kinds;
 use crate::state::replicas::ReplicaRepair;
+use crate::state::stops::StopState;
 use crate::state::unconfirmed::Deliveries;
 use crate::storage::Storage;
 use crate::tasks::{Refresher, Tasks};
@@ -165,6 +166,8 @@ pub struct Lifecycle {
     connection_guards: Arc<()>,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
     pub settled: AtomicBool,
+    /// The state of a stop that stores the entities, and of the start that restores them.
+    pub(crate) stops: StopState,
     /// The best fitness that descriptors and disk permit. `None`: they were not tested.
     pub(crate) resources: Mutex<Option<Fitness>>,
 }

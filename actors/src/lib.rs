@@ -50,6 +50,7 @@ pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 pub use runtime::clock::{local_clocks, now};
 pub use runtime::sabotage;
 pub use services::accounts::AccountService;
+pub use state::stops::invalidate_snapshots;
 pub use system::assembly::KindSpec;
 pub use system::queued_messages::keep_longest;
 pub use system::sites::SiteSupport;

@@ -221,9 +221,14 @@ impl<M: Message> Cluster<M> {
         self.shared.started
     }
 
-    /// The cluster time: a monotonic clock that all nodes share, within the delay of a link. It starts again after all nodes have stopped.
+    /// The cluster time: a monotonic clock that all nodes share, within the delay of a link. It starts again after all nodes have ended.
     pub fn time(&self) -> Duration {
         self.shared.time.time(crate::clock::now()) + crate::simulation::skipped_time()
+    }
+
+    /// Sets the cluster time to at least this value. The other nodes catch up.
+    pub fn advance_time(&self, time: Duration) {
+        self.shared.time.advance(time.saturating_sub(crate::simulation::skipped_time()), crate::clock::now());
     }
 
     /// Notifies when this incarnation was removed from the cluster, or stopped.
@@ -417,9 +422,23 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// The view could not be changed in time. The thread ends nevertheless.
     pub async fn leave(&self) -> Result<(), TransitionError> {
+        self.leave_as(DesiredState::Gone).await
+    }
+
+    /// As [`Cluster::leave`], unless this node is or becomes [the last owner](View::is_last_owner) of its slots.
+    /// Then the result is `None`, and the node drains.
+    pub async fn leave_unless_last(&self) -> Option<Result<(), TransitionError>> {
+        tokio::select! {
+            biased;
+            Ok(()) = self.wait(View::is_last_owner) => self.send_command(Command::DesiredState(DesiredState::Draining)).err().map(Err),
+            left = self.leave_as(DesiredState::GoneUnlessLast) => Some(left),
+        }
+    }
+
+    async fn leave_as(&self, gone: DesiredState) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
         self.shared.remotes.load().values().for_each(|remote| remote.flush_draft(true));
-        self.send_command(Command::DesiredState(DesiredState::Gone))?;
+        self.send_command(Command::DesiredState(gone))?;
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;
         loop {

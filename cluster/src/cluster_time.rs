@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The time at which a cluster starts. It leaves room for times in the past.
 const START: Duration = Duration::from_secs(1_000_000_000);
 
-/// One node's copy of the cluster time. Only the cluster's thread changes it. Each `local` is a reading of [`crate::clock`].
+/// One node's copy of the cluster time. Each `local` is a reading of [`crate::clock`].
 pub(crate) struct ClusterClock {
     /// The cluster time minus the local time, in microseconds.
     offset: AtomicI64,
@@ -50,8 +50,18 @@ impl ClusterClock {
     pub(crate) fn receive(&self, time_millis: Option<u64>, local: Duration) {
         let Some(time) = time_millis.map(Duration::from_millis) else { return };
         let offset = micros(time) - micros(local);
-        if !self.is_set.swap(true, Relaxed) || offset > self.offset.load(Relaxed) {
+        if self.is_set.swap(true, Relaxed) {
+            self.offset.fetch_max(offset, Relaxed);
+        } else {
             self.offset.store(offset, Relaxed);
+        }
+    }
+
+    /// Continues the time of an earlier run of the cluster, unless this clock is ahead of it.
+    pub(crate) fn advance(&self, time: Duration, local: Duration) {
+        let offset = micros(time) - micros(local);
+        if self.offset.fetch_max(offset, Relaxed) < offset {
+            self.confirm();
         }
     }
 }

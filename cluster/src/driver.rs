@@ -89,7 +89,7 @@ pub(crate) struct MembershipDriver<'a> {
     tasks: JoinSet<()>,
     dials: HashMap<Incarnation, AbortHandle>,
     desired_state: DesiredState,
-    leaving_since: Option<Instant>,
+    leaving_since: Option<(Instant, DesiredState)>,
     /// Whether the lease held at the last check.
     had_lease: bool,
     lease_outage: muster_metrics::Outage,
@@ -221,11 +221,12 @@ impl<'a> MembershipDriver<'a> {
                     None
                 }
                 command = commands.recv() => match command {
-                    Some(Command::DesiredState(DesiredState::Gone)) => {
-                        self.leaving_since.get_or_insert_with(Instant::now);
+                    Some(Command::DesiredState(gone)) if gone.is_gone() => {
+                        self.leaving_since.get_or_insert((Instant::now(), gone)).1 = gone;
                         None
                     }
                     Some(Command::DesiredState(desired_state)) => {
+                        self.leaving_since.take_if(|(_, gone)| *gone == DesiredState::GoneUnlessLast);
                         self.desired_state = desired_state;
                         Some(Input::DesiredState(desired_state))
                     }
@@ -243,10 +244,11 @@ impl<'a> MembershipDriver<'a> {
                 self.check_health();
                 self.step(Input::Tick);
             }
-            if self.leaving_since.is_some_and(|since| since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed())
+            if let Some((since, gone)) = self.leaving_since
+                && (since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed())
             {
                 self.leaving_since = None;
-                self.step(Input::DesiredState(DesiredState::Gone));
+                self.step(Input::DesiredState(gone));
             }
             if self.membership.left() {
                 self.flush_control_frames().await;

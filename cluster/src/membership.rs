@@ -46,6 +46,14 @@ pub(crate) enum DesiredState {
     Draining,
     /// Down, after an orderly departure.
     Gone,
+    /// As `Gone`, but only from a view in which another member can take its slots.
+    GoneUnlessLast,
+}
+
+impl DesiredState {
+    pub(crate) fn is_gone(self) -> bool {
+        matches!(self, Self::Gone | Self::GoneUnlessLast)
+    }
 }
 
 /// An event.
@@ -420,7 +428,7 @@ impl Membership {
 
     /// This incarnation is no longer a member.
     fn end(&mut self, end: Effect, out: &mut Vec<Effect>) {
-        if self.desired_state == DesiredState::Gone {
+        if self.desired_state.is_gone() {
             self.left = true;
         } else if !self.is_evicted {
             self.is_evicted = true;

@@ -52,6 +52,9 @@ pub trait Environment: Send + Sync + 'static {
     /// Reports that a machine of this node has committed a change, by the view of that epoch.
     fn commits(&self, kind: &'static str, address: &str, epoch: u64);
 
+    /// Reports that another node has handed a machine over to this one.
+    fn adopts(&self, _kind: &'static str, _address: &str) {}
+
     /// Whether the node must call [`Environment::receives`].
     fn counts_messages(&self) -> bool {
         false
@@ -92,6 +95,11 @@ pub fn is_active() -> bool {
 /// Reports to a simulation that a machine of this node has committed a change, by the view of that epoch.
 pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> u64) {
     node(|node| node.commits(kind, address, epoch()));
+}
+
+/// Reports to a simulation that another node has handed a machine over to this one.
+pub fn adopts(kind: &'static str, address: &str) {
+    node(|node| node.adopts(kind, address));
 }
 
 /// Reports a received message to a simulation. The first byte of the payload is an index into `kinds`.

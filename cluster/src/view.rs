@@ -220,6 +220,17 @@ impl View {
         self.members.iter().find(|m| m.link.is_none() && m.state != State::Down)
     }
 
+    /// Whether that member owns slots, and no other member is up that could take them.
+    pub fn is_last_owner(&self, incarnation: Incarnation) -> bool {
+        let Some(member) = self.member_of(incarnation).filter(|it| it.is_active()) else { return false };
+        Role::ALL.into_iter().any(|role| {
+            let can_own = |it: &Member| it.can_own() && it.roles.contains(role.flag());
+            let is_successor =
+                |it: &Member| it.state == State::Up && it.incarnation != incarnation && can_own(it);
+            can_own(member) && !self.members.iter().any(is_successor)
+        })
+    }
+
     /// The members that count for majorities.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|m| m.voter)

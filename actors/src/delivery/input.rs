@@ -61,7 +61,7 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
         Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
         Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
         Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
-        Input::GroupsChanged | Input::Repair(_) | Input::Outbox(_) => None,
+        Input::GroupsChanged | Input::Repair(_) | Input::Outbox(_) | Input::Undelivered(_) => None,
     }
 }
 
@@ -137,7 +137,7 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
         Input::Order(order) => Fingerprint::of_event(address, order),
         Input::Outbox(input) => Fingerprint::of_event(address, input),
         Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return None,
-        Input::GroupsChanged | Input::Repair(_) => return None,
+        Input::GroupsChanged | Input::Repair(_) | Input::Undelivered(_) => return None,
     })
 }
 

@@ -165,6 +165,7 @@ impl NodeContext {
         let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
         snapshot.old_holders = std::iter::once(from).chain(registry.replicas.remove(address)).collect();
+        simulation::adopts(registry.kind.name, address.as_str());
         registry.adopt(slot, address, snapshot);
         self.forward_entity(registry, slot, address);
         registry.call_if_running(slot, address, Call::Resume);

@@ -6,9 +6,10 @@ use muster_proto::stanza::Condition;
 use super::{Call, EntityActor, EntityKind, EntitySnapshot, State};
 use crate::message::NodeMessage;
 use crate::message::body::DecodedBody;
+use crate::state::stops::{self, STORE, SnapshotName};
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Sends the machine to the new owner of its slot.
+    /// Sends the machine to the new owner of its slot, or to the [`STORE`].
     pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         // Each attempt encodes the machine. So only the timer repeats it while the link is full.
         if self.is_blocked && self.context.is_full(to) {
@@ -19,7 +20,13 @@ impl<M: EntityKind> EntityActor<M> {
         // The machine contains all deferred changes.
         tracker.copies = None;
         let is_nothing = machine.is_idle() && tracker.is_empty();
-        if is_nothing {
+        if is_nothing || to == STORE {
+            if !is_nothing && M::SURVIVES_STOP {
+                let value =
+                    stops::encode(self.context.membership.me(), machine, &tracker, self.context.clocks());
+                let name = SnapshotName { kind: M::ID, address: self.address.clone() };
+                self.context.lifecycle.stops.unwritten.lock().push((name, value));
+            }
             self.replica.end::<M>(&self.context, &self.address);
             return self.finish_leaving(ctx);
         }

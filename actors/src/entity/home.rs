@@ -100,13 +100,18 @@ impl<M: EntityKind> EntityActor<M> {
         self.after_step(ctx);
     }
 
+    /// Whether an input or an effect is not finished.
+    pub(super) fn has_work(&mut self) -> bool {
+        let waits =
+            self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
+        waits || !self.tracker.is_settled() || !self.unacked.is_clear() || self.leaving.is_some()
+    }
+
     /// The machine, if it has no sessions and no unfinished work.
     pub(super) fn at_rest(&mut self) -> Option<&M> {
-        let has_work =
-            self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
-        let is_safe = self.tracker.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
+        let has_work = self.has_work();
         let State::Ready(machine) = &self.state else { return None };
-        (machine.sessions() == 0 && is_safe && !has_work).then_some(&**machine)
+        (machine.sessions() == 0 && !has_work).then_some(&**machine)
     }
 
     /// See [`Call::EvictAtRest`].

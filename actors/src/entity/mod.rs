@@ -274,6 +274,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Call::Inspect(_)
                 | Call::Discard(_)
                 | Call::ReportRest(_)
+                | Call::ReportWork(_)
                 | Call::Evict
                 | Call::EvictAtRest(_) => {}
             }
@@ -330,6 +331,8 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
             Call::ReportRest(answer) => self.report_rest(answer),
+            // The asking task can have ended.
+            Call::ReportWork(answer) => _ = self.has_work().then(|| answer.send(())),
             Call::Evict => self.evict(ctx),
             Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
             Call::Discard(_) => {

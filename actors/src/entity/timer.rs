@@ -7,6 +7,7 @@ use actix::{AsyncContext, Context};
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::poison::Fingerprint;
+use crate::state::stops::Stage;
 
 /// Shortest time to the next timer. It also limits the rate after a panic.
 const WAIT_MIN: Duration = Duration::from_millis(100);
@@ -38,7 +39,8 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else { return };
         // The presences that a room sends in steps wait for a loaded link. The timer is set again.
-        if M::FANS_OUT && self.is_congested() {
+        // A stop waits for the work of entities, so their timers continue after the restart.
+        if M::FANS_OUT && self.is_congested() || self.context.lifecycle.stops.has_reached(Stage::Closed) {
             return;
         }
         let Some(due) = machine.next_timer().filter(|due| *due <= self.context.now()) else { return };

@@ -64,11 +64,13 @@ impl NodeContext {
     }
 
     /// Reports those of these slots that may lack state. All their entities have arrived, and their parked calls still wait.
-    pub(super) fn report_arrived_slots(self: &Arc<Self>, arrived: impl IntoIterator<Item = SlotKey>) {
+    pub(crate) fn report_arrived_slots(self: &Arc<Self>, arrived: impl IntoIterator<Item = SlotKey>) {
         let mut slots: HashSet<SlotKey> = arrived.into_iter().collect();
         let mut arriving = self.handovers.arriving.lock();
         slots.retain(|slot_key| {
-            arriving.get_mut(slot_key).is_some_and(|arrival| std::mem::take(&mut arrival.may_lack_state))
+            arriving
+                .get_mut(slot_key)
+                .is_some_and(|it| !it.needs_snapshots && std::mem::take(&mut it.may_lack_state))
         });
         drop(arriving);
         // The entities of a slot that has moved on are no longer here.

@@ -7,6 +7,7 @@
 //! If the old owner dies meanwhile, senders repeat their unconfirmed messages to the new owner, in order. The new owner therefore
 //! drops the unhandled messages of the dead node. If the new owner dies, the remaining entities go to the next one.
 
+pub(crate) mod from_store;
 mod lost_state;
 pub(crate) mod old_owners;
 mod recovery;
@@ -28,6 +29,7 @@ use crate::state::moving_slots::SlotKey;
 use crate::state::moving_slots::arrival::{Arrival, ReceivedPart};
 use crate::state::moving_slots::departure::EntityId;
 use crate::state::moving_slots::table_diff::TableDiff;
+use crate::state::stops::Stage;
 
 /// Handles a message of that node which has waited for a table.
 type Handler = fn(&Arc<NodeContext>, u64, NodeMessage);
@@ -47,7 +49,8 @@ impl NodeContext {
     /// tables.
     pub fn apply_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
-        if new.epoch() <= acted {
+        // The next owners wait for the end of a node that stores its entities.
+        if new.epoch() <= acted || self.lifecycle.stops.has_reached(Stage::Frozen) {
             return;
         }
         let is_mine = |view: &View| view.member_of(Incarnation(self.membership.me())).is_some();
@@ -65,11 +68,12 @@ impl NodeContext {
     /// Applies the next table: releases slots, expects slots, and reports losses.
     fn apply_next_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
         let old = self.membership.table();
-        let diff = TableDiff::between(&old, &new, self.membership.me());
+        let mut diff = TableDiff::between(&old, &new, self.membership.me());
         let lost_sessions = self.track_old_owners(&diff, new.epoch());
         let is_failover = lost_sessions.is_some();
         lost_sessions.into_iter().for_each(|lost| self.sockets.begin_failover(lost));
         self.expect_slots(&diff, new.epoch());
+        from_store::expect(self, [&old, &new], &mut diff);
         let promoted = self.fail_over(&diff);
         let may_be_lost = self.may_lack_replicas(old.view(), &diff);
         let lost = if may_be_lost { self.inspect_inherited_slots(&diff, new.epoch()) } else { None };
@@ -277,7 +281,7 @@ impl NodeContext {
     }
 
     /// Handles the waiting calls of an arrived slot, in order.
-    fn start_slot(self: &Arc<Self>, slot_key: SlotKey) {
+    pub(crate) fn start_slot(self: &Arc<Self>, slot_key: SlotKey) {
         for round in 0.. {
             let waiting = {
                 let mut arriving = self.handovers.arriving.lock();
@@ -286,6 +290,12 @@ impl NodeContext {
                     return;
                 }
                 arrival.is_starting = false;
+                if arrival.needs_snapshots {
+                    if !std::mem::replace(&mut arrival.is_complete, true) {
+                        self.lifecycle.stops.restore_due.notify_one();
+                    }
+                    return;
+                }
                 if arrival.orphaned.as_ref().is_some_and(|orphaned| {
                     orphaned.may_receive_more(self.lowest_applied_epoch(), self.grace())
                 }) {

@@ -3,7 +3,7 @@
 use jid::{BareJid, Jid};
 use muster_proto::component::Component;
 use muster_proto::external::partition;
-use muster_proto::machine::Step;
+use muster_proto::machine::{Clocks, Step};
 use muster_proto::options::Options;
 use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::Stanza;
@@ -22,6 +22,10 @@ impl EntityKind for Component {
 
     fn records(&self) -> usize {
         Self::unconfirmed_count(self)
+    }
+
+    fn prepare_stop(&mut self, _: Clocks) -> Vec<Stanza> {
+        self.undelivered()
     }
 
     fn external_domain(&self) -> Option<&BareJid> {

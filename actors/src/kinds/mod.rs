@@ -19,7 +19,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::Role;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
@@ -57,6 +57,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     const HAS_HOME: bool = false;
     /// Whether a stanza can create the entity, as for a room. The entity then claims its name, and keeps its state in a move.
     const CLAIMS_NAME: bool = false;
+    /// Whether the last node stores a snapshot of the entity when it stops.
+    const SURVIVES_STOP: bool = true;
 
     /// The address of the entity that serves `to`, if it is of this kind. The slot is a hash of that address.
     /// `stanza` is the stanza that is being routed; an order has none.
@@ -101,6 +103,12 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// Completes a replica with the copy of each session. Returns the work for a later step.
     fn recover(&mut self, _copies: Vec<(u64, Option<SocketCopy>)>, _: &Features) -> Then<Self, ()> {
         Box::new(|_, (), _| {})
+    }
+
+    /// Removes what the store must not have from a machine that stops. Returns the accepted messages that only the machine has.
+    /// If its snapshot cannot be used, a new machine gets each as [`Input::Undelivered`].
+    fn prepare_stop(&mut self, _: Clocks) -> Vec<Stanza> {
+        Vec::new()
     }
 
     /// Whether the entity must handle this stanza although it knows its idempotency key.

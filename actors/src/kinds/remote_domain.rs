@@ -2,7 +2,7 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::external::partition;
-use muster_proto::machine::Step;
+use muster_proto::machine::{Clocks, Step};
 use muster_proto::options::{Options, RemoteKind};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::sm_queue::SmQueue;
@@ -23,6 +23,10 @@ impl EntityKind for RemoteDomain {
 
     fn records(&self) -> usize {
         Self::unconfirmed_count(self)
+    }
+
+    fn prepare_stop(&mut self, _: Clocks) -> Vec<Stanza> {
+        self.undelivered()
     }
 
     fn external_domain(&self) -> Option<&BareJid> {

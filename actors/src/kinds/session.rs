@@ -5,7 +5,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
@@ -71,6 +71,11 @@ impl EntityKind for Session {
 
     fn recover(&mut self, copies: Vec<(u64, Option<SocketCopy>)>, features: &Features) -> Then<Self, ()> {
         Self::recover(self, copies, features)
+    }
+
+    fn prepare_stop(&mut self, clocks: Clocks) -> Vec<Stanza> {
+        self.remove_verifiers();
+        self.undelivered(clocks)
     }
 
     fn sessions(&self) -> usize {

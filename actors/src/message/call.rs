@@ -25,7 +25,7 @@ pub enum Call {
     Resume,
     /// The node of this connection has the changes that the replica lacks.
     SocketCopy(SocketId, Box<SocketCopy>),
-    /// Move to the node with this incarnation.
+    /// Move to the node with this incarnation, or to the store.
     Leave(u64),
     /// That node holds a replica with every change up to this one.
     ReplicaAck(u64, Lsn),
@@ -39,6 +39,8 @@ pub enum Call {
     Inspect(Inspector),
     /// Answer if the entity has no sessions and no unfinished work. The answer is the machine as JSON, or empty without state to move.
     ReportRest(tokio::sync::oneshot::Sender<serde_json::Result<Vec<u8>>>),
+    /// Answer if the entity has unfinished work.
+    ReportWork(tokio::sync::mpsc::UnboundedSender<()>),
     /// The address has moved between sites, or must be reloaded: end, together with the replica.
     Evict,
     /// As `Evict`, if the entity has no sessions, occupants or unfinished work. Only then it answers.

@@ -220,6 +220,7 @@ impl NodeContext {
             match registry.call(slot.0, address, call, checks, || self.membership.is_current_table(&table)) {
                 Ok(()) => return,
                 Err(Undelivered::Full(full)) => return self.refuse_call(full, Condition::ResourceConstraint),
+                Err(Undelivered::Frozen(unconfirmed)) => return drop(unconfirmed),
                 Err(Undelivered::Moved(again)) => call = again,
                 Err(Undelivered::Skipped(answer, delivery)) => {
                     if let Some(answer) = answer {
@@ -275,6 +276,10 @@ impl NodeContext {
         let Call::Input(input, delivery) = call else { return };
         let address = address.clone();
         let message = match input {
+            Input::Undelivered(stanza) => {
+                let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
+                return self.deliver_or_refuse(owner, table, routed, delivery);
+            }
             // This node keeps these until the owner confirms them.
             Input::Stanza(_) | Input::Order(_) | Input::Outbox(_) | Input::Closed { .. } => {
                 let routed = RoutedMessage::Input(kind, address, input);

@@ -76,7 +76,9 @@ impl NodeContext {
     /// Informs the sender of an input that it was refused.
     fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
         match input {
-            Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
+            Input::Stanza(stanza) | Input::Undelivered(stanza) => {
+                self.route_error(&stanza, condition, delivery)
+            }
             Input::Order(Order::Partition(message)) => {
                 if let PartitionMessage::Relay(_, _, stanza) = *message {
                     self.route_error(&stanza, condition, delivery);

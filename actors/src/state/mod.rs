@@ -3,4 +3,5 @@
 pub mod moving_slots;
 pub mod registry;
 pub mod replicas;
+pub mod stops;
 pub mod unconfirmed;

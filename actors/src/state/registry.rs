@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
@@ -97,6 +97,8 @@ pub enum Undelivered {
     Full(Call),
     /// This node no longer owns the slot.
     Moved(Call),
+    /// This node stores its entities. The call stays unconfirmed, as if the node had died.
+    Frozen(Call),
     /// The stanza does not need its account. The caller routes this answer and settles the completion.
     Skipped(Option<Stanza>, DeliveryContext),
 }
@@ -113,6 +115,7 @@ pub struct EntityRegistry {
     sessions: AtomicUsize,
     sleeping_devices: AtomicUsize,
     check_requests: AtomicUsize,
+    is_frozen: AtomicBool,
 }
 
 /// An entity in memory.
@@ -197,6 +200,7 @@ impl EntityRegistry {
             sessions: AtomicUsize::new(0),
             sleeping_devices: AtomicUsize::new(0),
             check_requests: AtomicUsize::new(0),
+            is_frozen: AtomicBool::new(false),
         }
     }
 
@@ -218,6 +222,9 @@ impl EntityRegistry {
         let mut actors = shard.actors();
         if !still_ours() {
             return Err(Undelivered::Moved(call));
+        }
+        if self.is_frozen.load(Ordering::Relaxed) {
+            return Err(Undelivered::Frozen(call));
         }
         let bound = match (&call, checks) {
             // The window of a connection bounds its stanzas.
@@ -452,6 +459,16 @@ impl EntityRegistry {
         self.call_matching(|address, _| call(address));
     }
 
+    /// Calls every entity that is not passive.
+    pub(crate) fn call_actors(&self, call: impl Fn() -> Call) {
+        self.call_matching(|_, entity| entity.mailbox().map(|_| call()));
+    }
+
+    /// Lets [`Self::call`] refuse all further calls.
+    pub(crate) fn freeze(&self) {
+        self.is_frozen.store(true, Ordering::Relaxed);
+    }
+
     /// Tells the entities that can have connections on a dead node.
     pub(crate) fn report_death(&self, node: u64) {
         let (bit, call) = (node_bit(node), || Call::Input(Input::NodeLost(node), DeliveryContext::default()));
@@ -541,10 +558,13 @@ pub struct KindInfo {
     pub(crate) name: &'static str,
     pub(crate) role: Role,
     pub(crate) fans_out: bool,
+    pub(crate) has_home: bool,
     shares_connections: bool,
     entity_for: fn(&Jid, Option<&Stanza>, &Options) -> Option<BareJid>,
     pub(crate) apply: Apply,
     pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
+    /// Reads a machine with its tracker.
+    pub(crate) decode_stored: fn(&[u8]) -> Option<EntitySnapshot>,
 }
 
 impl KindInfo {
@@ -555,6 +575,7 @@ impl KindInfo {
             name: M::NAME,
             role: M::ROLE,
             fans_out: M::FANS_OUT,
+            has_home: M::HAS_HOME,
             shares_connections: M::SHARES_CONNECTIONS,
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
@@ -566,6 +587,10 @@ impl KindInfo {
                 (!is_applied || !is_only_tracker).then_some((address, is_applied))
             },
             decode: body::decode::<M>,
+            decode_stored: |bytes| {
+                let (machine, tracker): (Box<M>, _) = muster_cluster::from_bytes(bytes)?;
+                Some(EntitySnapshot { machine, tracker, old_holders: vec![] })
+            },
         }
     }
 }

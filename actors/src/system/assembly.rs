@@ -59,6 +59,7 @@ pub fn assemble(parts: ContextParts, more: Vec<KindSpec>, of_sites: &[KindSpec])
         Kinds::new(kinds.map(|kind| kind.registry(context.clone(), executors)))
     });
     context.requests.register::<crate::handover::old_owners::HandoverEnd>(&context);
+    context.requests.register::<super::stop::StopProgress>(&context);
     context.requests.register::<crate::services::broadcasts::Broadcast>(&context);
     context.requests.register::<crate::services::broadcasts::CountSessions>(&context);
     context.requests.register::<crate::services::broadcasts::ReloadGroup>(&context);

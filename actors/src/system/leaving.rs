@@ -16,6 +16,14 @@ const LOG_EVERY: Duration = Duration::from_secs(2);
 /// The time that clients of a replaced node have to close their connections.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The reason for which a stopping node closes its connections.
+pub(super) fn shutdown_error() -> StreamError {
+    StreamError::with_text(
+        StreamCondition::SystemShutdown,
+        "this node is being stopped; please connect again",
+    )
+}
+
 impl System {
     /// Makes the node not ready for this time before a drain, so that load balancers send clients elsewhere. The node
     /// still serves and accepts connections. Returns at once if the node is draining already.
@@ -39,7 +47,6 @@ impl System {
         if !self.reduce_share(stall_time_max).await {
             return false;
         }
-        self.announce_shutdown().await;
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
             tracing::info!(
                 "this node is draining: it hands over its sessions and rooms, and then closes its connections"
@@ -53,14 +60,9 @@ impl System {
         }
         let context = &self.context;
         progress.wait_while("slots", || self.slots_to_hand_over()).await;
-        // The other nodes may have begun to stop meanwhile.
-        self.announce_shutdown().await;
+        let why = shutdown_error();
         let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
         context.lifecycle.closing.store(!is_cancelled(), Ordering::Release);
-        let why = StreamError::with_text(
-            StreamCondition::SystemShutdown,
-            "this node is being stopped; please connect again",
-        );
         let (sockets, mut queue) = (SocketRegistry::of(context), CloseQueue::default());
         let close_some = || {
             if is_cancelled() {
@@ -192,22 +194,27 @@ impl System {
 }
 
 /// The time of the last progress of a drain. Only a new minimum of a count is progress, so each drain ends.
-struct Progress {
+pub(super) struct Progress {
     last: Instant,
     stall_time_max: Duration,
 }
 
 impl Progress {
-    fn new(stall_time_max: Duration) -> Self {
+    pub(super) fn new(stall_time_max: Duration) -> Self {
         Self { last: Instant::now(), stall_time_max }
     }
 
     /// Waits until the count is zero, and logs the reason. Returns `false` if the count has stopped falling.
-    async fn wait_while(&mut self, what: &str, mut count: impl FnMut() -> usize) -> bool {
-        let (mut lowest, mut logged_at) = (count(), Instant::now());
+    pub(super) async fn wait_while(&mut self, what: &str, mut count: impl FnMut() -> usize) -> bool {
+        self.wait_for_zero(what, async move || count()).await
+    }
+
+    /// As [`Self::wait_while`], for a count that takes time.
+    pub(super) async fn wait_for_zero(&mut self, what: &str, mut count: impl AsyncFnMut() -> usize) -> bool {
+        let (mut lowest, mut logged_at) = (count().await, Instant::now());
         while lowest > 0 {
             tokio::time::sleep(STEP).await;
-            let count = count();
+            let count = count().await;
             if count < lowest {
                 (lowest, self.last) = (count, Instant::now());
             } else if self.last.elapsed() >= self.stall_time_max {

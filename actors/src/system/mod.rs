@@ -16,10 +16,11 @@ mod members;
 pub(crate) mod queued_messages;
 mod reload;
 mod requests;
-mod restart;
+mod restore;
 pub(crate) mod sites;
 mod sleeping;
 mod status;
+mod stop;
 mod tasks;
 
 use std::collections::HashMap;
@@ -34,7 +35,8 @@ use actix_rt::task::JoinHandle;
 use futures_util::future::join_all;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Liveness, Load, Member, MemberStatus, Phase, Role, Slot, State, TlsMaterial, TransitionError,
+    Cluster, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State, TlsMaterial,
+    TransitionError,
 };
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
@@ -259,6 +261,7 @@ impl System {
 
     fn spawn_tasks(self) -> Self {
         let (tasks, system) = (self.tasks(), self.clone());
+        self.start_restoring();
         tasks.critical("views", self.clone().follow_tables());
         tasks.critical("membership", self.clone().follow_liveness());
         tasks.critical("timers", self.clone().run_periodic_tasks());
@@ -426,19 +429,6 @@ impl System {
         own.is_some_and(|it| it.state == State::Up && it.share_percent < Member::SHARE_FULL)
     }
 
-    /// Leaves the cluster and ends the threads.
-    pub async fn stop(&self) {
-        self.tasks().stop();
-        if let Err(error) = self.cluster.leave().await {
-            tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
-        }
-        self.context.storage.close().await;
-        self.context.quarantine.close();
-        self.arbiters.iter().for_each(|arbiter| {
-            arbiter.stop();
-        });
-    }
-
     /// Ends at once without telling other nodes, like a killed process.
     pub fn kill(&self) {
         self.tasks().stop();
@@ -454,6 +444,14 @@ impl System {
         self.stop_outdated_site();
         self.context.sites.load(SiteData::Homes).await;
         self.context.load_groups().await;
+        let is_member = |table: &Arc<RoutingTable>| table.member_of(self.cluster.incarnation()).is_some();
+        drop(self.cluster.watch().wait_for(is_member).await);
+        self.context.apply_table(self.cluster.table(), NodeContext::handle_message);
+        // The first node continues the cluster time now. If this fails, the slots wait for the next attempt.
+        drop(self.restore().await);
+        if self.context.lifecycle.draining.load(Ordering::Acquire) {
+            return;
+        }
         match self.cluster.join().await {
             Ok(()) => tracing::info!("this node is a member of the cluster"),
             Err(error) => tracing::warn!(%error, "this node could not join the cluster"),
@@ -536,6 +534,8 @@ impl System {
             context.kinds.iter().for_each(|registry| registry.replicas.clear());
         }
         context.diagnostics.logins.clear();
+        // All other nodes can have stopped meanwhile.
+        context.lifecycle.stops.expect_snapshots();
     }
 
     async fn run_periodic_tasks(self) {

@@ -17,6 +17,7 @@ mod outage;
 mod overload;
 mod pause;
 mod poison;
+mod restart_all;
 mod rolling;
 mod rotate;
 mod sites;
@@ -86,6 +87,7 @@ const MIXED: &[Fault] = &[
     cut::CUT,
     slow::SLOW,
     rolling::ROLLING,
+    restart_all::RESTART_ALL,
     upgrade::UPGRADE,
     drain::DRAIN,
     cluster_partition::APART,

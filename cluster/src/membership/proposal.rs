@@ -87,7 +87,7 @@ impl Membership {
         let me = self.me.incarnation;
         let share = if let Advice::Serve(share) = self.advice { Some(share) } else { None };
         let Some(mine) = self.view.member_of(me) else {
-            return if self.desired_state == DesiredState::Gone {
+            return if self.desired_state.is_gone() {
                 self.left = true;
                 None
             } else {
@@ -109,7 +109,11 @@ impl Membership {
             return Some(self.view.with(Member { share_percent, ..mine.clone().in_state(State::Up) }));
         }
         match (self.desired_state, mine.state) {
-            (DesiredState::Gone, State::Joining | State::Up | State::Draining) => {
+            (DesiredState::GoneUnlessLast, _) if self.view.is_last_owner(me) => {}
+            (
+                DesiredState::Gone | DesiredState::GoneUnlessLast,
+                State::Joining | State::Up | State::Draining,
+            ) => {
                 return self.view.with_state(me, State::Down);
             }
             (DesiredState::Draining, State::Joining | State::Up) => {

@@ -58,7 +58,7 @@ pub fn to_bytes<T: Serialize>(value: &T) -> Option<Vec<u8>> {
 
 /// Reads the result of [`to_bytes`]. `None`: it is no value of that type.
 pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    decode(bytes).ok()
+    decode_message(bytes).ok()
 }
 
 /// Appends room for a header and the value; on an error `out` is as it was. Returns where the frame begins.

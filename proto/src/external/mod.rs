@@ -208,13 +208,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                 }
             }
             Input::Order(order) => P::handle_order(self, order, step),
-            // The queues end with the last node.
-            Input::Shutdown => {
-                for sid in self.sids(|connection| !connection.queue.is_attached()) {
-                    self.refuse_all(sid, &P::unavailable(&self.address), step);
-                }
-            }
-            Input::AddressesLost(_) | Input::GroupsChanged => {}
+            Input::Undelivered(stanza) => P::send(self, stanza, step),
+            Input::AddressesLost(_) | Input::GroupsChanged | Input::Shutdown => {}
             Input::Repair(_) | Input::Outbox(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {
@@ -301,6 +296,11 @@ impl<P: Protocol> ExternalDomain<P> {
     /// The number of stanzas that the peer has not confirmed.
     pub fn unconfirmed_count(&self) -> usize {
         self.connections.iter().map(|connection| connection.queue.queue.len()).sum()
+    }
+
+    /// The stanzas of this partition that the peer has not confirmed.
+    pub fn undelivered(&self) -> Vec<Stanza> {
+        self.connections.iter().flat_map(|connection| self.unconfirmed(connection.sid)).collect()
     }
 
     pub(crate) fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<u64> {

@@ -68,7 +68,7 @@ pub enum Input {
     /// The sessions of these accounts, and these rooms, were lost with their nodes.
     #[serde(skip)]
     AddressesLost(LostAddresses),
-    /// The last node of the cluster stops, or the domain has become inactive.
+    /// The domain has become inactive.
     #[serde(skip)]
     Shutdown,
     /// The node has read a change of the shared groups or the rules that can concern this entity.
@@ -77,6 +77,9 @@ pub enum Input {
     /// A step of the repair after a cut from another site.
     #[serde(skip)]
     Repair(crate::site::repair::Repair),
+    /// This entity has accepted the stanza before a stop, and has lost the queue in which it waited.
+    #[serde(skip)]
+    Undelivered(Stanza),
 }
 
 /// The request of an authenticated connection for a session.

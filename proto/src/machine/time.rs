@@ -21,7 +21,7 @@ impl Timestamp {
 
 /// Milliseconds of the monotonic clock that all nodes of one cluster share. Zero is long ago.
 ///
-/// A value stays valid through failovers and handovers. It means nothing at another site, or after all nodes have stopped.
+/// A value stays valid through failovers, handovers and orderly stops. It means nothing at another site, or after all nodes have died.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterTime(pub u64);
 

@@ -8,11 +8,9 @@ use super::join::reflected;
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::{Change, Room};
-use crate::accounts::references::is_local;
 use crate::hooks::RoomEvent;
 use crate::machine::{LostAddresses, Machine, Step};
 use crate::ns;
-use crate::options::Options;
 use crate::stanza::Stanza;
 use crate::xml::{Build, el};
 
@@ -48,25 +46,11 @@ impl Room {
         self.remove_sessions(gone.collect(), 333, step);
     }
 
-    /// The occupants that other servers, components and other sites serve.
-    pub fn external_occupants(&self, options: &Options) -> impl Iterator<Item = &Occupant> {
-        self.occupants.iter().filter(|occupant| self.is_external(occupant, options))
-    }
-
-    /// An occupant of another site with a kept session stays through a restart, like a local one.
-    fn is_external(&self, occupant: &Occupant, options: &Options) -> bool {
-        !is_local(&occupant.user, options)
-            || !options.is_here(&occupant.user) && !occupant.sessions.iter().any(|it| self.keeps(&it.jid))
-    }
-
-    /// The service stops (§11.2). Local clients learn that from the end of their streams; all others are told.
-    /// The service of an inactive domain removes all occupants, and so does a reload.
+    /// Removes all occupants, for a reload or because the domain is inactive (§11.2).
     pub(super) fn shut_down(&mut self, is_reload: bool, step: &mut Step<'_, Self>) {
-        let (mut gone, options) = (vec![], step.options);
-        let is_inactive = options.unavailability(self.address.domain().as_str()).is_some();
-        for occupant in
-            self.occupants.iter().filter(|it| is_reload || is_inactive || self.is_external(it, options))
-        {
+        let mut gone = vec![];
+        let is_inactive = step.options.unavailability(self.address.domain().as_str()).is_some();
+        for occupant in self.occupants.iter().filter(|_| is_reload || is_inactive) {
             self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, step);
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }

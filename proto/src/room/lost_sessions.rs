@@ -128,7 +128,7 @@ impl Room {
         }
     }
 
-    /// Keeps the record of a session that the room removes because its site stops.
+    /// Keeps the record of a session that the room removes for a reload.
     pub(super) fn mark_lost(&mut self, jid: &FullJid, step: &mut Step<'_, Self>) {
         if self.stores_session(jid, step) {
             self.change_state::<LostSessions>(&(jid.clone(), self.present_session(jid)), step);

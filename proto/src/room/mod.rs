@@ -130,7 +130,7 @@ pub enum Input {
     Stanza(Stanza),
     /// The sessions of these accounts ended with their node, so the accounts have left.
     AddressesLost(LostAddresses),
-    /// The last node of the cluster stops, or the domain has become inactive.
+    /// The domain has become inactive.
     Shutdown,
     /// The room will be loaded from the store again, so all occupants must leave.
     Reload,

@@ -1,11 +1,11 @@
 //! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does not return
 //! (XEP-0198 §4).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::delivery::carbon_original;
 use super::{Change, Session};
-use crate::machine::{Env, Machine, Step, ToSocket};
+use crate::machine::{Clocks, Env, Machine, Step, ToSocket};
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::with_delay;
 use crate::sm_queue::{self, SmQueue, UnackedStanza};
@@ -174,6 +174,26 @@ impl Session {
                 Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => {}
             }
         }
+    }
+
+    /// The messages that no client has confirmed and that are not stored offline, each once and with its date.
+    pub fn undelivered(&self, clocks: Clocks) -> Vec<Stanza> {
+        let (mut copy_groups, domain) = (BTreeSet::new(), self.address.domain().as_str());
+        let message = |queued: &UnackedStanza| {
+            let stanza = match queued.stanza.facts.contains(Facts::CARBON) {
+                true => carbon_original(&queued.stanza, &self.address)?,
+                false => queued.stanza.clone(),
+            };
+            let is_first = queued.copy_group == 0 || copy_groups.insert(queued.copy_group);
+            is_first.then(|| with_delay(stanza, domain, clocks.date_of(queued.at)))
+        };
+        let queues = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
+        queues
+            .flat_map(|managed| &managed.queue)
+            .filter(|it| matches!(it.stanza.kind, Kind::Message(_)) && !it.ends_with_session())
+            .filter(|it| it.offline_id == 0 && !it.is_delivered_elsewhere())
+            .filter_map(message)
+            .collect()
     }
 
     /// Delivers the message as if it had just arrived for the account.

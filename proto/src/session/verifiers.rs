@@ -77,6 +77,13 @@ impl Session {
         Some(iq.result(answer.map(|answer| el(PAYLOAD, ns::INSPECTION).text_of(json(&answer))).as_ref()))
     }
 
+    /// Removes all verifiers from a machine that is about to be stored.
+    pub fn remove_verifiers(&mut self) {
+        for sid in self.sids() {
+            self.apply(Change::ClientFeature(sid, FeatureChange::replace::<KeptVerifier>(None)));
+        }
+    }
+
     /// Searches the sessions that can be resumed, newest first.
     fn find_verifier(&self, query: &VerifierQuery) -> VerifierAnswer {
         let mut answer = VerifierAnswer::Absent;
@@ -145,6 +152,12 @@ mod tests {
         assert_eq!(find(&world, right(), id.as_deref()), found);
         world.leaves(phone);
         assert_eq!(find(&world, right(), None), found);
+        let mut stored = world.session(JULIET).unwrap().clone();
+        stored.remove_verifiers();
+        assert_eq!(
+            stored.find_verifier(&VerifierQuery { wanted: right(), session: None }),
+            VerifierAnswer::Absent
+        );
         assert_eq!(find(&world, right(), Some("another")), VerifierAnswer::Absent);
         assert_eq!(find(&world, WantedVerifier::Password(verifier("paris")), None), VerifierAnswer::Mismatch);
         assert_eq!(find(&world, WantedVerifier::Scram(Hash::Sha256), None), VerifierAnswer::Absent);

@@ -54,6 +54,13 @@ impl Commits {
         }
     }
 
+    /// Notes a handover to a node. An entity can pass several nodes and return to its first one within one epoch.
+    pub fn note_handover(&self, kind: &'static str, address: &str, to: HostId) {
+        if let Some(last) = self.0.lock().last.get_mut(&(kind, address.to_owned())) {
+            last.by.retain(|node| *node != to);
+        }
+    }
+
     /// The first and the last commit for an address.
     pub fn period(&self, address: &str) -> Option<(Instant, Instant)> {
         self.0.lock().periods.get(address).copied()

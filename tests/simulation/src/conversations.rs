@@ -18,6 +18,7 @@ mod passes;
 mod pubsub;
 mod replication;
 mod requests;
+mod restarts;
 mod sleep;
 mod socket_copies;
 

@@ -212,6 +212,10 @@ impl Environment for NodeEnvironment {
         self.commits.note(kind, address, self.place, epoch);
     }
 
+    fn adopts(&self, kind: &'static str, address: &str) {
+        self.commits.note_handover(kind, address, self.place);
+    }
+
     fn counts_messages(&self) -> bool {
         RECEIVED.with_borrow(Option::is_some) || self.cpu.is_limited()
     }

@@ -51,6 +51,8 @@ pub enum Fault {
     Drain(HostId),
     /// All nodes are restarted in order, one after the other.
     Roll,
+    /// All nodes are stopped in order, with this interval between the signals, and started again.
+    StopAll(Duration),
     /// The wall clock of a node is wrong by this number of seconds.
     WrongClock(HostId, i64),
     /// A node joins.
@@ -84,12 +86,13 @@ pub struct FaultTargets {
 impl Fault {
     /// Whether this is a planned operation.
     pub(crate) fn is_wanted(&self) -> bool {
-        matches!(self, Self::Drain(_) | Self::Roll | Self::Join)
+        matches!(self, Self::Drain(_) | Self::Roll | Self::StopAll(_) | Self::Join)
     }
 }
 
 /// Whether all promises hold under these faults: a single fault, also during a planned operation. If one of two nodes
-/// is stopped, the other holds the only replica until it is back, so another fault can lose data.
+/// is stopped, the other holds the only replica until it is back, so another fault can lose data. The same holds
+/// while all nodes stop.
 pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
     // A wrong clock weakens no promise.
     let acts = Vec::from_iter(acts.iter().filter(|act| !matches!(act.fault, Fault::WrongClock(..))));
@@ -101,7 +104,9 @@ pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
             || matches!(fault, Fault::CutLink(..) | Fault::CutOneWay(..))
     };
     let is_gone = acts.iter().any(|act| takes(&act.fault));
+    let stops_all = acts.iter().any(|act| matches!(act.fault, Fault::StopAll(_)));
     wanted < 2
+        && !(stops_all && acts.len() > 1)
         && acts.len() - wanted < 2
         && !(is_alone && is_gone)
         && acts.iter().all(|act| act.fault != Fault::KillAll)
@@ -140,11 +145,14 @@ pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     vec![act(at, change), act(about_then, fault.expect("there are others"))]
 }
 
-/// A random fault of a cluster with at least two nodes.
+/// A random fault. Planned stops are as frequent as crashes.
 pub fn fault(nodes: usize, rng: &mut Rng) -> Fault {
+    if nodes == 1 {
+        return if rng.one_in(2) { Fault::StopAll(Duration::ZERO) } else { Fault::KillAll };
+    }
     let one = rng.below(nodes);
     let other = (one + 1 + rng.below(nodes - 1)) % nodes;
-    match rng.below(24) {
+    match rng.below(26) {
         0..5 => Fault::Kill(one, rng.one_in(3)),
         5..8 => Fault::Pause(one),
         8..11 => Fault::CutOff(one, rng.one_in(2)),
@@ -152,12 +160,14 @@ pub fn fault(nodes: usize, rng: &mut Rng) -> Fault {
         12 => Fault::CutOneWay(one, other),
         13..15 => Fault::Slow(one, other, rng.millis(20, 400)),
         15..17 => Fault::Drop(one, other),
-        // Only scenes use `StoreCut`, `Starve`, `StarveAtRandom`, `Exhaust` and `KillAll`.
+        // Only scenes use `StoreCut`, `Starve`, `StarveAtRandom` and `Exhaust`.
         17 if one < other => Fault::DiskFull,
         17 => Fault::StoreAway,
         18 => Fault::RollBack(1 + rng.below(3)),
         19..21 => Fault::Drain(one),
         21 => Fault::Roll,
+        22 => Fault::StopAll(rng.millis(0, 30)),
+        23 => Fault::StopAll(rng.millis(30, 1_000)),
         _ => Fault::Join,
     }
 }
@@ -231,11 +241,41 @@ impl ScheduledFault {
                     wait_ready(nodes, place).await;
                 }
             }
+            Fault::StopAll(interval) => stop_all(nodes, interval, self.lasts, rng).await,
             Fault::WrongClock(place, seconds) => {
                 for_a_time(self.lasts, |is_on| set_clock_error(place, seconds * i64::from(is_on))).await;
             }
             Fault::Join => nodes.start(nodes.add()),
         }
+    }
+}
+
+/// Stops these nodes in order, with this interval between the signals. With `restarts`, each starts as soon as it has ended.
+pub(crate) async fn stop_each(nodes: &Nodes, places: &[HostId], interval: Duration, restarts: bool) {
+    let stop = |(&place, turn): (&HostId, u32)| {
+        let nodes = nodes.clone();
+        tokio::task::spawn_local(async move {
+            sleep(interval * turn).await;
+            nodes.drain(place).await;
+            if restarts {
+                start(&nodes, place);
+            }
+        })
+    };
+    for stopping in Vec::from_iter(places.iter().zip(0..).map(stop)) {
+        stopping.await.expect("a stop does not panic");
+    }
+}
+
+async fn stop_all(nodes: &Nodes, interval: Duration, lasts: Duration, mut rng: Rng) {
+    let mut places = Vec::from_iter(0..nodes.count());
+    rng.shuffle(&mut places);
+    stop_each(nodes, &places, interval, rng.one_in(3)).await;
+    sleep(lasts / 4).await;
+    rng.shuffle(&mut places);
+    for place in places {
+        start(nodes, place);
+        sleep(rng.millis(0, 300)).await;
     }
 }
 

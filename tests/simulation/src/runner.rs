@@ -118,12 +118,15 @@ pub struct Script {
 }
 
 /// Runs the history of a seed. One history in four has a fault during a planned operation, and one in six is one of the
-/// [`races`]. A verbose history is printed as it happens.
+/// [`races`]. One in sixteen has a single node. A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
     if seed % 6 == 2 {
         return play_script(seed, races::ALL[(seed / 6) as usize % races::ALL.len()](), loud);
+    }
+    if seed % 16 == 9 {
+        return play_script(seed, Script { nodes: Some(1), ..Script::default() }, loud);
     }
     let probes = if seed % 5 == 1 { 4 } else { 0 };
     let (paired, platform) = (seed % 4 == 3, seed % 11 == 10);

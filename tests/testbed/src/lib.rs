@@ -323,6 +323,20 @@ impl Testbed {
         stopped
     }
 
+    /// As [`Self::stop_node`], for several nodes at the same time.
+    pub fn stop_nodes(&mut self, numbers: &[usize], most: Duration) -> Vec<anyhow::Result<()>> {
+        let selected = self.nodes.iter_mut().enumerate().filter(|(number, _)| numbers.contains(number));
+        let stopped = std::thread::scope(|scope| {
+            let threads = Vec::from_iter(selected.map(|(_, node)| scope.spawn(move || node.stop(most))));
+            threads
+                .into_iter()
+                .map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
+        });
+        numbers.iter().for_each(|number| self.network.process(*number, None));
+        stopped
+    }
+
     /// Sets both directions between two nodes.
     pub fn set_link(&self, one: usize, other: usize, link_state: LinkState) {
         self.network.set(one, other, link_state);

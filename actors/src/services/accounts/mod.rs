@@ -171,6 +171,9 @@ impl AccountEnvironment for AccountService {
             let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
             let count = self.providers.count(address.domain().as_str(), Selection::All);
             within_quota(self, address, count, changed).await?;
+            if !self.has_cluster() {
+                crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
+            }
             // The cluster has become a site meanwhile, and its list of accounts can lack this one.
             return if !was_site && self.options().sites.is_enabled() {
                 self.claim_name(address).await

@@ -34,6 +34,8 @@ pub(crate) struct Arrival {
     pub(crate) is_starting: bool,
     /// Some entities may have died with all their replicas. The other nodes get a report when the rest has arrived.
     pub(crate) may_lack_state: bool,
+    /// The store can have snapshots of the slot. They are read when everything else has arrived.
+    pub(crate) needs_snapshots: bool,
     /// Messages from earlier periods in which this node owned the slot.
     earlier: ParkedCalls,
     /// The periods in which this node owns the slot. A slot may leave and return before it has arrived completely; earlier
@@ -93,9 +95,19 @@ impl Arrival {
             is_complete: false,
             is_starting: false,
             may_lack_state: false,
+            needs_snapshots: false,
             earlier: VecDeque::new(),
             periods,
         }
+    }
+
+    /// The view of this epoch gives the slot to the node `me`, and no other node hands it over.
+    pub(crate) fn without_source(me: u64, epoch: u64) -> Self {
+        Self { is_complete: true, ..Self::new(SlotSource::replica_holder(me), epoch) }
+    }
+
+    fn awaits_snapshots(&self) -> bool {
+        self.needs_snapshots && self.is_complete
     }
 
     fn last(&self) -> &OwnershipPeriod {
@@ -260,6 +272,11 @@ impl Handovers {
         }
     }
 
+    /// The slots that wait only for their snapshots in the store.
+    pub(crate) fn awaiting_snapshots(&self) -> HashSet<SlotKey> {
+        self.arriving.lock().iter().filter(|(_, it)| it.awaits_snapshots()).map(|(key, _)| *key).collect()
+    }
+
     /// Slots that exceed their time limit. After the last arrival, this call frees the table.
     pub(crate) fn late(&self, grace: Duration, now: Instant) -> Vec<SlotKey> {
         let (mut arriving, mut last_received) = (self.arriving.lock(), self.last_received.lock());
@@ -276,7 +293,7 @@ impl Handovers {
                 OWNER_TIME_MAX
             };
             let silent = last_received.get(from).map(|last| now.saturating_duration_since(*last));
-            arrival.time(now).min(silent.unwrap_or(Duration::MAX)) > time_max
+            arrival.time(now).min(silent.unwrap_or(Duration::MAX)) > time_max && !arrival.awaits_snapshots()
         };
         arriving.iter().filter(|(_, arrival)| is_late(arrival)).map(|(slot_key, _)| *slot_key).collect()
     }

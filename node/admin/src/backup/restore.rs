@@ -128,6 +128,7 @@ impl Plan {
         storage
             .write(Batch::unfenced([self.marker.write()].into_iter().chain(self.removals).collect()))
             .await?;
+        muster_actors::invalidate_snapshots(storage).await?;
         let (mut reader, _) = Reader::open(input)?;
         let mut batches = Batches {
             storage,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Pending, Retry, Storage};
-use muster_actors::{AccountService, now};
+use muster_actors::{AccountService, invalidate_snapshots, now};
 use muster_cluster::{RegisterError, admission};
 use muster_proto::accounts::stored::{self, CREDENTIALS};
 use muster_proto::sasl::Credentials;
@@ -151,6 +151,7 @@ impl Target {
         }
         if !self.is_locked.get() {
             self.write_lock(now().0 + LOCK_LIFETIME).await?;
+            patiently(async || invalidate_snapshots(&*self.storage).await).await?;
             self.is_locked.set(true);
         }
         if self.epoch().await? != self.epoch {

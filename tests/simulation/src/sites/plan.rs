@@ -215,7 +215,9 @@ fn link_fault(rng: &mut Rng) -> SiteFault {
 
 fn inner_fault(site: SiteId, rng: &mut Rng) -> SiteFault {
     let fault = match NODES[usize::from(site.0)] {
-        1 => rng.pick(&[Fault::KillAll, Fault::StoreAway, Fault::DiskFull]).clone(),
+        1 => rng
+            .pick(&[Fault::KillAll, Fault::StopAll(Duration::ZERO), Fault::StoreAway, Fault::DiskFull])
+            .clone(),
         nodes => match rng.below(6) {
             0 => Fault::StoreAway,
             1 => Fault::Kill(rng.below(nodes), rng.one_in(2)),

@@ -46,6 +46,14 @@ fn a_rolling_restart_settles_each_stream() {
 }
 
 #[test]
+fn no_acknowledged_message_is_lost_when_all_nodes_stop_in_order() {
+    hold((0..).zip([(1, 1, 0), (3, 1, 0), (3, 4, 0), (3, 4, 700)].map(|(nodes, partitions, interval)| {
+        let faults = [(1_000, 6_000, Fault::StopAll(Duration::from_millis(interval)))];
+        Script { partitions, ..races::script(nodes, &faults) }
+    })));
+}
+
+#[test]
 fn invariants_hold_under_random_faults() {
     let seeds =
         number("SEED").inspect(|_| aloud()).map_or(0..number("SEEDS").unwrap_or(40), |seed| seed..seed + 1);

@@ -167,23 +167,6 @@ fn a_client_cannot_ask_a_room_to_keep_it_or_to_find_addresses() {
 }
 
 #[test]
-fn a_stopping_server_tells_only_the_occupants_of_other_servers() {
-    let (mut scene, phone) = joined(PUBLIC);
-    scene.world.closes(phone);
-    let join = format!("<x xmlns='{}'/>", ns::MUC);
-    scene
-        .world
-        .arrives(&format!("<presence from='friar@mantua.example/cell' to='{HALL}/Friar'>{join}</presence>"));
-    scene.outside();
-    scene.world.room_input(HALL, muster_proto::room::Input::Shutdown);
-    let told = scene.outside();
-    for part in ["to='friar@mantua.example/cell'", "type='unavailable'", "code='110'", "code='332'"] {
-        assert!(told.contains(part), "{told}");
-    }
-    assert_eq!((scene.occupants().len(), scene.world.room(HALL).unwrap().occupant_count()), (1, 2));
-}
-
-#[test]
 fn a_phone_asks_a_persistent_room_once_to_keep_it() {
     /// Counts the answers to requests that a room keep a session.
     struct KeepAnswers(Arc<AtomicUsize>);

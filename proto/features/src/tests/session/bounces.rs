@@ -2,7 +2,6 @@
 
 use muster_proto::archive::ARCHIVE;
 use muster_proto::federation::{Federation, Rules};
-use muster_proto::machine::Input;
 use muster_proto::ns;
 use muster_proto::options::Component;
 use muster_proto::stanza::Facts;
@@ -37,8 +36,7 @@ fn archive(world: &World) -> Vec<Stanza> {
 
 #[test]
 fn the_failure_of_a_server_or_a_component_waits_offline_and_in_the_archive() {
-    for (domain, stops) in [("other.example", false), ("other.example", true), ("gateway.capulet.lit", false)]
-    {
+    for domain in ["other.example", "gateway.capulet.lit"] {
         let mut world = crate::testing::new_world();
         world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
         world
@@ -52,11 +50,7 @@ fn the_failure_of_a_server_or_a_component_waits_offline_and_in_the_archive() {
         );
         world.closes(juliet);
         world.leaves(gateway);
-        if stops {
-            world.session_input(domain, Input::Shutdown)
-        } else {
-            world.wait(31)
-        }
+        world.wait(31);
         assert_eq!(error_ids(archive(&world)), ["m"], "{domain}");
         assert_eq!(errors_at_login(&mut world), ["m"], "{domain}");
     }

@@ -1,0 +1,240 @@
+//! What the last nodes of a cluster leave in the store when they stop in order: a snapshot of each entity, and a record of each stop.
+//!
+//! A snapshot has the encoding of links, so only its version and the next one can read it. Its header is JSON, and repeats the
+//! undelivered messages. So a node that cannot use the snapshot still delivers these.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+
+use jid::BareJid;
+use muster_proto::machine::{Clocks, ClusterTime, Timestamp};
+use muster_proto::session::Session;
+use muster_proto::stanza::Stanza;
+use muster_proto::store::{CLUSTER, Store, StoreError};
+use muster_proto::wire::{self, VersionGuard};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use crate::delivery::tracker::DeliveryTracker;
+use crate::kinds::{EntityKind, KindId};
+use crate::message::body::EntitySnapshot;
+use crate::state::moving_slots::SLOTS;
+use crate::state::registry::KindInfo;
+use crate::state::replicas::slot_of;
+use crate::storage::{Storage, compress_frame, decompress_frame};
+
+muster_proto::store::table! {
+    /// The stops whose snapshots are not all restored, by the incarnation of the node. A snapshot without its stop is not used.
+    pub(crate) STOPS: Map<str, Stop> = "stops", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
+    /// The snapshots. A record is a [`partition_name`], and a field is a [`SnapshotName`].
+    pub(crate) SNAPSHOTS: Map<str, Vec<u8>> = "stop-snapshots", Codec::BYTES,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged];
+}
+
+/// The destination of an entity that moves to the store. No node has this incarnation.
+pub(crate) const STORE: u64 = u64::MAX;
+/// The number of records in [`SNAPSHOTS`].
+pub(crate) const PARTITIONS: u16 = 64;
+/// A longer time between a stop and a start counts as this time, in milliseconds: one year. The wall clock can be wrong.
+const DOWNTIME_MILLIS_MAX: u64 = 365 * 86_400_000;
+
+/// The stages of a node that stores its entities, in their order.
+#[derive(Clone, Copy)]
+pub(crate) enum Stage {
+    /// The connections are closed, and the timers of entities wait.
+    Closed = 1,
+    /// The entities have finished their work.
+    Quiet,
+    /// The entities get no inputs, and the node applies no views.
+    Frozen,
+}
+
+/// The state of a node that stores or restores entities.
+#[derive(Default)]
+pub(crate) struct StopState {
+    /// The last [`Stage`], or zero.
+    pub(crate) stage: AtomicU8,
+    /// The snapshots that wait for their write.
+    pub(crate) unwritten: Mutex<Vec<(SnapshotName, Vec<u8>)>>,
+    /// Whether the store can have snapshots. Meanwhile each new slot of this node waits for its snapshots.
+    pub(crate) expects_snapshots: AtomicBool,
+    /// Wakes the task that restores snapshots.
+    pub(crate) restore_due: Notify,
+    /// Locked while snapshots are restored.
+    pub(crate) restoring: tokio::sync::Mutex<()>,
+}
+
+impl StopState {
+    pub(crate) fn has_reached(&self, stage: Stage) -> bool {
+        self.stage.load(Ordering::Acquire) >= stage as u8
+    }
+
+    /// Makes this node look for snapshots, until it finds that the store has none.
+    pub(crate) fn expect_snapshots(&self) {
+        self.expects_snapshots.store(true, Ordering::Release);
+        self.restore_due.notify_one();
+    }
+}
+
+/// The stop of one node. The node writes it before its first snapshot, and again after the last one.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Stop {
+    pub(crate) time: ClusterTime,
+    pub(crate) date: Timestamp,
+    /// The other nodes that have owned slots at the end.
+    pub(crate) peers: Vec<u64>,
+    /// The node has stored all its entities.
+    pub(crate) is_complete: bool,
+    /// A command has changed the stored data of accounts and rooms since.
+    pub(crate) is_outdated: bool,
+}
+
+impl Stop {
+    /// The cluster time at this date, if the clock had continued.
+    pub(crate) fn time_at(&self, date: Timestamp) -> ClusterTime {
+        ClusterTime(self.time.0.saturating_add(date.0.saturating_sub(self.date.0).min(DOWNTIME_MILLIS_MAX)))
+    }
+}
+
+/// Keeps nodes from restoring the sessions and rooms of the last stop. They only deliver the waiting messages.
+/// A command calls this before it replaces stored data that an entity can have in memory.
+///
+/// # Errors
+/// The store has failed.
+pub async fn invalidate_snapshots(store: &dyn Storage) -> Result<(), StoreError> {
+    change_stops(store, |stop| stop.is_outdated = true).await
+}
+
+/// A command has created this account. It must not continue the sessions of a removed account with the same name.
+pub(crate) async fn discard_snapshot(store: &dyn Storage, account: &BareJid) -> Result<(), StoreError> {
+    let name = SnapshotName { kind: Session::ID, address: account.clone() };
+    let (owner, field) = (partition_name(name.partition()), name.field());
+    if SNAPSHOTS.contains(&owner, &field).read(store).await? {
+        change_stops(store, |stop| stop.is_complete = false).await?;
+        Store::write(store, vec![SNAPSHOTS.remove(&owner, &field)]).await?;
+    }
+    Ok(())
+}
+
+async fn change_stops(store: &dyn Storage, change: impl Fn(&mut Stop)) -> Result<(), StoreError> {
+    for (node, mut stop) in STOPS.all(CLUSTER).read(store).await? {
+        change(&mut stop);
+        Store::write(store, vec![STOPS.set(CLUSTER, &node, &stop)]).await?;
+    }
+    Ok(())
+}
+
+/// The owner of a record in [`SNAPSHOTS`].
+pub(crate) fn partition_name(partition: u16) -> String {
+    format!("snapshots {partition}")
+}
+
+/// The entity that a snapshot belongs to.
+pub(crate) struct SnapshotName {
+    pub(crate) kind: KindId,
+    pub(crate) address: BareJid,
+}
+
+impl SnapshotName {
+    pub(crate) fn parse(field: &str) -> Option<Self> {
+        let (kind, address) = field.split_once(' ')?;
+        Some(Self { kind: KindId(kind.parse().ok()?), address: BareJid::stored(address).ok()? })
+    }
+
+    pub(crate) fn field(&self) -> String {
+        format!("{} {}", self.kind.0, self.address)
+    }
+
+    pub(crate) fn partition(&self) -> u16 {
+        slot_of(&self.address) / (SLOTS / PARTITIONS)
+    }
+}
+
+/// The first line of a stored snapshot.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Header {
+    /// The incarnation of the node that has stored the snapshot.
+    node: u64,
+    /// The version of the records.
+    version: u8,
+    /// See [`EntityKind::prepare_stop`]. Each is XML.
+    undelivered: Vec<String>,
+}
+
+/// The stored form of an entity of that node. If the machine cannot be encoded, the result has only the header.
+pub(crate) fn encode<M: EntityKind>(
+    node: u64,
+    mut machine: Box<M>,
+    tracker: &DeliveryTracker,
+    clocks: Clocks,
+) -> Vec<u8> {
+    let xml = |stanza: Stanza| String::from_utf8_lossy(&stanza.to_xml()).into_owned();
+    let undelivered = machine.prepare_stop(clocks).into_iter().map(xml).collect();
+    let header = Header { node, version: wire::version(), undelivered };
+    let mut value = serde_json::to_vec(&header).expect("a header is plain data");
+    value.push(b'\n');
+    let body = muster_cluster::to_bytes(&(machine, tracker)).and_then(|body| compress_frame(&body).ok());
+    value.extend(body.unwrap_or_default());
+    value
+}
+
+/// Reads the result of [`encode`]. `kind` is `None` if the entity must not continue. `is_valid` gets the node that has stored it.
+///
+/// # Errors
+/// The snapshot cannot be used. The error has its undelivered messages.
+pub(crate) fn decode(
+    value: &[u8],
+    kind: Option<KindInfo>,
+    is_valid: impl Fn(u64) -> bool,
+) -> Result<EntitySnapshot, Vec<Stanza>> {
+    let (header, body) = value.split_at(memchr::memchr(b'\n', value).unwrap_or(value.len()));
+    let Header { node, version, undelivered } = serde_json::from_slice(header).unwrap_or_default();
+    let is_readable = wire::version().checked_sub(version).is_some_and(|age| age <= 1);
+    let snapshot = kind.filter(|_| is_readable && is_valid(node)).and_then(|kind| {
+        let _version = VersionGuard::new(version);
+        (kind.decode_stored)(&decompress_frame(body.get(1..)?).ok()?)
+    });
+    snapshot.ok_or_else(|| undelivered.iter().filter_map(|xml| Stanza::parse(xml.as_bytes()).ok()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::testing::{World, options};
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_cannot_be_used_gives_each_of_its_messages_once() {
+        let mut world = World::new(options());
+        for device in ["phone", "tablet"] {
+            let client = world.enter(&format!("juliet@capulet.lit/{device}"));
+            world.enables(client, true, None);
+            world.leaves(client);
+        }
+        let romeo = world.enter("romeo@capulet.lit/orchard");
+        world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Hist!\n</body></message>");
+        let session = Box::new(world.session("juliet@capulet.lit").unwrap().clone());
+        let clocks = Clocks { now: ClusterTime(0), date: Timestamp(0) };
+        let value = encode(7, session, &DeliveryTracker::default(), clocks);
+        let (kind, own) = (Some(KindInfo::of::<Session>()), wire::VERSION);
+        let messages = |value: &[u8], kind, reader, node| {
+            let _version = VersionGuard::new(reader);
+            decode(value, kind, |it| it == node).err().map(|messages| messages.len())
+        };
+        assert_eq!([own, own + 1].map(|reader| messages(&value, kind, reader, 7)), [None; 2]);
+        assert_eq!([own - 1, own + 2].map(|reader| messages(&value, kind, reader, 7)), [Some(1); 2]);
+        assert_eq!([messages(&value, kind, own, 8), messages(&value, None, own, 7)], [Some(1); 2]);
+        assert_eq!(messages(&value[..value.len() - 9], kind, own, 7), Some(1));
+        assert_eq!(messages(b"{", kind, own, 7), Some(0));
+    }
+
+    #[test]
+    fn a_wrong_wall_clock_does_not_set_the_cluster_time_back_or_make_it_overflow() {
+        let stop = Stop { time: ClusterTime(500), date: Timestamp(9_000), ..Stop::default() };
+        let times = [0, 9_100, u64::MAX].map(|date| stop.time_at(Timestamp(date)).0);
+        assert_eq!(times, [500, 600, 500 + DOWNTIME_MILLIS_MAX]);
+    }
+}

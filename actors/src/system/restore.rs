@@ -1,0 +1,293 @@
+//! Restores the entities that the last nodes have stored at their stop: see [`crate::state::stops`].
+//!
+//! The owner of a slot removes a snapshot from the store before it starts the entity, so no snapshot is used twice.
+//! The entity continues as after a failover in which the nodes of all its connections have died.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_cluster::map::HashSet;
+use muster_cluster::{Incarnation, Role, Slot, reached};
+use muster_metrics::Outage;
+use muster_proto::machine::{Input, Timestamp};
+use muster_proto::stanza::Stanza;
+use muster_proto::store::{CLUSTER, Store, StoreError};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::System;
+use super::close_queue::STEP;
+use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::handover::from_store::has_draining_owner;
+use crate::message::body::EntitySnapshot;
+use crate::message::call::Call;
+use crate::state::moving_slots::SlotKey;
+use crate::state::replicas::slot_of;
+use crate::state::stops::{self, PARTITIONS, SNAPSHOTS, STOPS, SnapshotName, Stage, Stop, partition_name};
+use crate::storage::{Batch, Retry};
+
+/// The interval at which a node reads the store while it can have snapshots.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A pass waits so long for the lease of its node.
+const LEASE_TIME_MAX: Duration = Duration::from_secs(3);
+/// The number of snapshots in one query.
+const PAGE_SIZE: usize = 256;
+/// The number of partitions that a node reads at once.
+const PARTITIONS_AT_ONCE: u16 = 8;
+
+impl System {
+    /// Starts the task that restores snapshots. It also runs during a stop, because slots can still arrive then.
+    pub(super) fn start_restoring(&self) {
+        let (system, outage) = (self.clone(), Outage::of("snapshots", ""));
+        self.context.lifecycle.stops.expect_snapshots();
+        self.tasks().serve("snapshots", async move || {
+            let stops = &system.context.lifecycle.stops;
+            loop {
+                match stops.expects_snapshots.load(Ordering::Acquire) {
+                    true => _ = timeout(INTERVAL, stops.restore_due.notified()).await,
+                    false => stops.restore_due.notified().await,
+                }
+                let Err(error) = system.restore().await else {
+                    outage.ends();
+                    continue;
+                };
+                stops.expects_snapshots.store(true, Ordering::Release);
+                if outage.begins() {
+                    tracing::warn!(%error, "this node cannot look for stored sessions and rooms; its new slots wait");
+                }
+            }
+        });
+    }
+
+    /// Restores the slots that wait for their snapshots, and starts them.
+    pub(super) async fn restore(&self) -> Result<(), StoreError> {
+        let (context, state) = (&self.context, &self.context.lifecycle.stops);
+        let _restoring = state.restoring.lock().await;
+        let (table, me) = (context.membership.table(), context.membership.me());
+        // A node does not apply all views before its first one.
+        if state.has_reached(Stage::Frozen) || table.member_of(Incarnation(me)).is_none() {
+            return Ok(());
+        }
+        let slots = context.handovers.awaiting_snapshots();
+        let stops = STOPS.all(CLUSTER).read(&*context.storage).await?.into_iter();
+        let stops: BTreeMap<u64, Stop> =
+            stops.filter_map(|(node, stop)| Some((node.parse().ok()?, stop))).collect();
+        let have_ended = stops.keys().all(|node| context.membership.is_dead(*node));
+        let restore = Restore { context, me, slots, stops: Arc::new(stops) };
+        let mut counts = Counts::default();
+        if !restore.stops.is_empty() {
+            state.expects_snapshots.store(true, Ordering::Release);
+            restore.continue_time();
+            counts = restore.read_partitions().await?;
+        }
+        if counts.restored > 0 {
+            tracing::info!(
+                count = counts.restored,
+                "this node has restored sessions and rooms from the store"
+            );
+            self.close_inactive_domains();
+        }
+        if counts.unused > 0 {
+            tracing::warn!(
+                count = counts.unused,
+                "stored sessions and rooms are outdated, or this version cannot read them; their messages are delivered, \
+                 and their clients log in again"
+            );
+        }
+        restore.start(|_| true);
+        if counts.remaining == 0 && have_ended {
+            let removals = restore.stops.keys().map(|node| STOPS.remove(CLUSTER, &node.to_string()));
+            if !restore.stops.is_empty() {
+                Store::write(&*context.storage, removals.collect()).await?;
+            }
+            let is_needed = !context.membership.is_current_table(&table) || has_draining_owner(&table);
+            state.expects_snapshots.store(is_needed, Ordering::Release);
+        }
+        Ok(())
+    }
+}
+
+/// The snapshots that one pass has found.
+#[derive(Default)]
+struct Counts {
+    restored: usize,
+    unused: usize,
+    /// Those that stay in the store, for another node or a later pass.
+    remaining: usize,
+}
+
+/// One pass over the snapshots.
+struct Restore<'a> {
+    context: &'a Arc<NodeContext>,
+    me: u64,
+    /// The slots that waited before the pass began. Their previous owners have written all snapshots.
+    slots: HashSet<SlotKey>,
+    stops: Arc<BTreeMap<u64, Stop>>,
+}
+
+impl Restore<'_> {
+    /// The deadlines in the snapshots need the cluster time of the stop. The first node adds the downtime by its wall clock.
+    fn continue_time(&self) {
+        let table = self.context.membership.table();
+        let is_first = table.view().members.iter().all(|it| it.incarnation.0 == self.me || !it.is_active());
+        let date = if is_first { self.context.clocks().date } else { Timestamp(0) };
+        let time = self.stops.values().map(|stop| stop.time_at(date)).max().unwrap_or_default();
+        self.context.cluster().inspect(|cluster| cluster.advance_time(Duration::from_millis(time.0)));
+    }
+
+    fn owns(&self, (role, slot): SlotKey) -> bool {
+        self.context.membership.me() == self.me && self.context.membership.owns(role, Slot(slot))
+    }
+
+    /// The slot of a snapshot. Any owner of sessions can deliver the messages of an unknown kind.
+    fn slot_key(&self, name: &SnapshotName) -> SlotKey {
+        (self.context.kinds.get(name.kind).map_or(Role::Sessions, |it| it.kind.role), slot_of(&name.address))
+    }
+
+    /// Whether this pass removes the field. A snapshot in a slot that has started is outdated.
+    fn takes(&self, field: &str) -> bool {
+        SnapshotName::parse(field).is_none_or(|name| {
+            let key = self.slot_key(&name);
+            self.owns(key) && (self.slots.contains(&key) || !self.context.handovers.awaits(key.0, key.1))
+        })
+    }
+
+    async fn read_partitions(&self) -> Result<Counts, StoreError> {
+        let is_stored = |node| self.stops.get(node).is_some_and(|stop| stop.is_complete);
+        if !self.stops.iter().all(|(node, stop)| stop.peers.iter().chain([node]).all(is_stored)) {
+            self.slots.iter().for_each(|key| self.mark_incomplete(*key));
+        }
+        let mut total = Counts::default();
+        for first in (0..PARTITIONS).step_by(PARTITIONS_AT_ONCE.into()) {
+            // The next owner of a slot reads its snapshots. So the first node of a cluster need not restore them all.
+            self.start(|key| !self.owns(key));
+            for counts in
+                join_all((first..first + PARTITIONS_AT_ONCE).map(|it| self.read_partition(it))).await
+            {
+                let Counts { restored, unused, remaining } = counts?;
+                total.restored += restored;
+                total.unused += unused;
+                total.remaining += remaining;
+            }
+        }
+        Ok(total)
+    }
+
+    async fn read_partition(&self, partition: u16) -> Result<Counts, StoreError> {
+        let (store, owner) = (&*self.context.storage, partition_name(partition));
+        let (mut pages, mut counts) = (SNAPSHOTS.pages(&owner, PAGE_SIZE), Counts::default());
+        while let Some(fields) = pages.next_names(store).await? {
+            let own = fields.iter().filter(|field| self.takes(field));
+            let mut values = SNAPSHOTS.get_many(&owner, own).read(store).await?;
+            if !values.is_empty() {
+                self.wait_for_lease().await?;
+            }
+            values.retain(|(field, _)| self.takes(field));
+            counts.remaining += fields.len() - values.len();
+            if values.is_empty() {
+                continue;
+            }
+            let removals = values.iter().map(|(field, _)| SNAPSHOTS.remove(&owner, field)).collect();
+            let decoded = self.decode(partition, values).await;
+            let retry = Retry::UntilWritten { held_bytes: 0 };
+            store.write(Batch { retry, ..Batch::unfenced(removals) }).await?;
+            for (name, snapshot) in decoded {
+                match snapshot.map(|snapshot| self.start_entity(&name, snapshot)) {
+                    Ok(()) => counts.restored += 1,
+                    Err(messages) => {
+                        counts.unused += 1;
+                        self.deliver(&name, messages);
+                    }
+                }
+            }
+        }
+        Ok(counts)
+    }
+
+    /// A node lacks its lease for a moment while others join.
+    async fn wait_for_lease(&self) -> Result<(), StoreError> {
+        let until = Instant::now() + LEASE_TIME_MAX;
+        while self.context.is_fenced() && Instant::now() < until {
+            sleep(STEP).await;
+        }
+        match self.context.is_fenced() || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
+            true => Err(StoreError::Unavailable("this node has no lease, or is stopping".into())),
+            false => Ok(()),
+        }
+    }
+
+    /// Decodes a page on one of the threads of actors.
+    async fn decode(
+        &self,
+        partition: u16,
+        values: Vec<(String, Vec<u8>)>,
+    ) -> Vec<(SnapshotName, Result<EntitySnapshot, Vec<Stanza>>)> {
+        let (context, stops) = (self.context, self.stops.clone());
+        let with_kind = |(field, value): (String, Vec<u8>)| {
+            let name = SnapshotName::parse(&field)?;
+            let is_current = self.slots.contains(&self.slot_key(&name));
+            let kind = context.kinds.get(name.kind).map(|registry| registry.kind);
+            // Another site can have adopted the address meanwhile.
+            let kind =
+                kind.filter(|it| is_current && (!it.has_home || context.options.is_here(&name.address)));
+            Some((name, kind, value))
+        };
+        let values = Vec::from_iter(values.into_iter().filter_map(with_kind));
+        let (sender, decoded) = oneshot::channel();
+        context.executors[usize::from(partition) % context.executors.len()].run(move || {
+            let is_valid = |node: u64| stops.get(&node).is_some_and(|stop| !stop.is_outdated);
+            let all =
+                values.into_iter().map(|(name, kind, value)| (name, stops::decode(&value, kind, is_valid)));
+            // The task can have ended with its node.
+            _ = sender.send(all.collect());
+        });
+        decoded.await.unwrap_or_default()
+    }
+
+    fn start_entity(&self, SnapshotName { kind, address }: &SnapshotName, snapshot: EntitySnapshot) {
+        // If this node was removed meanwhile, the next owner has found no snapshot and has started without it.
+        let registry = self.context.kinds.get(*kind).filter(|_| self.context.membership.me() == self.me);
+        let (Some(registry), slot) = (registry, slot_of(address)) else { return };
+        reached!("entity-is-restored-from-store");
+        let nodes = BTreeSet::from_iter(snapshot.machine.socket_nodes());
+        registry.adopt(slot, address, snapshot);
+        registry.call_if_running(slot, address, Call::Resume);
+        for node in nodes {
+            registry.call_if_running(
+                slot,
+                address,
+                Call::Input(Input::NodeLost(node), DeliveryContext::default()),
+            );
+        }
+        self.context.forward_entity(registry, slot, address);
+    }
+
+    /// Delivers the messages of an entity that does not continue.
+    fn deliver(&self, name: &SnapshotName, messages: Vec<Stanza>) {
+        self.mark_incomplete(self.slot_key(name));
+        for message in messages {
+            let call = Call::Input(Input::Undelivered(message), DeliveryContext::default());
+            self.context.call(name.kind, &name.address, call);
+        }
+    }
+
+    /// Contacts and rooms will learn which entities of the slot are lost.
+    fn mark_incomplete(&self, key: SlotKey) {
+        self.context.handovers.arriving.lock().entry(key).and_modify(|it| it.may_lack_state = true);
+    }
+
+    /// Starts the selected slots, unless a later view has made them wait for a node again.
+    fn start(&self, is_selected: impl Fn(SlotKey) -> bool) {
+        let mut slots = self.context.handovers.awaiting_snapshots();
+        slots.retain(|key| self.slots.contains(key) && is_selected(*key));
+        let mut arriving = self.context.handovers.arriving.lock();
+        slots.iter().for_each(|key| _ = arriving.entry(*key).and_modify(|it| it.needs_snapshots = false));
+        drop(arriving);
+        self.context.report_arrived_slots(slots.iter().copied());
+        slots.into_iter().for_each(|key| self.context.start_slot(key));
+    }
+}

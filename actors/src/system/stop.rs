@@ -1,0 +1,252 @@
+//! The end of a node. A node without a successor hands its entities over to the store: see [`crate::state::stops`].
+//!
+//! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no input is on its way when the
+//! entities are stored. If a wait ends early, the snapshots are still as good as replicas: senders repeat what is unconfirmed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_cluster::{Incarnation, Member, TransitionError};
+use muster_proto::site::SiteId;
+use muster_proto::store::{CLUSTER, Write};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::System;
+use super::close_queue::STEP;
+use super::leaving::Progress;
+use crate::connection::registry::SocketRegistry;
+use crate::context::NodeContext;
+use crate::message::call::Call;
+use crate::requests::Request;
+use crate::state::stops::{SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, partition_name};
+use crate::storage::{Batch, Retry};
+
+/// A stop waits so long for the store, for a handover, or for another node, unless these make progress.
+const STALL_TIME_MAX: Duration = Duration::from_secs(15);
+/// The same for the work of entities. The HTTP API and other sites can add new work at any time.
+const WORK_TIME_MAX: Duration = Duration::from_secs(5);
+/// A stop waits so long for the snapshots that this node is restoring.
+const RESTORE_TIME_MAX: Duration = Duration::from_secs(60);
+/// All entities must be without work so many times in a row. In each round, a stanza advances by at least one mailbox.
+const QUIET_ROUNDS: usize = 6;
+/// A batch ends at this number of snapshots, or at so many bytes.
+const BATCH_MAX: (usize, usize) = (256, 1 << 20);
+/// The number of batches that wait for the store.
+const PENDING_BATCHES_MAX: usize = 8;
+
+/// Asks how far the stop of a node has come.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StopProgress;
+
+impl Request for StopProgress {
+    const NAME: &'static str = "stop-progress";
+    const TIME_MAX: Duration = Duration::from_secs(2);
+    type State = NodeContext;
+    /// The number of its [`Stage`], and its connections and moving slots.
+    type Response = (u8, usize);
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(u8, usize), String> {
+        let work = SocketRegistry::of(&context).count() + moving_slots(&context);
+        Ok((context.lifecycle.stops.stage.load(Ordering::Acquire), work))
+    }
+}
+
+fn moving_slots(context: &NodeContext) -> usize {
+    let is_behind = context.cluster().is_some_and(|it| it.table().epoch() > context.membership.epoch());
+    context.handovers.arriving_count() + context.handovers.leaving_count() + usize::from(is_behind)
+}
+
+/// Divides snapshots into batches, each for one record.
+fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
+    snapshots.sort_by_cached_key(|(name, _)| name.partition());
+    let (mut batches, mut last, mut bytes) = (Vec::<Vec<Write>>::new(), None, 0);
+    for (name, value) in snapshots {
+        let partition = name.partition();
+        let write = SNAPSHOTS.set(partition_name(partition), &name.field(), &value);
+        let is_same = last.replace(partition) == Some(partition);
+        match batches.last_mut().filter(|it| is_same && it.len() < BATCH_MAX.0 && bytes < BATCH_MAX.1) {
+            Some(batch) => batch.push(write),
+            None => {
+                bytes = 0;
+                batches.push(vec![write]);
+            }
+        }
+        bytes += value.len();
+    }
+    batches
+}
+
+impl System {
+    /// Leaves the cluster and ends the threads. If no other node can take its slots, the node first stores its entities.
+    /// Each wait has a time limit.
+    pub async fn stop(&self) {
+        self.tasks().stop();
+        let left = match self.cluster.leave_unless_last().await {
+            Some(left) => left,
+            None => {
+                match self.store_entities().await {
+                    Some(count) => tracing::info!(count, "this node has stored its sessions and rooms"),
+                    None => tracing::error!(
+                        "this node could not store all its sessions and rooms; as after a crash, clients log in again and \
+                         read their archives. Check the store before the next start"
+                    ),
+                }
+                self.cluster.leave().await
+            }
+        };
+        if let Err(error) = left {
+            tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
+        }
+        if timeout(STALL_TIME_MAX, self.context.storage.close()).await.is_err() {
+            tracing::warn!("the store was not closed in time; its last writes can be missing");
+        }
+        self.context.quarantine.close();
+        self.kill();
+    }
+
+    /// Returns the number of stored entities. `None`: some are missing.
+    async fn store_entities(&self) -> Option<usize> {
+        let (context, stops) = (&self.context, &self.context.lifecycle.stops);
+        context.lifecycle.draining.store(true, Ordering::Release);
+        context.lifecycle.closing.store(true, Ordering::Release);
+        SocketRegistry::of(context).close_all(&super::leaving::shutdown_error(), usize::MAX);
+        // A view with a draining owner tells the other nodes to look for snapshots.
+        let announced = async {
+            while self.cluster.drain().await == Err(TransitionError::Timeout) {}
+            self.write_stop(false).await
+        };
+        timeout(STALL_TIME_MAX, announced).await.ok()??;
+        let slots = || moving_slots(context);
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        let has_peers = self.reach(Stage::Closed, true).await;
+        Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", async || self.open_work().await).await;
+        let has_peers = self.reach(Stage::Quiet, has_peers).await;
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        let _restoring = timeout(RESTORE_TIME_MAX, stops.restoring.lock()).await;
+        stops.stage.store(Stage::Frozen as u8, Ordering::Release);
+        context.kinds.iter().for_each(|registry| registry.freeze());
+        context.kinds.iter().for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
+        let count = self.write_snapshots().await?;
+        self.write_stop(true).await?;
+        // Otherwise another node would restore the snapshots of this one, and store them again.
+        self.reach(Stage::Frozen, has_peers).await;
+        Some(count)
+    }
+
+    /// Enters a stage. With `has_peers`, waits until the other draining nodes have entered it. Returns whether they have.
+    async fn reach(&self, stage: Stage, has_peers: bool) -> bool {
+        self.context.lifecycle.stops.stage.store(stage as u8, Ordering::Release);
+        let remaining = async || loop {
+            let answers = self.context.requests.ask_each(self.draining_peers(), &StopProgress).await;
+            let work = |(reached, work)| if reached < stage as u8 { 1 + work } else { 0 };
+            match answers.into_iter().map(|answer| answer.map(work)).sum::<Result<usize, _>>() {
+                Ok(sum) => return sum,
+                // A slow node answers later, and a dead one leaves the view.
+                Err(_) => sleep(STEP).await,
+            }
+        };
+        let remaining = async || timeout(STALL_TIME_MAX, remaining()).await.unwrap_or(usize::MAX);
+        has_peers && Progress::new(STALL_TIME_MAX).wait_for_zero("other nodes that stop", remaining).await
+    }
+
+    /// The other nodes that own slots without a successor by the applied view, and have not left since.
+    fn draining_peers(&self) -> Vec<u64> {
+        let table = self.cluster.table();
+        let mut peers = self.last_owners();
+        peers.retain(|node| table.member_of(Incarnation(*node)).is_some_and(Member::is_active));
+        peers
+    }
+
+    /// The other nodes that own slots without a successor, by the applied view.
+    fn last_owners(&self) -> Vec<u64> {
+        let (table, mut others) = (self.context.membership.table(), self.context.membership.others());
+        others.retain(|node| {
+            table.view().is_last_owner(Incarnation(*node))
+                && table.member_of(Incarnation(*node)).is_some_and(|it| !self.is_other_up_member(it))
+        });
+        others
+    }
+
+    /// The number of entities with unfinished work, and of unconfirmed messages.
+    async fn open_work(&self) -> usize {
+        for _ in 0..QUIET_ROUNDS {
+            let (sender, mut reports) = mpsc::unbounded_channel();
+            self.context.kinds.iter().for_each(|it| it.call_actors(|| Call::ReportWork(sender.clone())));
+            drop(sender);
+            let mut count = 0;
+            // The channel closes when the last entity has handled the call. One that loads can take long.
+            while let Ok(Some(())) = timeout(WORK_TIME_MAX, reports.recv()).await {
+                count += 1;
+            }
+            count += reports.sender_strong_count() + self.context.deliveries.count();
+            if count > 0 {
+                return count;
+            }
+        }
+        0
+    }
+
+    /// Writes snapshots until no entity is left, and returns their number.
+    async fn write_snapshots(&self) -> Option<usize> {
+        let (mut count, mut has_failed) = (0, false);
+        let write_some = async || {
+            // An entity adds its snapshot before it leaves the registry.
+            let running = self.context.kinds.iter().map(|registry| registry.count()).sum();
+            let snapshots = std::mem::take(&mut *self.context.lifecycle.stops.unwritten.lock());
+            count += snapshots.len();
+            let mut batches = batches(snapshots).into_iter().peekable();
+            while !has_failed && batches.peek().is_some() {
+                let some = batches.by_ref().take(PENDING_BATCHES_MAX).map(|it| self.write_in_time(it));
+                has_failed = join_all(some).await.contains(&None);
+            }
+            if has_failed { 0 } else { running }
+        };
+        let is_empty = Progress::new(STALL_TIME_MAX).wait_for_zero("sessions and rooms", write_some).await;
+        (is_empty && !has_failed).then_some(count)
+    }
+
+    async fn write_stop(&self, is_complete: bool) -> Option<()> {
+        let (clocks, peers) = (self.context.clocks(), self.last_owners());
+        let stop = Stop { time: clocks.now, date: clocks.date, peers, is_complete, is_outdated: false };
+        self.write_in_time(vec![STOPS.set(CLUSTER, &self.context.membership.me().to_string(), &stop)]).await
+    }
+
+    /// Writes while this node has its lease. A removed node must not add snapshots, because their slots can have newer state.
+    async fn write_in_time(&self, writes: Vec<Write>) -> Option<()> {
+        let written = async {
+            while self.context.is_fenced() {
+                sleep(STEP).await;
+            }
+            let retry = Retry::UntilWritten { held_bytes: 0 };
+            self.context.storage.write(Batch { retry, ..Batch::unfenced(writes) }).await
+        };
+        let written = timeout(STALL_TIME_MAX, written).await.ok()?;
+        written.inspect_err(|error| tracing::warn!(%error, "the store has refused a write of the stop")).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jid::BareJid;
+
+    use super::*;
+    use crate::kinds::KindId;
+
+    #[test]
+    fn a_batch_has_one_record_and_a_limited_size() {
+        let snapshot = |number: usize, bytes| {
+            let address = BareJid::new(&format!("u{number}@capulet.lit")).unwrap();
+            (SnapshotName { kind: KindId(0), address }, vec![0; bytes])
+        };
+        let small = batches((0..20_000).map(|number| snapshot(number, 1)).collect());
+        assert_eq!(small.iter().map(Vec::len).sum::<usize>(), 20_000);
+        assert_eq!(small.iter().map(Vec::len).max(), Some(BATCH_MAX.0));
+        assert!(small.iter().all(|batch| batch.iter().all(|write| write.key() == batch[0].key())));
+        let large = batches((0..5).map(|_| snapshot(0, BATCH_MAX.1 / 2)).collect());
+        assert_eq!(Vec::from_iter(large.iter().map(Vec::len)), [2, 2, 1]);
+    }
+}

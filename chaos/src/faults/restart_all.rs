@@ -1,0 +1,33 @@
+//! All nodes are stopped in order (SIGTERM) and started again. They store their sessions and rooms, so all promises hold.
+
+use std::time::Duration;
+
+use rand::Rng;
+
+use super::{Fault, Injection};
+
+/// The last nodes drain, and then store their entities.
+const END_TIME_MAX: Duration = Duration::from_secs(60);
+
+pub(super) const RESTART_ALL: Fault = Fault {
+    name: "restart-all",
+    description: "all nodes are asked to end (SIGTERM), at once or in turn, and started again",
+    nodes_min: 1,
+    stores: &[],
+    injection,
+};
+
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let (all, is_at_once) = (injection.testbed.running(), injection.rng.random_bool(0.5));
+    all.iter().for_each(|node| injection.record_affected(*node));
+    let how = if is_at_once { "at once" } else { "in turn" };
+    injection.step(format!("all nodes{} are asked to end {how}", injection.testbed.name_suffix()));
+    for nodes in all.chunks(if is_at_once { usize::MAX } else { 1 }) {
+        for error in injection.testbed.stop_nodes(nodes, END_TIME_MAX).into_iter().filter_map(Result::err) {
+            injection.record_violation("ends-when-asked", format!("{error:#}"));
+        }
+    }
+    injection.start_all(&all)?;
+    injection.healed();
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! All nodes stop in order, and start again.
+
+use std::sync::Arc;
+
+use muster_actors::AccountService;
+use muster_actors::storage::Storage;
+use muster_proto::accounts::{AccountEnvironment, Change};
+use muster_proto::ns::{MUC, SM};
+
+use super::*;
+use crate::fault::{stop_each, wait_ready};
+
+const MESSAGE: &str = "<message to='u1@verona.lit/r' type='chat'><body>Hist!</body></message>";
+
+/// `u0`, `u1` and `u2` are in a temporary room, and `u2` has no stream management. `u1` is disconnected, and an acknowledged
+/// message of `u0` waits for it. The test gets the ids with which `u0` and `u1` resume.
+fn with_waiting_message(
+    seed: u64,
+    script: Script,
+    test: impl AsyncFnOnce(FaultTargets, Vec<String>) + 'static,
+) {
+    on_nodes(seed, script, 3, async |scene, mut clients| {
+        let mut ids = Vec::new();
+        for (number, client) in clients.iter_mut().enumerate() {
+            if number < 2 {
+                client.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await.unwrap();
+                ids.push(wait_for(client, "<enabled").await.attr("id").unwrap().to_owned());
+            }
+            client
+                .send(&format!("<presence to='{ROOM}/{number}'><x xmlns='{MUC}'/></presence>"))
+                .await
+                .unwrap();
+            wait_for(client, "<subject").await;
+            if number == 0 {
+                ask(client, &format!("to='{ROOM}'"), &crate::client::configuration(false)).await;
+            }
+        }
+        drop(clients.remove(1));
+        sleep(Duration::from_secs(1)).await;
+        clients[0].send(&format!("{MESSAGE}<r xmlns='{SM}'/>")).await.unwrap();
+        wait_for(&mut clients[0], "h='3'").await;
+        test(scene, ids).await;
+    });
+}
+
+fn nodes(count: usize) -> Script {
+    Script { nodes: Some(count), ..Script::default() }
+}
+
+async fn stop_all(scene: &FaultTargets) {
+    stop_each(&scene.nodes, &Vec::from_iter(0..scene.nodes.count()), Duration::ZERO, false).await;
+}
+
+async fn start_node(scene: &FaultTargets, place: usize) {
+    scene.nodes.start(place);
+    wait_ready(&scene.nodes, place).await;
+}
+
+/// Returns the connection and the answer.
+async fn resume(scene: &FaultTargets, place: usize, user: &str, id: &str) -> (Connection, Element) {
+    let mut client = Connection::open(&scene.network, place, user).await.unwrap();
+    client.send(&format!("<resume xmlns='{SM}' h='0' previd='{id}'/>")).await.unwrap();
+    let answer = client.answer().await.unwrap();
+    (client, answer)
+}
+
+/// The number of stanzas with this text that arrive before the connection is silent.
+async fn count(client: &mut Connection, text: &str) -> usize {
+    let mut count = 0;
+    while let Ok(element) = client.answer().await {
+        count += usize::from(element.has(text));
+    }
+    count
+}
+
+/// Both clients resume with the exact count, and are still in the room. The third one has left it.
+async fn sessions_continue(scene: &FaultTargets, place: usize, ids: &[String]) {
+    let (mut sender, resumed) = resume(scene, place, "u0", &ids[0]).await;
+    assert_eq!((resumed.name.as_str(), resumed.attr("h")), ("resumed", Some("3")));
+    assert!(wait_for(&mut sender, "type='unavailable'").await.has(&format!("{ROOM}/2")));
+    sender.send(&burst(ROOM, "groupchat", 1)).await.unwrap();
+    let (mut phone, resumed) = resume(scene, place, "u1", &ids[1]).await;
+    assert_eq!((resumed.name.as_str(), resumed.attr("h")), ("resumed", Some("1")));
+    wait_for(&mut phone, "Hist!").await;
+    receives_burst(&mut phone, 1).await;
+    assert_eq!(count(&mut phone, "<body>").await, 0);
+}
+
+/// The session of `u1` has ended, and a new one gets the message once.
+async fn message_waits_offline(scene: &FaultTargets, ids: &[String]) {
+    sleep(Duration::from_secs(2)).await;
+    assert!(scene.store.find("Hist!").iter().any(|(table, _)| table == "offline"));
+    assert_eq!(resume(scene, 0, "u1", &ids[1]).await.1.name, "failed");
+    let mut phone = handovers::log_in(scene, 0, "again", false).await;
+    phone.send("<presence/>").await.unwrap();
+    assert_eq!(count(&mut phone, "Hist!").await, 1);
+}
+
+fn store_of_command(scene: &FaultTargets) -> Arc<dyn Storage> {
+    let (store, lane) = scene.store.connect(0, &Default::default(), crate::rng::Rng::new(0));
+    tokio::task::spawn_local(lane);
+    store
+}
+
+fn has_records_of_stop(scene: &FaultTargets) -> bool {
+    let mut has_records = false;
+    scene.store.scan(|record| has_records |= record.collection.starts_with("stop"));
+    has_records
+}
+
+#[test]
+fn sessions_and_a_temporary_room_continue_after_two_restarts_with_other_nodes() {
+    for (seed, count) in [1, 2, 3, 3].into_iter().enumerate() {
+        with_waiting_message(seed as u64, nodes(count), async move |scene, ids| {
+            stop_all(&scene).await;
+            sleep(Duration::from_secs(20)).await;
+            let places = if count == 1 { vec![0] } else { vec![scene.nodes.add(), 1] };
+            for _ in 0..2 {
+                stop_all(&scene).await;
+                for place in &places {
+                    start_node(&scene, *place).await;
+                }
+            }
+            sessions_continue(&scene, places[0], &ids).await;
+            assert!(!has_records_of_stop(&scene));
+        });
+    }
+}
+
+#[test]
+fn a_session_that_expires_while_the_server_is_down_stores_its_messages_without_a_login() {
+    with_waiting_message(0, nodes(1), async |scene, ids| {
+        stop_all(&scene).await;
+        sleep(Duration::from_secs(700)).await;
+        start_node(&scene, 0).await;
+        message_waits_offline(&scene, &ids).await;
+    });
+}
+
+/// Each start changes the version: the first restart is an upgrade, and the second a downgrade.
+#[test]
+fn the_next_version_continues_the_sessions_and_the_previous_one_delivers_their_messages() {
+    for restarts in [1, 2] {
+        with_waiting_message(0, Script { two_versions: true, ..nodes(1) }, async move |scene, ids| {
+            for _ in 0..restarts {
+                stop_all(&scene).await;
+                start_node(&scene, 0).await;
+            }
+            match restarts {
+                1 => sessions_continue(&scene, 0, &ids).await,
+                _ => message_waits_offline(&scene, &ids).await,
+            }
+        });
+    }
+}
+
+#[test]
+fn only_the_messages_continue_after_a_command_has_replaced_stored_data() {
+    with_waiting_message(0, nodes(1), async |scene, ids| {
+        stop_all(&scene).await;
+        muster_actors::invalidate_snapshots(&*store_of_command(&scene)).await.unwrap();
+        start_node(&scene, 0).await;
+        message_waits_offline(&scene, &ids).await;
+    });
+}
+
+#[test]
+fn an_account_that_a_command_creates_again_has_no_session_and_leaves_its_room() {
+    with_waiting_message(0, nodes(1), async |scene, ids| {
+        stop_all(&scene).await;
+        let command = AccountService::of_store(store_of_command(&scene), crate::runner::options(), None);
+        for change in [Change::Remove, Change::Create(&crate::runner::credentials())] {
+            command.change(&format!("u1@{DOMAIN}").parse().unwrap(), change, vec![]).await.unwrap();
+        }
+        start_node(&scene, 0).await;
+        assert_eq!(resume(&scene, 0, "u1", &ids[1]).await.1.name, "failed");
+        let (mut sender, _) = resume(&scene, 0, "u0", &ids[0]).await;
+        assert!(wait_for(&mut sender, "code='333'").await.has(&format!("{ROOM}/1")));
+    });
+}
+
+#[test]
+fn a_snapshot_survives_a_crash_before_its_use_and_does_not_return_after_a_later_one() {
+    with_waiting_message(0, nodes(1), async |scene, ids| {
+        stop_all(&scene).await;
+        scene.nodes.start(0);
+        while scene.nodes.status(0).unwrap().slots_arriving == 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        scene.nodes.kill(0, false);
+        start_node(&scene, 0).await;
+        sessions_continue(&scene, 0, &ids).await;
+        scene.nodes.kill(0, false);
+        start_node(&scene, 0).await;
+        assert_eq!(resume(&scene, 0, "u1", &ids[1]).await.1.name, "failed");
+    });
+}
+
+#[test]
+fn a_stop_waits_for_the_store_for_a_limited_time() {
+    for outage in [12, 600].map(Duration::from_secs) {
+        with_waiting_message(0, nodes(1), async move |scene, ids| {
+            scene.store.set_unavailable(true);
+            let (store, since) = (scene.store.clone(), Instant::now());
+            tokio::task::spawn_local(async move {
+                sleep(outage).await;
+                store.set_unavailable(false);
+            });
+            stop_all(&scene).await;
+            assert!(since.elapsed() < Duration::from_secs(45), "{:?}", since.elapsed());
+            if since.elapsed() > outage {
+                start_node(&scene, 0).await;
+                sessions_continue(&scene, 0, &ids).await;
+            } else {
+                assert!(outage > Duration::from_secs(45));
+            }
+        });
+    }
+}
