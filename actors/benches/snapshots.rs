@@ -60,7 +60,7 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
         for _ in 0..messages {
             let queued = UnackedStanza {
                 stanza: stanza("message", bytes),
-                at: ClusterTime(1),
+                at: ClusterTime::from_millis(1),
                 copy_group: 0,
                 offline_id: 0,
             };

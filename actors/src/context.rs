@@ -290,7 +290,7 @@ impl NodeContext {
     /// The time for limits and timers. A node without a cluster uses the monotonic clock of its machine.
     pub fn now(&self) -> ClusterTime {
         let time = self.cluster().map_or_else(muster_cluster::clock::now, Cluster::time);
-        ClusterTime(time.as_secs() * 1_000 + u64::from(time.subsec_millis()))
+        ClusterTime::from_millis(time.as_secs() * 1_000 + u64::from(time.subsec_millis()))
     }
 
     /// The cluster time and the date.

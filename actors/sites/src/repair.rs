@@ -204,8 +204,8 @@ impl Repairs {
             // A node that has started during a cut does not know when the cut began.
             let knows_cut =
                 state.started.is_some_and(|at| at.elapsed() > Duration::from_millis(DETECTION_MILLIS));
-            let since = knows_cut.then(|| self.cluster.now().0.saturating_sub(DETECTION_MILLIS));
-            state.dropping_since.entry(site).or_insert(ClusterTime(since.unwrap_or(0)));
+            let since = knows_cut.then(|| self.cluster.now().before_millis(DETECTION_MILLIS));
+            state.dropping_since.entry(site).or_insert(since.unwrap_or_default());
         } else {
             work.probes_since = state.dropping_since.remove(&site);
         }
@@ -323,7 +323,7 @@ impl RepairTask {
             doubted: Default::default(),
             doubts: Visits::new(),
             refreshes: Visits::new(),
-            probes_since: ClusterTime(u64::MAX),
+            probes_since: ClusterTime::from_millis(u64::MAX),
             probes: Arc::default(),
         }
     }

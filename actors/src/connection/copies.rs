@@ -153,7 +153,7 @@ mod tests {
             handled: Some(number),
             receipt: None,
         };
-        kept.add(owner, &output, ClusterTime(1))
+        kept.add(owner, &output, ClusterTime::from_millis(1))
     }
 
     #[test]

@@ -31,8 +31,7 @@ impl Socket {
         let (from, to) = (self.logged_address(stanza.from.as_ref()), self.logged_address(stanza.to.as_ref()));
         let (jid, invalid) = (self.redacted_jid(), invalid.filter(|_| self.context.log_jids).map(printable));
         let lines = &self.context.overload.refusal_lines[usize::from(self.stream.is_client())];
-        let is_within_rate =
-            lines.lock().take(1, &LINE_RATE, Duration::from_millis(self.context.env().now.0));
+        let is_within_rate = lines.lock().take(1, &LINE_RATE, self.context.now().since_origin());
         if is_within_rate {
             tracing::info!(peer = %self.peer(), jid, from, to, invalid, reason, "a stanza was refused");
         } else {

@@ -71,7 +71,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn next_activation(&mut self) -> Option<Instant> {
         let State::Ready(machine) = &self.state else { return None };
         let now = self.context.now();
-        let timer = machine.next_timer().map(|due| Duration::from_millis(due.0.saturating_sub(now.0)));
+        let timer = machine.next_timer().map(|due| due.since(now));
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
         let end = machine.is_idle().then(|| self.linger_time());
         let shrink =

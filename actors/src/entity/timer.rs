@@ -26,7 +26,7 @@ impl<M: EntityKind> EntityActor<M> {
             (Some(_), None) => {}
         }
         self.timer = timer_due.map(|timer_due| {
-            let wait = Duration::from_millis(timer_due.0.saturating_sub(self.context.now().0)).max(WAIT_MIN);
+            let wait = timer_due.since(self.context.now()).max(WAIT_MIN);
             let timer = ctx.run_later(wait, |owner, ctx| {
                 owner.timer = None;
                 owner.on_timer(ctx);

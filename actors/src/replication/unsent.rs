@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(changes, [1, 2, 3, 4, 5]);
         assert_eq!(delta.done, [7]);
         let mut replica = DeliveryTracker::default();
-        replica.apply(delta, ClusterTime(1));
+        replica.apply(delta, ClusterTime::from_millis(1));
         assert!(!replica.is_settled());
         assert!(keys.into_iter().all(|key| replica.contains(key)));
     }

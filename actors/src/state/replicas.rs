@@ -331,7 +331,7 @@ mod tests {
                 &address,
                 lsn,
                 vec![Change::OfflineStored(lsn); count],
-                (TrackerDelta::default(), muster_proto::machine::ClusterTime(1).into()),
+                (TrackerDelta::default(), muster_proto::machine::ClusterTime::from_millis(1).into()),
             )
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
@@ -379,7 +379,7 @@ mod tests {
         };
         for lsn in [2, 3] {
             let quiet = replicas.shards[0].to_compress.lock().drain().collect();
-            let time = muster_proto::machine::ClusterTime(1).into();
+            let time = muster_proto::machine::ClusterTime::from_millis(1).into();
             actix::System::new().block_on(replicas.shards[0].clone().compress(quiet, time));
             assert_eq!(read(), None, "the replica is compressed");
             let tracker = (TrackerDelta::default(), time);

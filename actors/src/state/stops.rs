@@ -94,7 +94,7 @@ pub(crate) struct Stop {
 impl Stop {
     /// The cluster time at this date, if the clock had continued.
     pub(crate) fn time_at(&self, date: Timestamp) -> ClusterTime {
-        ClusterTime(self.time.0.saturating_add(date.0.saturating_sub(self.date.0).min(DOWNTIME_MILLIS_MAX)))
+        self.time.after_millis(date.0.saturating_sub(self.date.0).min(DOWNTIME_MILLIS_MAX))
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
         let romeo = world.enter("romeo@capulet.lit/orchard");
         world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Hist!\n</body></message>");
         let session = Box::new(world.session("juliet@capulet.lit").unwrap().clone());
-        let clocks = Clocks { now: ClusterTime(0), date: Timestamp(0) };
+        let clocks = Clocks { now: ClusterTime::from_millis(0), date: Timestamp(0) };
         let value = encode(7, session, &DeliveryTracker::default(), clocks);
         let (kind, own) = (Some(KindInfo::of::<Session>()), wire::VERSION);
         let messages = |value: &[u8], kind, reader, node| {
@@ -233,8 +233,8 @@ mod tests {
 
     #[test]
     fn a_wrong_wall_clock_does_not_set_the_cluster_time_back_or_make_it_overflow() {
-        let stop = Stop { time: ClusterTime(500), date: Timestamp(9_000), ..Stop::default() };
-        let times = [0, 9_100, u64::MAX].map(|date| stop.time_at(Timestamp(date)).0);
-        assert_eq!(times, [500, 600, 500 + DOWNTIME_MILLIS_MAX]);
+        let stop = Stop { time: ClusterTime::from_millis(500), date: Timestamp(9_000), ..Stop::default() };
+        let times = [0, 9_100, u64::MAX].map(|date| stop.time_at(Timestamp(date)));
+        assert_eq!(times, [500, 600, 500 + DOWNTIME_MILLIS_MAX].map(ClusterTime::from_millis));
     }
 }

@@ -136,7 +136,7 @@ impl Restore<'_> {
         let is_first = table.view().members.iter().all(|it| it.incarnation.0 == self.me || !it.is_active());
         let date = if is_first { self.context.clocks().date } else { Timestamp(0) };
         let time = self.stops.values().map(|stop| stop.time_at(date)).max().unwrap_or_default();
-        self.context.cluster().inspect(|cluster| cluster.advance_time(Duration::from_millis(time.0)));
+        self.context.cluster().inspect(|cluster| cluster.advance_time(time.since_origin()));
     }
 
     fn owns(&self, (role, slot): SlotKey) -> bool {

@@ -130,7 +130,7 @@ async fn check_partition(
 ) -> Result<(), StoreError> {
     let (now, node, epoch) = (context.now(), context.membership.me(), context.membership.epoch());
     if last.expires <= now || last.node != node {
-        *last = LastCheck { expires: ClusterTime(now.0 + CHECK_MILLIS), node, ..LastCheck::default() };
+        *last = LastCheck { expires: now.after_millis(CHECK_MILLIS), node, ..LastCheck::default() };
     }
     if last.epoch == epoch {
         return Ok(());

@@ -114,7 +114,7 @@ impl Record {
     fn admit(&mut self, Clocks { now, date }: Clocks) -> bool {
         let (date, step) = (Duration::from_millis(date.0), Duration::from_secs(STEP_SECONDS));
         let is_ahead = self.failures.full_at() > date + FAILURES.period + step;
-        if is_ahead && Duration::from_millis(now.0.abs_diff(self.tried_at.0)) >= step {
+        if is_ahead && now.since(self.tried_at).max(self.tried_at.since(now)) >= step {
             self.failures = TokenBucket::default();
         }
         self.tried_at = now;
@@ -148,8 +148,9 @@ mod tests {
     fn an_attempt_under_a_wrong_clock_does_not_lock_the_account() {
         let mut record = Record::default();
         let attempts = [(0, 86_400_000), (1_000, 1_000), (31_000, 31_000)];
-        let admitted =
-            attempts.map(|(now, date)| record.admit(Clocks { now: ClusterTime(now), date: Timestamp(date) }));
+        let admitted = attempts.map(|(now, date)| {
+            record.admit(Clocks { now: ClusterTime::from_millis(now), date: Timestamp(date) })
+        });
         assert_eq!(admitted, [true, false, true]);
     }
 

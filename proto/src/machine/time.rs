@@ -22,10 +22,38 @@ impl Timestamp {
 /// Milliseconds of the monotonic clock that all nodes of one cluster share. Zero is long ago.
 ///
 /// A value stays valid through failovers, handovers and orderly stops. It means nothing at another site, or after all nodes have died.
+/// Other crates cannot read its number, so the API gets a date only from [`Clocks::date_of`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ClusterTime(pub u64);
+pub struct ClusterTime(pub(crate) u64);
 
 impl ClusterTime {
+    /// A reading of the clock.
+    pub const fn from_millis(millis: u64) -> Self {
+        Self(millis)
+    }
+
+    /// The time so many milliseconds later.
+    #[must_use]
+    pub fn after_millis(self, millis: u64) -> Self {
+        Self(self.0.saturating_add(millis))
+    }
+
+    /// The time so many milliseconds earlier.
+    #[must_use]
+    pub fn before_millis(self, millis: u64) -> Self {
+        Self(self.0.saturating_sub(millis))
+    }
+
+    /// The duration since an earlier time. It is zero for a later time.
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
+    /// The duration since the arbitrary origin of the clock, for token buckets and counters.
+    pub fn since_origin(self) -> Duration {
+        Duration::from_millis(self.0)
+    }
+
     /// The time at which a pause ends that begins at this time.
     #[must_use]
     pub fn after(self, pause: Duration) -> Self {

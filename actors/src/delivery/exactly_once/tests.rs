@@ -19,7 +19,7 @@ fn stanza(xml: &str) -> Stanza {
 }
 
 fn time() -> TrackerTime {
-    ClusterTime(1).into()
+    ClusterTime::from_millis(1).into()
 }
 
 fn tracker(keys: &[IdempotencyKey]) -> DeliveryTracker {

@@ -283,7 +283,7 @@ impl DeliveryTracker {
     fn push(&mut self, items: Vec<Item>, now: ClusterTime) -> PendingEffects {
         // Numbers follow the clock in milliseconds, so they rise even after the tracker was empty. They rise by one, so
         // that messages that overtake each other stay within the window.
-        let clock = u32::try_from(now.0 & u64::from(u32::MAX)).unwrap_or_default();
+        let clock = now.since_origin().as_millis() as u32;
         let next = self.last.wrapping_add(1);
         let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
         self.last = if begins { clock } else { next };
@@ -346,7 +346,7 @@ impl DeliveryTracker {
 
     /// Whether a new tracker would repeat numbers of this one, because a burst of steps has overtaken the clock.
     pub fn is_ahead_of(&self, now: ClusterTime) -> bool {
-        self.last != 0 && self.last.wrapping_sub(now.0 as u32) < BEHIND_MAX
+        self.last != 0 && self.last.wrapping_sub(now.since_origin().as_millis() as u32) < BEHIND_MAX
     }
 
     /// The pending effects for a new owner, without any [`Item::LongFanout`]. A fan-out that is safe has no receivers.
@@ -513,7 +513,7 @@ impl DeliveryTracker {
 }
 
 fn seconds(time: ClusterTime) -> u32 {
-    u32::try_from(time.0 / 1_000).unwrap_or(u32::MAX)
+    u32::try_from(time.since_origin().as_secs()).unwrap_or(u32::MAX)
 }
 
 /// The number that adjacent sources have in common.
@@ -563,7 +563,7 @@ mod tests {
     use super::*;
     use crate::delivery::key_source::KeySource;
 
-    const NOW: ClusterTime = ClusterTime(1_700_000_000_000);
+    const NOW: ClusterTime = ClusterTime::from_millis(1_700_000_000_000);
 
     fn key(source: u64, number: u32) -> IdempotencyKey {
         IdempotencyKey { source: source * ADJACENT_SOURCES, number }
@@ -571,7 +571,7 @@ mod tests {
 
     #[test]
     fn a_quiet_room_forgets_only_silent_sources() {
-        let after = |seconds: u64| TrackerTime::from(ClusterTime(NOW.0 + seconds * 1_000)).with_fanout(true);
+        let after = |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
         let mut tracker = DeliveryTracker::default();
         assert!((0..20).all(|source| !tracker.record(key(source, 1), after(source / 19))));
         assert!(tracker.shrink(after(SILENT_SECONDS)).is_some());
@@ -659,7 +659,7 @@ mod tests {
     #[test]
     fn an_input_after_a_silent_month_is_new() {
         let (mut tracker, month) = (DeliveryTracker::default(), 30 * 86_400_000_u32);
-        let (next, later) = (key(1, month), ClusterTime(NOW.0 + u64::from(month)));
+        let (next, later) = (key(1, month), NOW.after_millis(u64::from(month)));
         tracker.record(key(1, 0), NOW);
         assert!(tracker.contains_at(key(1, 0), NOW) && !tracker.contains_at(next, later));
         assert_eq!([tracker.record(next, later), tracker.record(next, later)], [false, true]);
@@ -669,10 +669,10 @@ mod tests {
     fn only_silent_sources_are_forgotten() {
         let mut tracker = DeliveryTracker::default();
         for source in 0..100 {
-            tracker.record(key(source, 1), ClusterTime(NOW.0 + source * 20_000));
+            tracker.record(key(source, 1), NOW.after_millis(source * 20_000));
         }
         assert!(tracker.sources.len() < 80);
-        assert!((70..100).all(|source| tracker.record(key(source, 1), ClusterTime(NOW.0 + 2_000_000))));
+        assert!((70..100).all(|source| tracker.record(key(source, 1), NOW.after_millis(2_000_000))));
         for source in 0..5_000 {
             tracker.record(key(source, 1), NOW);
         }

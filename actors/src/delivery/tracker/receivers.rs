@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_replica_gets_each_receiver_once_and_repeats_the_exact_lists() {
         let jid = |number: usize| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap();
-        let (stanza, now) = (Stanza::message(MessageType::Groupchat), ClusterTime(1));
+        let (stanza, now) = (Stanza::message(MessageType::Groupchat), ClusterTime::from_millis(1));
         let mut to: Vec<Jid> = (0..1_000).map(jid).collect();
         let (mut owner, mut replica) = (DeliveryTracker::default(), DeliveryTracker::default());
         let mut expected = Vec::new();

@@ -46,7 +46,7 @@ const JULIET: &str = "juliet@capulet.lit/balcony";
 const ROOM: &str = "coven@conference.capulet.lit/thirdwitch";
 const SOCKET: SocketId = SocketId { node: 1_700_000_000_000_001, number: 300 };
 const DATE: Timestamp = Timestamp(1_700_000_000_000);
-const AT: ClusterTime = ClusterTime(1_700_000_000_000);
+const AT: ClusterTime = ClusterTime::from_millis(1_700_000_000_000);
 
 fn full(text: &str) -> FullJid {
     FullJid::new(text).unwrap()

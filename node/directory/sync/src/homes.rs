@@ -160,7 +160,7 @@ impl<N: Node> Pass<'_, N> {
             }
         }
         let mut due = due.into_iter();
-        while free > 0 && due.len() > 0 && self.host.clocks().now.0 < deadline && node.is_responsible() {
+        while free > 0 && due.len() > 0 && self.host.clocks().now < deadline && node.is_responsible() {
             let batch: Vec<_> = due.by_ref().take(free).collect();
             let moves = join_all(batch.iter().map(|(address, site)| node.move_account(address, *site))).await;
             for ((address, site), outcome) in batch.into_iter().zip(moves) {

@@ -4,6 +4,7 @@ use jid::BareJid;
 use muster_ldap::Settings;
 use muster_proto::accounts::{AccountEnvironment, AccountError};
 use muster_proto::domains::Quota;
+use muster_proto::machine::ClusterTime;
 use muster_proto::sasl::ExternalState;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
@@ -146,14 +147,14 @@ impl<N: Node> Pass<'_, N> {
     }
 
     /// The time at which a step that begins now must stop.
-    pub(crate) fn deadline(&self) -> u64 {
-        self.host.clocks().now.0 + STEP_TIME_MAX
+    pub(crate) fn deadline(&self) -> ClusterTime {
+        self.host.clocks().now.after_millis(STEP_TIME_MAX)
     }
 
     /// Whether a step may continue. Otherwise the report notes that work remains.
-    pub(crate) fn has_time(&mut self, deadline: u64) -> Result<bool, Error> {
+    pub(crate) fn has_time(&mut self, deadline: ClusterTime) -> Result<bool, Error> {
         self.node.is_responsible().then_some(()).ok_or(Error::NotResponsible)?;
-        let has_time = self.host.clocks().now.0 < deadline;
+        let has_time = self.host.clocks().now < deadline;
         self.report.is_behind |= !has_time;
         Ok(has_time)
     }

@@ -165,7 +165,7 @@ impl Search {
             true => session.transient().value::<ContactReads>().0.take(
                 1,
                 &CONTACT_READS,
-                Duration::from_millis(step.now.0),
+                step.now.since_origin(),
             ),
             false => session.try_charge_work(muster_proto::archive::reading_points(0), step),
         };

@@ -78,7 +78,7 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     let user = author.user.clone();
     let written = cx.step.backlog_time();
     let at = written.unwrap_or(cx.step.now);
-    let forgotten = ClusterTime(at.0.saturating_sub(u64::from(seconds) * 1_000));
+    let forgotten = at.before_millis(u64::from(seconds) * 1_000);
     let last = cx.room.features.get::<RecentSenders>().and_then(|writers| writers.0.get(&user));
     // The clock of another site can differ from that of the room.
     if last.is_some_and(|last| *last > forgotten && written.is_none_or(|at| *last <= at)) {

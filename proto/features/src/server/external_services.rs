@@ -100,7 +100,7 @@ fn offer_services(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) 
 
 /// The time of the renewal: after three quarters of the lifetime of the credentials.
 fn renewal(env: &Env<'_>) -> ClusterTime {
-    ClusterTime(env.now.0 + CREDENTIAL_SECONDS * 750)
+    env.now.after_millis(CREDENTIAL_SECONDS * 750)
 }
 
 fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &Env<'_>) -> Element {

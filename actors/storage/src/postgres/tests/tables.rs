@@ -139,10 +139,15 @@ fn only_the_batch_ids_of_silent_writers_are_deleted() {
     contract::run(async {
         let (_store, client) = (open(&config(&server)).await, connect(&server).await);
         let marks = "INSERT INTO marks VALUES (1, 10, 1, now() - interval '61 minutes'), (1, 20, 1, now() - interval '59 minutes'),
-            (2, 20, 1, now() - interval '61 minutes')";
+            (2, 20, 1, now() - interval '61 minutes'), (1, 0, 7, now() - interval '61 minutes')";
         client.batch_execute(marks).await.unwrap();
         maintain(&server).await;
         assert_eq!(number(&client, "SELECT sum(writer)::BIGINT FROM marks").await, 40);
+        assert_eq!(
+            number(&client, "SELECT number FROM marks WHERE writer = 0").await,
+            7,
+            "changes of access"
+        );
     });
 }
 

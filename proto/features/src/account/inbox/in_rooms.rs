@@ -74,7 +74,7 @@ impl Scan {
         let (end, summary) = (room.newest_message_id(), room.transient.value::<Summary>());
         if summary.valid_until.is_none_or(|until| until <= step.now) {
             *summary =
-                Summary { valid_until: Some(ClusterTime(step.now.0 + CACHED_MILLIS)), ..Summary::default() };
+                Summary { valid_until: Some(step.now.after_millis(CACHED_MILLIS)), ..Summary::default() };
         }
         let scan = Self { requests, range: (summary.cursor, end), ..Self::default() };
         summary.waiting = Arc::downgrade(&scan.waiting);

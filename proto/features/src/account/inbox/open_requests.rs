@@ -39,7 +39,7 @@ pub(super) struct OpenRequest(RequestKey, ClusterTime);
 impl OpenRequest {
     pub fn new(cx: &mut Cx<'_, '_>, sid: u64, iq: &Stanza) -> Self {
         let key = (sid, iq.id.as_deref().unwrap_or_default().to_owned(), iq.to.clone());
-        let until = ClusterTime(cx.step.now.0 + TIMEOUT_MILLIS);
+        let until = cx.step.now.after_millis(TIMEOUT_MILLIS);
         cx.change::<OpenRequests>(&(key.clone(), Some(until)));
         Self(key, until)
     }

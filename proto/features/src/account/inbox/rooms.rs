@@ -94,7 +94,7 @@ pub(super) fn ask_all(
             Join::new(Rooms { entries: vec![], has_failed, is_truncated: rooms.len() > ROOMS_MAX }, then);
         let cache = cx.session.transient().value::<Cache>();
         if !uses_cache || cache.until.is_none_or(|until| until <= now) {
-            (cache.until, cache.answers) = (Some(ClusterTime(now.0 + CACHED_MILLIS)), BTreeMap::new());
+            (cache.until, cache.answers) = (Some(now.after_millis(CACHED_MILLIS)), BTreeMap::new());
         }
         let messages = cache.messages;
         for room in rooms.into_iter().take(ROOMS_MAX) {

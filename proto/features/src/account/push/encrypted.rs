@@ -83,7 +83,7 @@ impl Call {
         let is_offered = |media: &&str| step.children().any(|child| child.attr("media") == Some(*media));
         let media = ["audio", "video"].into_iter().filter(is_offered).map(str::to_owned).collect();
         let rings = step.name() == "propose" && !stanza.facts.contains(Facts::DELAY);
-        Some(Self { id, media, rings_until: ClusterTime(if rings { now.0 + RING_MILLIS } else { 0 }) })
+        Some(Self { id, media, rings_until: if rings { now.after_millis(RING_MILLIS) } else { ClusterTime::default() } })
     }
 }
 

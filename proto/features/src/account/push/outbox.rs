@@ -186,13 +186,13 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], bu
     if target.needs_preview() {
         shown = alerts.iter().fold(shown, |shown, new| next_shown(shown, new, now));
     }
-    let delayed = ClusterTime(now.0 + DELAY_MILLIS);
+    let delayed = now.after_millis(DELAY_MILLIS);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
     let notification =
         Notification { registration, messages, senders, shown, since: now, retries: 0, request: None, due };
     let is_allowed = budget.is_none_or(|Budget { sender, is_call }| {
         let Buckets(buckets) = cx.session.transient().value();
-        buckets[sender as usize][usize::from(is_call)].take(1, &RATE, Duration::from_millis(now.0))
+        buckets[sender as usize][usize::from(is_call)].take(1, &RATE, now.since_origin())
     });
     if is_allowed {
         return publish(cx, &target, notification);
@@ -223,7 +223,7 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
         if notification.request.is_some() {
             report(cx, &target, PushOutcome::Failed(PushFailure::Timeout));
         }
-        if notification.since.0 + DAY_MILLIS <= now.0 {
+        if notification.since.after_millis(DAY_MILLIS) <= now {
             report(cx, &target, PushOutcome::Failed(PushFailure::Abandoned));
             cancel(cx, target.number);
         } else if notification.is_blocked(cx.session) {

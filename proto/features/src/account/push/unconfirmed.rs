@@ -90,7 +90,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) 
             None
         }
     };
-    let due = ClusterTime(cx.step.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
+    let due = cx.step.now.after_millis(if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
     cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, number, due })));
 }
 

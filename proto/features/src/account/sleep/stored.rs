@@ -46,7 +46,7 @@ pub(super) fn next_write(cx: &Cx<'_, '_>) -> Option<ClusterTime> {
 /// Notes that the store is out of date.
 pub(super) fn write_later(cx: &mut Cx<'_, '_>) {
     if next_write(cx).is_none() {
-        cx.change::<NextWrite>(&Some(ClusterTime(cx.step.now.0 + DELAY_MILLIS)));
+        cx.change::<NextWrite>(&Some(cx.step.now.after_millis(DELAY_MILLIS)));
     }
 }
 

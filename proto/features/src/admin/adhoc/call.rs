@@ -125,7 +125,7 @@ impl Call {
 
     /// Sends the client a form to fill in.
     pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
-        let until = ClusterTime(cx.step.now.0 + LIFETIME_MS);
+        let until = cx.step.now.after_millis(LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
         if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
             cx.change_client::<OpenCommands>(sid, &OpenChange::Asked(command));
@@ -209,7 +209,7 @@ fn note(kind: &str, text: &str) -> Element {
 /// An unpredictable session id for an execution.
 fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
-    let input = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
+    let input = format!("ad-hoc session {} {} {from}", env.random, env.now.since_origin().as_millis());
     let digest = Hash::Sha256.hmac(&env.options.sasl_secret.current(), input.as_bytes());
     HEXLOWER.encode(&digest[..16])
 }

@@ -61,10 +61,10 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
         // A room that became persistent has stored the schedule with its other state.
         return room.persist_state::<Schedule>(&Schedule::default(), step);
     }
-    let after = |millis| ClusterTime(now.0 + millis);
+    let after = |millis| now.after_millis(millis);
     let mut new = old;
     // Users must not wait for an unavailable store when they enter.
-    if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(now.0)) {
+    if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, now.since_origin()) {
         let count = Occupants { occupants, until: Timestamp(step.date.0 + VALID_MS) };
         step.persist(vec![ROOM_OCCUPANTS.set(service, &room.address, &count)]);
         new.next = Some(after(VALID_MS / 2));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::hooks::Features;
-use muster_proto::machine::{ClusterTime, Env, Machine, Step};
+use muster_proto::machine::{Env, Machine, Step};
 use muster_proto::room::Input;
 
 use super::*;
@@ -153,7 +153,7 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
     let mut room = scene.world.room(ROOM).unwrap().clone();
     let (options, features) = (&scene.world.options, &Features::new(vec![]));
     let env = |now| Env {
-        now: ClusterTime(now),
+        now,
         date: scene.world.now,
         random: 1,
         options,
@@ -161,11 +161,11 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
         queue: Default::default(),
         arrival: None,
     };
-    room.on_takeover(0, &mut Step::new(env(scene.world.clocks().now.0)));
+    room.on_takeover(0, &mut Step::new(env(scene.world.clocks().now)));
     let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
     let error = format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");
     for (millis, leaves) in [(59_000, false), (60_000, true)] {
-        let mut step = Step::new(env(scene.world.clocks().now.0 + millis));
+        let mut step = Step::new(env(scene.world.clocks().now.after_millis(millis)));
         room.handle(Input::Stanza(muster_proto::testing::stanza(&error)), &mut step);
         assert_eq!(!step.out.effects.is_empty(), leaves, "{millis}");
     }

@@ -15,7 +15,7 @@ fn step(room: &mut Room, xml: &str) -> Out<Room> {
 }
 
 fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
-    at(ClusterTime(1_700_000_000_000), |step| room.handle(Input::Stanza(stanza), step))
+    at(ClusterTime::from_millis(1_700_000_000_000), |step| room.handle(Input::Stanza(stanza), step))
 }
 
 fn at(now: ClusterTime, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
@@ -25,7 +25,7 @@ fn at(now: ClusterTime, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
     let features = Features::new(vec![]);
     let env = Env {
         now,
-        date: Timestamp(now.0),
+        date: Timestamp(now.since_origin().as_millis() as u64),
         random: 7,
         options: &options,
         features: &features,
@@ -211,7 +211,7 @@ fn strangers_leave_at_once_and_the_others_are_told_in_steps() {
 /// Lets so many users of three other servers ask to enter. Each address and each nickname contains `padding`.
 fn fill(room: &mut Room, count: usize, padding: &str) {
     let request = crate::testing::stanza(&join("any", "any"));
-    at(ClusterTime(1_700_000_000_000), |step| {
+    at(ClusterTime::from_millis(1_700_000_000_000), |step| {
         for number in 0..count {
             let mut request = request.clone();
             request.from =

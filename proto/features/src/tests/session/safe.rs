@@ -22,7 +22,7 @@ fn step(session: &mut Session, input: Input) -> Out<Session> {
 fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
     let (options, features) = (options(), Features::new(vec![]));
     let env = Env {
-        now: ClusterTime(1),
+        now: ClusterTime::from_millis(1),
         date: Timestamp(1),
         random: 1,
         options: &options,
