@@ -1,5 +1,6 @@
 //! Performs the effects of a stream.
 
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
@@ -130,8 +131,11 @@ impl Socket {
             self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         }
         if *ending == CloseReason::Closed && !self.stream.has_sent_end() {
-            // A peer that has closed first still reads the remaining output (RFC 6120 §4.4).
-            self.on_flushed();
+            // A peer that has closed first still reads the remaining output (RFC 6120 §4.4), if that can be written.
+            let mut task = std::task::Context::from_waker(self.waker.as_ref().unwrap_or(Waker::noop()));
+            if let Poll::Ready(Ok(())) = self.unsent.poll_flush(&mut self.io, &mut task) {
+                self.on_flushed();
+            }
         }
         // A peer without acknowledgements does not send its last stanzas again.
         if *ending != CloseReason::Lost || self.stream.peer_gets_acks() || !self.await_safe(ctx) {

@@ -75,6 +75,8 @@ impl System {
         };
         let mut is_empty = progress.wait_while("connections", close_some).await;
         if is_cancelled() {
+            // Another thread can have cancelled the drain just before the flag was set.
+            context.lifecycle.closing.store(false, Ordering::Release);
             return false;
         }
         // Reports of closed connections may still be on their way to other nodes.
