@@ -1,6 +1,7 @@
 //! Gives each node a copy of each change of access, so that any node can [repeat it](crate::storage::AccessLog).
 //!
-//! The writer sends a change before it confirms it. A task later sends the changes that a node has missed, or that precede its start.
+//! The writer queues a change for the others, and confirms it without waiting for them.
+//! A task later sends the changes that a node has missed, or that precede its start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

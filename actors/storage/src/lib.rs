@@ -161,6 +161,15 @@ pub struct BatchId {
     pub writer: u64,
     /// The number of the batch. Below 2^53.
     pub number: u64,
+    /// A time before the first attempt.
+    created_at: std::time::Instant,
+}
+
+impl BatchId {
+    /// The id for all attempts to write a batch.
+    pub fn new(writer: u64, number: u64) -> Self {
+        Self { writer, number, created_at: std::time::Instant::now() }
+    }
 }
 
 /// Writes that take effect together.

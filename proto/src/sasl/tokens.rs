@@ -18,7 +18,7 @@ use crate::store::{Write, table};
 table! {
     /// The tokens of each client, by its [`client_name`].
     pub TOKENS: Map<str, ClientTokens> = "tokens", Codec::JSON,
-    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip, flags: [Access];
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip, flags: [Revocable];
 }
 
 /// The number of clients of one account that can have tokens. Beyond it the client whose token expires first loses its

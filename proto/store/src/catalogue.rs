@@ -171,6 +171,8 @@ pub enum Flag {
     Paged,
     /// The table decides who has access. Each node keeps all recent changes, and repeats them in order if the store loses them.
     Access,
+    /// As `Access`, but only for removals, because each login can add a value. A repeated write never undoes a later removal.
+    Revocable,
 }
 
 /// See [`Table::damaged`].

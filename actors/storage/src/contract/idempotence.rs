@@ -13,6 +13,7 @@ pub(super) async fn play(store: &Arc<dyn Backend>) {
     writers_are_not_mistaken_for_each_other(store).await;
     a_written_batch_stays_written_after_an_owner_change(store).await;
     a_batch_of_several_slots_is_known_in_each(store).await;
+    a_repeated_change_of_access_has_its_first_numbers(store).await;
 }
 
 fn subject(store: &Arc<dyn Backend>) -> StoreUnderTest {
@@ -28,7 +29,21 @@ fn slot_of(owner: &str) -> u16 {
 }
 
 async fn once(store: &Arc<dyn Backend>, writer: u64, number: u64, batch: Batch) -> Result<(), StoreError> {
-    store.write_once(BatchId { writer, number }, Arc::new(batch)).await
+    store.write_once(BatchId::new(writer, number), Arc::new(batch)).await
+}
+
+async fn a_repeated_change_of_access_has_its_first_numbers(store: &Arc<dyn Backend>) {
+    let Some(log) = store.access_log() else { return };
+    let (sender, receiver) = std::sync::mpsc::channel();
+    log.on_write(move |changes| drop(sender.send(changes)));
+    let mut logged = Vec::new();
+    for number in [1, 2, 1] {
+        let removals = ["a@x", "b@x"].map(|owner| Write::Remove(super::access::credentials(owner)));
+        assert_eq!(once(store, 7_400, number, Batch::unfenced(removals.into())).await, Ok(()));
+        logged.push(Vec::from_iter(receiver.try_iter().flatten()));
+    }
+    let known = |attempt: usize| logged[attempt].iter().filter(|change| logged[0].contains(change)).count();
+    assert_eq!([0, 1, 2].map(known), [2, 0, 2]);
 }
 
 async fn a_repeated_batch_changes_nothing(store: &Arc<dyn Backend>) {

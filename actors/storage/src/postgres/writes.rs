@@ -13,8 +13,8 @@ use super::super::remote::access_log::{self, ChangeId};
 use super::super::{Batch, BatchId, compression, slots};
 use super::citus::Placement;
 use super::function::{Call, Source, statements};
-use super::partitions;
 use super::session::{PostgresSession, signed};
+use super::{partitions, queries};
 
 /// The function for writes. The first slot of a batch identifies it. `skipped` has the batches that are stale or were
 /// written before. The result has the stale ones without a number, and the numbers of the changes of access.
@@ -51,8 +51,12 @@ statements! {
             skipped := skipped || ARRAY(SELECT _request[k] FROM $run AND _request[k] = _slot[k] AND _slot[k] <> ALL (marked));
         END IF";
     // The row lock lasts until the commit, so the numbers have the order of the changes. Writer 0 is `ACCESS_WRITER`.
+    // The second row keeps the number for a retry.
     Number = "RETURN QUERY INSERT INTO marks AS stored (slot, writer, number, at) SELECT _slot[k], 0, 1, now() FROM $run
-        ON CONFLICT (slot, writer) DO UPDATE SET number = stored.number + 1, at = excluded.at RETURNING slot, number";
+        ON CONFLICT (slot, writer) DO UPDATE SET number = stored.number + 1, at = excluded.at RETURNING slot, number;
+        INSERT INTO marks (slot, writer, number, at)
+        SELECT _slot[k], _writer[k], (SELECT number FROM marks WHERE slot = _slot[k] AND writer = 0), now() FROM $run
+        ON CONFLICT DO NOTHING";
     Append = "INSERT INTO entries (slot, owner, collection, id, value, tag)
         SELECT _slot[k], _owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
         ON CONFLICT (slot, owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
@@ -115,12 +119,23 @@ pub(super) async fn write(
     };
     let rows = BTreeMap::<i32, Option<i64>>::from_iter(rows.iter().map(|row| (row.get(0), row.get(1))));
     let number = |slot: u16| Some((slot, (*rows.get(&slot.into())?)?.unsigned_abs()));
-    let outcome = |(batch, id): &(&Batch, Option<BatchId>)| match batch.fence {
-        Some(fence) if rows.get(&fence.slot.into()) == Some(&None) => Err(StoreError::Stale),
-        _ if rows.is_empty() => Ok(Vec::new()),
-        _ => Ok(access_log::numbered_slots(batch, *id).into_iter().filter_map(number).collect()),
-    };
-    Ok(batches.iter().map(outcome).collect())
+    let mut outcomes = Vec::with_capacity(batches.len());
+    for (batch, id) in batches {
+        if batch.fence.is_some_and(|fence| rows.get(&fence.slot.into()) == Some(&None)) {
+            outcomes.push(Err(StoreError::Stale));
+            continue;
+        }
+        let slots = access_log::numbered_slots(batch, *id);
+        let mut changes = Vec::from_iter(slots.iter().copied().filter_map(number));
+        // An earlier attempt has written the batch.
+        if let Some(id) = id.filter(|_| changes.len() < slots.len()) {
+            let keys = Vec::from_iter(slots.iter().map(|slot| (*slot, access_log::receipt_writer(id))));
+            let numbers = queries::marks(session, &keys).await?;
+            changes = slots.into_iter().zip(numbers).filter(|(_, number)| *number > 0).collect();
+        }
+        outcomes.push(Ok(changes));
+    }
+    Ok(outcomes)
 }
 
 /// The calls for each shard in turn. With Citus, a batch has one slot.
@@ -147,7 +162,9 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         );
         calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
         let numbered = access_log::numbered_slots(batch, *batch_id);
-        calls.extend(numbered.into_iter().map(|slot| check(Sql::Number, slot)));
+        let number =
+            |slot| Call { writer: batch_id.map(access_log::receipt_writer), ..check(Sql::Number, slot) };
+        calls.extend(numbered.into_iter().map(number));
         records.extend(batch.writes.iter().map(|write| Call { request, ..call(write) }));
     }
     calls.sort_unstable_by_key(|call| (call.statement, call.slot));

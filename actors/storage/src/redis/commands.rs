@@ -161,8 +161,9 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         let counter = mark_key(prefix, slots::slot(first.key()), ACCESS_WRITER);
         add(&counter, "RAISE", &[id.number.to_string().as_bytes()]);
     }
-    for slot in access_log::numbered_slots(batch, batch_id) {
+    for (slot, id) in access_log::numbered_slots(batch, batch_id).into_iter().zip(batch_id.iter().cycle()) {
         add(&mark_key(prefix, slot, ACCESS_WRITER), "INCR", &[]);
+        add(&mark_key(prefix, slot, access_log::receipt_writer(*id)), "NOTE", &[]);
     }
     for write in &batch.writes {
         let key = redis_key(prefix, write.key());
@@ -305,7 +306,8 @@ pub(super) fn written(
         return succeeded(values)?.then(Vec::new).ok_or(StoreError::Stale);
     };
     let slots = access_log::numbered_slots(batch, batch_id).into_iter();
-    slots.zip(numbers).map(|(slot, number)| Ok((slot, length(number)?))).collect()
+    let known = slots.zip(numbers).filter(|(_, number)| *number != Value::Int(0));
+    known.map(|(slot, number)| Ok((slot, length(number)?))).collect()
 }
 
 /// Whether a script returned success.

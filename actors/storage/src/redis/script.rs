@@ -7,40 +7,43 @@ use redis::{Cmd, Script, cmd};
 
 /// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest epoch seen. `ARGV[2]` is the batch
 /// number or empty. `ARGV[3]` counts the keys that record this number, which come next. Each further key belongs to one command.
-/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements two
+/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements three
 /// commands. `SWAP expected value` is a compare-and-set. `RAISE number` ends the batch unless it raises the number in its key.
-/// If the batch has commands `INCR`, it returns their results.
+/// `NOTE` stores the result of the preceding command for an hour. The script returns these results, also for a repeated batch.
 ///
 /// The batch number is recorded last. A failing command ends the script, so the batch does not count as written.
 /// A repeated batch also writes, because `WAIT` covers only the writes of its own connection.
 const BATCH: &str = "
 local epoch, number, marks = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local first = epoch and 2 or 1
-if number and tonumber(redis.call('GET', KEYS[first]) or '0') >= number then
+local repeated = number and tonumber(redis.call('GET', KEYS[first]) or '0') >= number
+if repeated then
   redis.call('EXPIRE', KEYS[first], 3600)
-  return 1
-end
-if epoch then
+elseif epoch then
   local seen = tonumber(redis.call('GET', KEYS[1]) or '0')
   if seen > epoch then return 0 end
   if seen < epoch then redis.call('SET', KEYS[1], ARGV[1]) end
 end
-local at, numbers = 4, {}
+local at, numbers, result = 4, {}, 0
 for k = first + marks, #KEYS do
   local count = tonumber(ARGV[at + 1])
-  if ARGV[at] == 'INCR' then
-    numbers[#numbers + 1] = redis.call('INCR', KEYS[k])
+  if ARGV[at] == 'NOTE' then
+    if not repeated then redis.call('SET', KEYS[k], result, 'EX', 3600) end
+    numbers[#numbers + 1] = tonumber(redis.call('GET', KEYS[k]) or '0')
+  elseif repeated then
   elseif ARGV[at] == 'RAISE' then
     if tonumber(redis.call('GET', KEYS[k]) or '0') >= tonumber(ARGV[at + 2]) then return 1 end
     redis.call('SET', KEYS[k], ARGV[at + 2])
   elseif ARGV[at] ~= 'SWAP' then
-    redis.call(ARGV[at], KEYS[k], unpack(ARGV, at + 2, at + 1 + count))
+    result = redis.call(ARGV[at], KEYS[k], unpack(ARGV, at + 2, at + 1 + count))
   elseif redis.call('GET', KEYS[k]) == ARGV[at + 2] then
     redis.call('SET', KEYS[k], ARGV[at + 3])
   end
   at = at + 2 + count
 end
-for k = first, first + marks - 1 do redis.call('SET', KEYS[k], ARGV[2], 'EX', 3600) end
+if not repeated then
+  for k = first, first + marks - 1 do redis.call('SET', KEYS[k], ARGV[2], 'EX', 3600) end
+end
 return #numbers > 0 and numbers or 1";
 
 /// Sets the register `KEYS[1]` to epoch `ARGV[2]` and view `ARGV[3]` if its epoch is `ARGV[1]`. Also succeeds if the register has

@@ -1,15 +1,17 @@
-//! The recent changes of access of all nodes: their writes to the tables with [`Flag::Access`].
+//! The recent changes of access of all nodes: their writes to the tables with [`Flag::Access`], and removals with [`Flag::Revocable`].
 //!
 //! Several nodes write the same account or setting, so a node cannot repeat only its own writes after a failover. Instead the server
 //! numbers these changes in each slot, and the writer gives a copy to each other node. The first node that reaches a server
 //! without them repeats them all, in the order of their numbers. So no node reads access that was withdrawn.
 //!
 //! The counter of a slot is the mark of [`ACCESS_WRITER`], which never expires. A repeated change has an effect only above that mark.
+//! The server also keeps the number of each change as a [mark of its batch](receipt_writer), where a retry finds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use muster_cluster::hash64;
 use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{Key, Write};
 use parking_lot::Mutex;
@@ -73,7 +75,14 @@ impl AccessLog {
 }
 
 fn is_access(write: &Write) -> bool {
-    has_flag(write.key().collection, Flag::Access)
+    let (table, is_removal) =
+        (write.key().collection, matches!(write, Write::Remove(_) | Write::RemoveField(..)));
+    has_flag(table, Flag::Access) || (is_removal && has_flag(table, Flag::Revocable))
+}
+
+/// The writer whose marks hold the numbers that the server has given this batch.
+pub(crate) fn receipt_writer(id: BatchId) -> u64 {
+    hash64(&[id.writer.to_le_bytes(), id.number.to_le_bytes()].concat()).max(ACCESS_WRITER + 1)
 }
 
 /// The slots in which the server must give this batch a number, in rising order.
@@ -84,16 +93,20 @@ pub(crate) fn numbered_slots(batch: &Batch, id: Option<BatchId>) -> BTreeSet<u16
     batch.writes.iter().filter(|write| is_access(write)).map(|write| slots::slot(write.key())).collect()
 }
 
-/// A batch with the same slots and marks, in which the changes of access have no effect.
-pub(super) fn without_access(batch: &Batch) -> Batch {
-    let neutral = |write: &Write| match is_access(write) {
-        true => Write::RemoveEntry(Key::new("no-table", &*write.key().owner), 0),
-        false => write.clone(),
-    };
-    Batch { writes: batch.writes.iter().map(neutral).collect(), ..*batch }
+/// Whether `later` is the same write as `write`, or leaves nothing of it.
+fn covers(later: &Write, write: &Write) -> bool {
+    use Write::{Put, Remove, RemoveField, SetField};
+    later.key() == write.key()
+        && match (later, write) {
+            (Put(..) | Remove(_), _) => true,
+            (SetField(_, a, _) | RemoveField(_, a), SetField(_, b, _) | RemoveField(_, b)) => a == b,
+            _ => later == write,
+        }
 }
 
 /// The changes in the slots of one worker, up to [`AGE_MAX`] and a number of bytes.
+///
+/// Beyond that number, the largest [`Share`] loses its oldest changes. So many changes of rooms displace only changes of rooms.
 pub(super) struct AccessChanges {
     bytes_max: usize,
     kept: Mutex<Kept>,
@@ -103,10 +116,16 @@ pub(super) struct AccessChanges {
 #[derive(Default)]
 struct Kept {
     changes: BTreeMap<ChangeId, Entry>,
-    by_age: BTreeSet<(Instant, ChangeId)>,
-    bytes: usize,
+    shares: BTreeMap<BTreeSet<&'static str>, Share>,
     /// The highest number of each slot, and its time. It stays after its change, and then reveals a loss.
     last: BTreeMap<u16, (u64, Instant)>,
+}
+
+/// The changes that write to the same set of tables.
+#[derive(Default)]
+struct Share {
+    by_age: BTreeSet<(Instant, ChangeId)>,
+    bytes: usize,
 }
 
 struct Entry {
@@ -153,13 +172,15 @@ impl AccessChanges {
             return;
         }
         let is_contested = kept.remove(id);
-        kept.bytes += budget::bytes_of(&writes);
+        let share = kept.share(&writes);
+        share.bytes += budget::bytes_of(&writes);
+        share.by_age.insert((at, id));
         kept.changes.insert(id, Entry { at, batch: Arc::new(Batch::unfenced(writes)), is_contested });
-        kept.by_age.insert((at, id));
         let last = kept.last.entry(id.0).or_insert((id.1, at));
         *last = (last.0.max(id.1), last.1.max(at));
-        while kept.bytes > self.bytes_max
-            && let Some(&(_, oldest)) = kept.by_age.first()
+        while kept.shares.values().map(|share| share.bytes).sum::<usize>() > self.bytes_max
+            && let Some(largest) = kept.shares.values().max_by_key(|share| share.bytes)
+            && let Some(&(_, oldest)) = largest.by_age.first()
         {
             kept.remove(oldest);
         }
@@ -167,15 +188,17 @@ impl AccessChanges {
 
     fn recent(&self, age_max: Duration, now: Instant) -> Vec<AccessChange> {
         let kept = self.kept.lock();
-        let ages = kept.by_age.iter().rev().map(|(at, id)| (*id, now.duration_since(*at)));
+        let ages = kept.changes.iter().map(|(id, entry)| (*id, now.duration_since(entry.at)));
         let change = |(id, age)| AccessChange { id, age, writes: kept.changes[&id].batch.writes.clone() };
-        ages.take_while(|(_, age)| *age <= age_max).map(change).collect()
+        ages.filter(|(_, age)| *age <= age_max).map(change).collect()
     }
 
     /// The server has answered at `now`. Removes the changes that are too old.
     pub(super) fn trim(&self, now: Instant) {
         let mut kept = self.kept.lock();
-        while let Some(&(_, id)) = kept.by_age.first().filter(|(at, _)| now.duration_since(*at) > AGE_MAX) {
+        let is_old = |(at, _): &&(Instant, ChangeId)| now.duration_since(*at) > AGE_MAX;
+        let old = kept.shares.values().flat_map(|share| share.by_age.iter().take_while(is_old));
+        for (_, id) in Vec::from_iter(old.copied()) {
             kept.remove(id);
         }
     }
@@ -185,27 +208,62 @@ impl AccessChanges {
         self.kept.lock().changes.get(id).is_some_and(|entry| entry.is_contested)
     }
 
+    /// A batch of this process with the same slots and marks. Its writes that the log repeats or overwrites have no effect.
+    ///
+    /// `ids` are its numbers. In a slot without one, each change that has arrived since `created_at` can be the later one.
+    pub(super) fn uncovered(&self, batch: &Batch, ids: &[ChangeId], created_at: Instant) -> Batch {
+        let kept = self.kept.lock();
+        let is_covered = |write: &Write| {
+            let slot = slots::slot(write.key());
+            let number = ids.iter().find(|id| id.0 == slot).map(|id| id.1);
+            let changes = kept.changes.range((slot, number.unwrap_or(0))..=(slot, u64::MAX));
+            let mut later = changes.filter(|(_, entry)| number.is_some() || entry.at >= created_at);
+            later.any(|(_, entry)| entry.batch.writes.iter().any(|later| covers(later, write)))
+        };
+        let uncovered = |write: &Write| {
+            let is_logged =
+                [Flag::Access, Flag::Revocable].iter().any(|it| has_flag(write.key().collection, *it));
+            match is_logged && is_covered(write) {
+                true => Write::RemoveEntry(Key::new("no-table", &*write.key().owner), 0),
+                false => write.clone(),
+            }
+        };
+        Batch { writes: batch.writes.iter().map(uncovered).collect(), ..*batch }
+    }
+
     /// Compares the changes with the marks of a server. Each lost change is reported once.
     ///
     /// A server loses its newest changes, and nodes repeat the oldest first. So the search begins at the newest slots, and ends
-    /// with a group that lacks nothing.
-    pub(super) async fn missing(&self, server: &mut impl Replay) -> Result<Missing, String> {
-        let mut slots = Vec::from_iter(self.kept.lock().last.iter().map(|(slot, it)| (it.1, *slot, it.0)));
+    /// with a group that lacks nothing. The `own` slots are always read, because no other node may have their changes.
+    pub(super) async fn missing(
+        &self,
+        server: &mut impl Replay,
+        own: &BTreeSet<u16>,
+    ) -> Result<Missing, String> {
+        let newest = |(slot, (last, at)): (&u16, &(u64, Instant))| (own.contains(slot), *at, *slot, *last);
+        let mut slots = Vec::from_iter(self.kept.lock().last.iter().map(newest));
         slots.sort_unstable();
+        let (others, own) = slots.split_at(slots.partition_point(|(is_own, ..)| !is_own));
         let mut behind = Vec::new();
-        for some in slots.rchunks(GROUP_MAX) {
-            let keys = Vec::from_iter(some.iter().map(|(_, slot, _)| (*slot, ACCESS_WRITER)));
-            let (marks, before) = (server.marks(&keys).await?, behind.len());
-            behind.extend(some.iter().zip(marks).rev().filter(|((.., last), mark)| mark < last));
-            if behind.len() == before {
+        for some in own.chunks(GROUP_MAX).chain(others.rchunks(GROUP_MAX)) {
+            let keys = Vec::from_iter(some.iter().map(|(.., slot, _)| (*slot, ACCESS_WRITER)));
+            let (marks, before, (is_own, ..)) = (server.marks(&keys).await?, behind.len(), some[0]);
+            behind.extend(some.iter().zip(marks).filter(|((.., last), mark)| mark < last));
+            if behind.len() == before && !is_own {
                 break;
             }
         }
+        behind.sort_unstable_by_key(|((_, at, ..), _)| *at);
         let (kept, mut missing) = (&mut *self.kept.lock(), Missing::default());
-        for (&(at, slot, last), mark) in behind.into_iter().rev() {
+        for (&(_, at, slot, last), mark) in behind {
             let (mut count, mut reached) = (0, mark);
             for (&(_, number), entry) in kept.changes.range((slot, mark + 1)..=(slot, last)) {
-                let acknowledgement = Acknowledgement { mark: (slot, ACCESS_WRITER), number, at: entry.at };
+                let acknowledgement = Acknowledgement {
+                    mark: (slot, ACCESS_WRITER),
+                    number,
+                    at: entry.at,
+                    created_at: entry.at,
+                };
                 missing.batches.push((acknowledgement, entry.batch.clone()));
                 (count, reached) = (count + 1, number);
             }
@@ -219,11 +277,16 @@ impl AccessChanges {
 }
 
 impl Kept {
+    fn share(&mut self, writes: &[Write]) -> &mut Share {
+        self.shares.entry(writes.iter().map(|write| write.key().collection).collect()).or_default()
+    }
+
     /// Returns whether the change was there.
     fn remove(&mut self, id: ChangeId) -> bool {
         let Some(entry) = self.changes.remove(&id) else { return false };
-        self.bytes -= budget::bytes_of(&entry.batch.writes);
-        self.by_age.remove(&(entry.at, id))
+        let share = self.share(&entry.batch.writes);
+        share.bytes -= budget::bytes_of(&entry.batch.writes);
+        share.by_age.remove(&(entry.at, id))
     }
 }
 
@@ -236,6 +299,13 @@ mod tests {
     use super::*;
     use crate::Config;
     use crate::contract::{self, access::credentials};
+
+    muster_store::table! {
+        ROOM: Document<Vec<u8>> = "test-room", Codec::BYTES,
+        owner: Room, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
+        TOKENS: Map<str, Vec<u8>> = "test-tokens", Codec::BYTES,
+        owner: Account, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Revocable];
+    }
 
     /// A server that has lost all its writes. It notes the values that it gets.
     #[derive(Default)]
@@ -255,7 +325,9 @@ mod tests {
             for request in group {
                 let RequestBody::Write(batch, Some(id), _) = &request.body else { panic!("no write") };
                 let mark = self.marks.entry((request.slot, id.writer)).or_default();
-                if let (true, Write::Put(_, value)) = (*mark < id.number, &batch.writes[0]) {
+                if let (true, Write::Put(_, value) | Write::SetField(_, _, value)) =
+                    (*mark < id.number, &batch.writes[0])
+                {
                     self.values.extend(value);
                 }
                 *mark = id.number.max(*mark);
@@ -286,7 +358,7 @@ mod tests {
     /// A node writes a value, and the server gives this number to the change.
     fn write(nodes: &[Arc<RecentWrites>], node: usize, value: u8, number: u64) {
         let batch = Arc::new(Batch::unfenced(vec![Write::Put(credentials("a@x"), vec![value])]));
-        let id = BatchId { writer: node as u64 + 1, number: value.into() };
+        let id = BatchId::new(node as u64 + 1, value.into());
         nodes[node].push(slot(), batch, id, vec![(slot(), number)], Instant::now());
     }
 
@@ -343,14 +415,78 @@ mod tests {
         assert_eq!((server.values, nodes.map(|node| node.losses())), (vec![1], [1, 0, 0]));
     }
 
+    /// A change of another node.
+    fn insert(node: &RecentWrites, id: ChangeId, write: Write, at: Instant) {
+        node.access.insert(AccessChange { id, age: Duration::ZERO, writes: vec![write] }, at);
+    }
+
+    #[test]
+    fn many_changes_of_rooms_displace_no_change_of_an_account() {
+        let nodes = cluster(&Config { recent_writes_bytes_max: 5_000, ..Config::default() });
+        write(&nodes, 0, 1, 1);
+        let (room, mut server) = (ROOM.key("hall@x"), Server::default());
+        for number in 1..=100 {
+            insert(&nodes[2], (slot() ^ 1, number), Write::Put(room.clone(), vec![0; 500]), Instant::now());
+        }
+        server.marks.insert((slot() ^ 1, ACCESS_WRITER), 100);
+        replay(&nodes[2], &mut server, Duration::ZERO);
+        assert_eq!((server.values, nodes[2].losses()), (vec![1], 0));
+    }
+
+    #[test]
+    fn the_writer_repeats_a_displaced_change_unless_a_later_one_overwrites_it() {
+        for (owner, repeated) in [("other@x", &[2, 1][..]), ("a@x", &[2])] {
+            let nodes = cluster(&Config { recent_writes_bytes_max: 100, ..Config::default() });
+            write(&nodes, 0, 1, 1);
+            insert(&nodes[0], (slot(), 2), Write::Put(credentials(owner), vec![2]), Instant::now());
+            let mut server = Server::default();
+            replay(&nodes[0], &mut server, Duration::ZERO);
+            assert_eq!(server.values, repeated);
+        }
+    }
+
+    #[test]
+    fn only_the_withdrawal_of_a_token_is_numbered_and_no_earlier_write_undoes_it() {
+        let (key, second) = (TOKENS.key("a@x"), Duration::from_secs(1));
+        let issue = Arc::new(Batch::unfenced(vec![Write::SetField(key.clone(), "phone".into(), vec![1])]));
+        let withdraw = |client: &str| Write::RemoveField(key.clone(), client.into());
+        let id = BatchId::new(1, 1);
+        assert!(numbered_slots(&issue, Some(id)).is_empty());
+        for (withdrawal, at, repeated) in [
+            (withdraw("phone"), id.created_at + second, &[][..]),
+            (Write::Remove(key.clone()), id.created_at + second, &[]),
+            (withdraw("tablet"), id.created_at + second, &[1]),
+            (withdraw("phone"), id.created_at - second, &[1]),
+        ] {
+            assert_eq!(numbered_slots(&Batch::unfenced(vec![withdrawal.clone()]), Some(id)).len(), 1);
+            let (node, mut server) = (RecentWrites::new(&Config::default(), 1), Server::default());
+            insert(&node, (slot(), 1), withdrawal, at);
+            // The answer to a retry arrives after the withdrawal.
+            node.push(slot(), issue.clone(), id, vec![], id.created_at + 2 * second);
+            replay(&node, &mut server, Duration::ZERO);
+            assert_eq!(server.values, repeated);
+        }
+    }
+
+    #[test]
+    fn a_writer_finds_a_change_that_no_other_node_has_behind_many_newer_ones() {
+        let (nodes, mut server) = ([RecentWrites::new(&Config::default(), 1)], Server::default());
+        write(&nodes, 0, 1, 1);
+        for slot in (0..1_000).filter(|it| *it != slot()) {
+            insert(&nodes[0], (slot, 1), Write::Put(credentials("b@x"), vec![2]), Instant::now() + AGE_MAX);
+            server.marks.insert((slot, ACCESS_WRITER), 1);
+        }
+        replay(&nodes[0], &mut server, Duration::ZERO);
+        assert_eq!((server.values, nodes[0].losses()), (vec![1], 0));
+    }
+
     #[test]
     fn a_node_reads_only_the_marks_of_the_newest_changes() {
         let (node, began) = (RecentWrites::new(&Config::default(), 1), Instant::now());
         let mut server = Server::default();
         for slot in 0..4_000 {
-            let writes = vec![Write::Put(credentials("a@x"), vec![1])];
             let at = began + Duration::from_millis(slot.into());
-            node.access.insert(AccessChange { id: (slot, 1), age: Duration::ZERO, writes }, at);
+            insert(&node, (slot, 1), Write::Put(credentials("a@x"), vec![1]), at);
             server.marks.extend((slot < 3_400).then_some(((slot, ACCESS_WRITER), 1)));
         }
         replay(&node, &mut server, Duration::ZERO);

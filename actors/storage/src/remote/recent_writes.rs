@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use muster_store::StoreError;
 use parking_lot::Mutex;
 
-use super::access_log::{self, ACCESS_WRITER, AccessChanges, ChangeId};
+use super::access_log::{ACCESS_WRITER, AccessChanges, ChangeId};
 use super::{Request, RequestBody};
 use crate::{Batch, BatchId, Config, Pending, budget, slots};
 
@@ -71,6 +71,8 @@ pub(super) struct Acknowledgement {
     pub(super) mark: MarkKey,
     pub(super) number: u64,
     pub(super) at: Instant,
+    /// A time before the first attempt.
+    pub(super) created_at: Instant,
 }
 
 impl RecentWrites {
@@ -93,7 +95,8 @@ impl RecentWrites {
         changes: Vec<ChangeId>,
         at: Instant,
     ) {
-        let acknowledgement = Acknowledgement { mark: (slot, id.writer), number: id.number, at };
+        let acknowledgement =
+            Acknowledgement { mark: (slot, id.writer), number: id.number, at, created_at: id.created_at };
         if !changes.is_empty() {
             self.access.record(&batch, &changes, at);
             self.kept.lock().changes.insert(acknowledgement, changes);
@@ -141,7 +144,8 @@ impl RecentWrites {
     /// # Errors
     /// The server has failed. The next call continues the work.
     pub(crate) async fn replay(&self, server: &mut impl Replay, now: Instant) -> Result<(), String> {
-        let access = self.access.missing(server).await?;
+        let own = self.kept.lock().changes.values().flatten().map(|(slot, _)| *slot).collect();
+        let access = self.access.missing(server, &own).await?;
         self.report_loss(access.lost);
         self.note_rollback(access.batches.iter().map(|(it, _)| it.at).min());
         self.repeat(server, access.batches.into()).await?;
@@ -170,11 +174,11 @@ impl RecentWrites {
         }
         self.record_loss(&lost);
         for (it, batch) in &mut batches {
-            match changes.get(it) {
+            let ids = changes.get(it).map_or(&[][..], Vec::as_slice);
+            match ids.iter().any(|id| self.access.is_contested(id)) {
                 // The change is repeated after the other one, which its writer has not seen.
-                Some(ids) if ids.iter().any(|id| self.access.is_contested(id)) => self.report_loss(1),
-                Some(_) => *batch = Arc::new(access_log::without_access(batch)),
-                None => {}
+                true => self.report_loss(1),
+                false => *batch = Arc::new(self.access.uncovered(batch, ids, it.created_at)),
             }
         }
         self.repeat(server, batches).await
@@ -245,7 +249,7 @@ fn next_group(batches: &mut VecDeque<(Acknowledgement, Arc<Batch>)>) -> (Vec<Ack
     while let Some((it, batch)) = batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES) {
         bytes += budget::bytes_of(&batch.writes);
         let ((slot, writer), (answer, _)) = (it.mark, Pending::channel());
-        let (id, other_slots) = (BatchId { writer, number: it.number }, slots::of_batch(&batch).split_off(1));
+        let (id, other_slots) = (BatchId::new(writer, it.number), slots::of_batch(&batch).split_off(1));
         group.push(Request {
             other_slots,
             ..Request::new(RequestBody::Write(batch, Some(id), answer), slot, None)
@@ -304,7 +308,7 @@ mod tests {
                 let at = |second| began + Duration::from_secs(second);
                 for number in 1..=5 {
                     let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);
-                    recent.push(7, Arc::new(batch), BatchId { writer: 1, number }, vec![], at(number));
+                    recent.push(7, Arc::new(batch), BatchId::new(1, number), vec![], at(number));
                     recent.trim(at(number));
                 }
                 let fails = matches!(outcome, Err(StoreError::Unavailable(_)));

@@ -325,7 +325,7 @@ impl Queue {
             }),
         };
         self.batch_number += 1;
-        let batch_id = BatchId { writer: self.writer, number: self.batch_number };
+        let batch_id = BatchId::new(self.writer, self.batch_number);
         let bytes = parts.iter().map(|part| part.bytes).sum();
         let body = RequestBody::Started {
             batch,

@@ -32,7 +32,7 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
         let writes = (0..LOGS).map(|n| {
             let number = rounds.get() * LOGS + n;
             let batch = Batch::unfenced(vec![Write::Append(log(&format!("{n}@moved")), number, vec![])]);
-            store.write_once(BatchId { writer: u64::MAX - 1, number }, batch.into())
+            store.write_once(BatchId::new(u64::MAX - 1, number), batch.into())
         });
         join_all(writes).await.into_iter().for_each(Result::unwrap);
     };

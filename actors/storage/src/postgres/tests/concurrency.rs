@@ -50,7 +50,7 @@ fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
                 Write::Put(document(&key.owner), vec![]),
             ];
             let batch = Arc::new(Batch::fenced(slots::slot(key), 1, changes));
-            writes.push(store.write_once(BatchId { writer: 1, number }, batch));
+            writes.push(store.write_once(BatchId::new(1, number), batch));
         }
         let queries: Vec<_> = keys.iter().map(|key| store.query(Query::Count(key.clone()))).collect();
         client.batch_execute("COMMIT").await.unwrap();
@@ -111,7 +111,7 @@ fn each_batch_of_a_group_has_its_own_outcome() {
         let (client, keys) = (connect(&server).await, archives(15));
         let write = |key: &Key, number, epoch, id| {
             let batch = Batch::fenced(slots::slot(key), epoch, vec![Write::Append(key.clone(), id, vec![])]);
-            store.write_once(BatchId { writer: 1, number }, Arc::new(batch))
+            store.write_once(BatchId::new(1, number), Arc::new(batch))
         };
         for key in &keys {
             write(key, 1, 5, 1).await.unwrap();
@@ -188,8 +188,7 @@ fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() 
         let swap = |expected, value| Write::swap(document("a@x"), expected, vec![value]);
         let batch = Arc::new(Batch::unfenced(vec![swap(Some(vec![1]), 2), swap(None, 1)]));
         client.batch_execute("BEGIN; LOCK TABLE documents").await.unwrap();
-        let attempts =
-            stores.each_ref().map(|store| store.write_once(BatchId { writer: 1, number: 1 }, batch.clone()));
+        let attempts = stores.each_ref().map(|store| store.write_once(BatchId::new(1, 1), batch.clone()));
         until_blocked(&client, 2).await;
         client
             .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted")

@@ -26,7 +26,7 @@ fn message() -> Batch {
 }
 
 fn write(store: &Arc<dyn Backend>) -> Pending<()> {
-    store.write_once(BatchId { writer: 1, number: 1 }, Arc::new(message()))
+    store.write_once(BatchId::new(1, 1), Arc::new(message()))
 }
 
 /// Waits until so many connections meet the condition. Returns their process ids.

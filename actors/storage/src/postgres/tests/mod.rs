@@ -134,17 +134,17 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
         let batch = |epoch, value: &str| {
             Arc::new(Batch::fenced(slot, epoch, vec![Write::Put(document("a@x"), value.into())]))
         };
-        assert_eq!(store.write_once(BatchId { writer: 1, number: 1 }, batch(7, "new")).await, Ok(()));
+        assert_eq!(store.write_once(BatchId::new(1, 1), batch(7, "new")).await, Ok(()));
         // Both are sent at once: the first is stale, the second is not.
-        let stale = store.write_once(BatchId { writer: 2, number: 1 }, batch(6, "old"));
-        let newer = store.write_once(BatchId { writer: 2, number: 2 }, batch(8, "newest"));
+        let stale = store.write_once(BatchId::new(2, 1), batch(6, "old"));
+        let newer = store.write_once(BatchId::new(2, 2), batch(8, "newest"));
         assert_eq!((stale.await, newer.await), (Err(StoreError::Stale), Ok(())));
         assert_eq!(store.write(put("a@x", "since")).await, Ok(()));
-        let again = store.write_once(BatchId { writer: 2, number: 2 }, batch(8, "newest")).await;
+        let again = store.write_once(BatchId::new(2, 2), batch(8, "newest")).await;
         assert_eq!(again, Ok(()));
         assert_eq!(StoreUnderTest(store.clone()).document("a@x").await.as_deref(), Some(&b"since"[..]));
-        let stale = store.write_once(BatchId { writer: 3, number: 1 }, batch(6, "old")).await;
-        let again = store.write_once(BatchId { writer: 3, number: 1 }, batch(6, "old")).await;
+        let stale = store.write_once(BatchId::new(3, 1), batch(6, "old")).await;
+        let again = store.write_once(BatchId::new(3, 1), batch(6, "old")).await;
         assert_eq!((stale, again), (Err(StoreError::Stale), Err(StoreError::Stale)));
     });
 }

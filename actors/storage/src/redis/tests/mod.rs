@@ -140,7 +140,7 @@ fn a_repeated_request_writes_so_that_it_waits_for_replicas() {
     contract::run(async {
         let store = open(&config(&server)).await;
         for _ in 0..2 {
-            let (before, id) = (changes(), crate::BatchId { writer: 1, number: 1 });
+            let (before, id) = (changes(), crate::BatchId::new(1, 1));
             assert_eq!(store.write_once(id, Arc::new(put("a@x", "1"))).await, Ok(()));
             let between = changes();
             assert_eq!(store.register().compare_and_set(0, 1, vec![1]).await, Ok(true));
