@@ -15,6 +15,8 @@ pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
 /// The field for the length of the history. [`Settings`] has the room owner's choice under this name.
 pub(super) const HISTORY_FIELD: &str = "muc#maxhistoryfetch";
+/// The length of the history of a new room, and the built-in default of the service.
+pub(super) const INITIAL_HISTORY_MAX: usize = 50;
 
 crate::with_defaults! {
     /// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
@@ -50,7 +52,7 @@ crate::with_defaults! {
         /// The occupants who can send private messages.
         pub private_messages: PrivateMessages = PrivateMessages::Anyone,
         /// The number of messages that new occupants get. It follows the room owner's choice and the settings of the service.
-        pub history_max: usize = 50,
+        pub history_max: usize = INITIAL_HISTORY_MAX,
         /// The roles whose presence other occupants see, in rising order.
         pub presence_broadcast: Vec<Role> = Role::OF_OCCUPANTS.to_vec(),
         /// The settings of features that are stored in the configuration.
@@ -163,7 +165,7 @@ impl Whois {
 
 impl Config {
     /// The initial configuration of a new room. The room becomes persistent when it is unlocked: see
-    /// [`super::unlock`].
+    /// [`super::unlock`]. It gets the length of its history after that.
     pub(super) fn initial(options: &Options) -> Self {
         let rooms = &options.rooms;
         Self {
@@ -174,7 +176,6 @@ impl Config {
             change_subject: rooms.change_subject,
             allow_invites: rooms.allow_invites,
             private_messages: rooms.private_messages,
-            history_max: rooms.history_max.min(options.limits.room_history_max),
             ..Self::default()
         }
     }
@@ -189,8 +190,8 @@ impl Config {
         role == Role::None || self.presence_broadcast.contains(&role)
     }
 
-    /// The configuration form for owners.
-    pub(super) fn form(&self, limits: &Limits) -> Form {
+    /// The configuration form for owners. Clients return the whole form, so it shows only a chosen length of the history.
+    pub(super) fn form(&self, history_choice: Option<usize>, limits: &Limits) -> Form {
         let field = |name: &str| format!("muc#roomconfig_{name}");
         let text = |name: &str, label: &str, value: &str| Field::text(field(name)).label(label).value(value);
         let flag = |name: &str, label: &str, value: bool| Field::boolean(field(name), value).label(label);
@@ -223,8 +224,8 @@ impl Config {
             )
             .field(
                 Field::text(HISTORY_FIELD)
-                    .label("Messages shown to those who enter")
-                    .value(self.history_max.to_string()),
+                    .label("Messages shown to those who enter (empty: the default of the service)")
+                    .value(history_choice.map(|max| max.to_string()).unwrap_or_default()),
             )
             .field(
                 Field::choices(
@@ -274,8 +275,7 @@ impl Config {
             change_subject: flag("changesubject", self.change_subject)?,
             allow_invites: flag("allowinvites", self.allow_invites)?,
             private_messages: self.private_messages_in(form),
-            history_max: self
-                .new_history_max(form)?
+            history_max: Self::history_max_in(form)?
                 .map_or(self.history_max, |max| max.min(limits.room_history_max)),
             presence_broadcast: self.presence_broadcast_in(form),
             settings: self.settings.clone(),
@@ -322,15 +322,14 @@ impl Config {
         }
     }
 
-    /// The length of the history in a form. Clients return the whole form, so the present length is no choice.
-    pub(super) fn new_history_max(&self, form: &Form) -> Result<Option<usize>, StanzaError> {
+    /// The length of the history in a form.
+    pub(super) fn history_max_in(form: &Form) -> Result<Option<usize>, StanzaError> {
         // Other servers use the second name.
         let names = [HISTORY_FIELD, "muc#roomconfig_historylength"];
         let Some((name, value)) = names.iter().find_map(|name| Some((*name, form.filled(name)?))) else {
             return Ok(None);
         };
-        let number = value.trim().parse::<usize>().map_err(|_| invalid_value(name, value))?;
-        Ok(Some(number).filter(|number| *number != self.history_max))
+        value.trim().parse().map(Some).map_err(|_| invalid_value(name, value))
     }
 }
 

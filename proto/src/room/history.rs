@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::affiliations::Role;
 use super::anonymity::hide_stamps;
 use super::archived::{Entries, remove_author};
-use super::config::{Config, HISTORY_FIELD};
+use super::config::{Config, HISTORY_FIELD, INITIAL_HISTORY_MAX};
 use super::message::changes_subject;
+use super::settings::Settings;
 use super::{Change, Room};
 use crate::archive::{self, HISTORY, Preference, imported};
 use crate::classify::classify;
@@ -211,12 +212,27 @@ impl Room {
         self.trim(step);
     }
 
+    /// The length of the history that a room owner has chosen. Without a setting, a length other than the initial one is a choice.
+    pub(super) fn history_choice(&self) -> Option<usize> {
+        match self.setting(HISTORY_FIELD) {
+            Some(number) => number.parse().ok(),
+            None => Some(self.config.history_max).filter(|max| *max != INITIAL_HISTORY_MAX),
+        }
+    }
+
     /// Applies a changed default or limit of the service to the length of the history.
     pub(super) fn follow_history_limit(&mut self, step: &mut Step<'_, Self>) {
-        let chosen = self.setting(HISTORY_FIELD).and_then(|number| number.parse().ok());
+        let choice = self.history_choice();
         let history_max =
-            chosen.unwrap_or(step.options.rooms.history_max).min(step.options.limits.room_history_max);
-        if history_max != self.config.history_max && self.exists && !self.locked && !self.writing.is_damaged {
+            choice.unwrap_or(step.options.rooms.history_max).min(step.options.limits.room_history_max);
+        let can_change = self.exists && !self.locked && !self.writing.is_damaged && !self.writing.is_busy();
+        if history_max != self.config.history_max && can_change {
+            // The new length no longer shows the choice, so the setting keeps it. An empty one stands for the default.
+            let mut settings = self.features.get::<Settings>().cloned().unwrap_or_default();
+            settings
+                .0
+                .insert(HISTORY_FIELD.to_owned(), choice.map(|max| max.to_string()).unwrap_or_default());
+            self.persist_state::<Settings>(&settings, step);
             self.commit(Change::Configured(Config { history_max, ..self.config.clone() }), step);
             self.persist_document(step);
         }

@@ -43,7 +43,7 @@ impl Room {
                 .label(label)
                 .values(self.users_with(affiliation).map(ToString::to_string))
         };
-        let mut form = self.offered_config(step).form(&step.options.limits);
+        let mut form = self.offered_config(step).form(self.history_choice(), &step.options.limits);
         form.fields.extend(self.setting_fields(step));
         let form = form
             .field(people(ADMINS, "Administrators of the room", Affiliation::Admin))

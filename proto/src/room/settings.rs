@@ -59,9 +59,7 @@ impl Room {
     ) -> Result<Option<Settings>, StanzaError> {
         let old = self.features.get::<Settings>().cloned().unwrap_or_default();
         let mut new = old.clone();
-        new.0.extend(
-            self.config.new_history_max(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())),
-        );
+        new.0.extend(Config::history_max_in(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())));
         for (field, is_valid) in &env.features.room().settings {
             let var = &field.var;
             let value = match field.kind {

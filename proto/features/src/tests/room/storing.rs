@@ -32,6 +32,23 @@ fn a_persistent_room_comes_back_as_it_was() {
 }
 
 #[test]
+fn a_length_of_the_history_that_only_the_document_has_is_the_choice_of_the_owner() {
+    for (length, count) in [("0", 0), ("3", 3)] {
+        let mut scene = Scene::open(&[PERSISTENT, ("muc#maxhistoryfetch", length)]);
+        leave(&mut scene);
+        scene.world.store.write(&[muster_proto::hooks::FEATURES.remove(ROOM, "settings")]).unwrap();
+        scene.world.options.limits.room_history_max = 1;
+        scene.says(CRONE, &join("first"));
+        scene.world.options.limits.room_history_max = 100;
+        for _ in 0..5 {
+            scene.says(CRONE, "<message to='{room}' type='groupchat'><body>hail</body></message>");
+        }
+        scene.says(HAG, &join("third"));
+        assert_eq!(scene.hears(HAG).iter().filter(|line| line.ends_with("hail (delayed)")).count(), count);
+    }
+}
+
+#[test]
 fn a_room_that_becomes_persistent_takes_its_past_along() {
     let mut scene = Scene::open(&[]);
     scene.says(CRONE, "<message to='{room}' type='groupchat'><body>before</body></message>");
