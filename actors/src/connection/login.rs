@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
-use muster_proto::machine::SessionRequest;
+use muster_proto::machine::{SessionRequest, SocketId};
 use muster_proto::sasl::{Credentials, External, Failure, PasswordCheck, Refusal, tokens};
 use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
@@ -24,6 +24,8 @@ pub(super) struct LoginState {
     pub(super) timer: SpawnHandle,
     /// The request for a session. The next owner gets it again.
     pub(super) session_request: Option<Box<SessionRequest>>,
+    /// The last connection that had the requested session.
+    pub(super) holder: Option<SocketId>,
     /// The revision of all credentials before the first look-up.
     revision: Option<u64>,
     /// The fingerprint of the password of the last account that was found.

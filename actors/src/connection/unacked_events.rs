@@ -6,8 +6,9 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use actix::Context;
+use actix::{AsyncContext, Context};
 use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::component::Component;
@@ -26,6 +27,8 @@ use crate::message::call::Call;
 
 /// The capacity that an idle connection keeps.
 const IDLE_CAPACITY: usize = 4;
+/// The pause between the requests for a session that another connection keeps.
+const HOLDER_PAUSE: Duration = Duration::from_millis(200);
 
 /// An event for the session.
 #[derive(Clone)]
@@ -153,10 +156,16 @@ impl Socket {
 
     /// Another connection has the requested session. That connection may be newer than this one, because the client may
     /// have reconnected through another node. If this connection still exists, it asks again and replaces the other
-    /// one.
+    /// one. The owner names the same connection again while that one may repeat its events.
     pub(super) fn repeat_session_request(&mut self, holder: SocketId, ctx: &mut Context<Self>) {
-        if self.check_connected(ctx) {
-            self.send_session_request(Some(holder));
+        let ask = move |socket: &mut Self, ctx: &mut Context<Self>| {
+            if socket.attached && socket.sid.is_none() && socket.check_connected(ctx) {
+                socket.send_session_request(Some(holder));
+            }
+        };
+        match self.login.as_mut().is_some_and(|login| login.holder.replace(holder) == Some(holder)) {
+            true => drop(ctx.run_later(HOLDER_PAUSE, ask)),
+            false => ask(self, ctx),
         }
     }
 

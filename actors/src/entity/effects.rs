@@ -111,7 +111,7 @@ impl<M: EntityKind> EntityActor<M> {
                 return self.held.push_front(held);
             }
             self.blocked_checks = 0;
-            self.perform_all(held, ctx);
+            self.perform_recorded(held, ctx);
         }
         self.held = VecDeque::new();
     }
@@ -349,8 +349,10 @@ impl<M: EntityKind> EntityActor<M> {
             self.replicate();
             reached!("inputs-wait-for-pending-effects", if !self.tracker.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
             self.replay_pending(ctx);
-            if let Some(then) = recovered {
-                self.step(ctx, DeliveryContext::default(), |machine, step| then(machine, (), step));
+            if let Some(then) = recovered
+                && let Some(delivery) = self.takeover_delivery("recovery")
+            {
+                self.step(ctx, delivery, |machine, step| then(machine, (), step));
             }
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
             self.report_dead_socket_nodes(ctx);
@@ -375,7 +377,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
-        let mut requests = Vec::new();
+        let (context, mut requests) = (self.context.clone(), Vec::new());
         for PendingEffects { number, items, .. } in self.tracker.to_repeat() {
             if let [Item::Request(request)] = &items[..] {
                 requests.push(((**request).clone(), number));
@@ -384,7 +386,7 @@ impl<M: EntityKind> EntityActor<M> {
             let delivery = self.pending_delivery(number, Completion::default());
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
-            for item in items {
+            for (index, item) in items.into_iter().enumerate() {
                 let parent = match &item {
                     Item::Fanout(stanza, to) if is_long(stanza, to) => {
                         &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, &delivery))
@@ -393,7 +395,12 @@ impl<M: EntityKind> EntityActor<M> {
                 };
                 let effect_delivery =
                     parent.for_effect(names.next(self.name_hash, &delivery, item.receiver()));
+                let fingerprint = self.effect_fingerprint(&item, (number, index));
+                let _in_progress = context.quarantine.record(fingerprint);
                 match item {
+                    _ if context.quarantine.contains(fingerprint) => {
+                        self.refuse_effect(&item, effect_delivery)
+                    }
                     Item::Route(stanza) => self.context.route(stanza, effect_delivery),
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
                     Item::LongFanout(..) | Item::Request(_) => effect_delivery.completion.settle(),
@@ -413,7 +420,9 @@ impl<M: EntityKind> EntityActor<M> {
             fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
         }
         let writes = self.replayed_writes as usize;
-        self.step(ctx, DeliveryContext::default(), |machine, step| machine.on_takeover(writes, step));
+        if let Some(delivery) = self.takeover_delivery("takeover") {
+            self.step(ctx, delivery, |machine, step| machine.on_takeover(writes, step));
+        }
         self.repeat_requests(requests, ctx);
     }
 }

@@ -5,6 +5,7 @@ use muster_proto::machine::{
     ClusterTime, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, SocketId, Step, ToSocket,
     UnreplicatedOutput,
 };
+use muster_proto::stanza::Stanza;
 
 use super::{Call, EntityActor, EntityKind};
 use crate::delivery::completion::{Completion, DeliveryContext};
@@ -78,23 +79,28 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Runs the open requests of a former owner again. Each has its number in the tracker.
     pub(super) fn repeat_requests(&mut self, requests: Vec<(OpenRequest, u32)>, ctx: &mut Context<Self>) {
-        if requests.is_empty() {
-            return;
-        }
-        // The requests run in one step, so the quarantine treats them as one input.
+        let (context, address) = (self.context.clone(), self.address.clone());
+        let quarantine = &context.quarantine;
+        let of_stanza = |stanza: &Stanza| quarantine.fingerprint(|| Fingerprint::of_stanza(&address, stanza));
+        let (mut refused, mut requests): (Vec<_>, Vec<_>) =
+            requests.into_iter().partition(|(request, _)| quarantine.contains(of_stanza(&request.stanza)));
+        // The requests run in one step, so their continuations share one fingerprint.
         let stanzas = Vec::from_iter(requests.iter().map(|(request, _)| &request.stanza));
-        let fingerprint =
-            self.context.quarantine.is_active().then(|| Fingerprint::of_event(&self.address, &stanzas));
-        if self.context.quarantine.contains(fingerprint) {
-            for (request, number) in requests {
-                self.context.refuse_poison(&request.stanza, &DeliveryContext::default());
-                self.on_effects_safe(number, ctx);
-            }
+        let fingerprint = quarantine.fingerprint(|| Fingerprint::of_event(&address, &stanzas));
+        if quarantine.contains(fingerprint) {
+            refused.append(&mut requests);
+        }
+        for (request, number) in refused {
+            context.refuse_poison(&request.stanza, &DeliveryContext::default());
+            self.on_effects_safe(number, ctx);
+        }
+        if requests.is_empty() {
             return;
         }
         let requests = requests.into_iter().map(|(it, number)| (it, self.replica_entry(number))).collect();
         let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
-        self.step(ctx, delivery, |machine, step| step.repeat_requests(machine, requests));
+        let record = |stanza: &Stanza| quarantine.record(of_stanza(stanza));
+        self.step(ctx, delivery, |machine, step| step.repeat_requests(machine, requests, record));
     }
 
     /// Sends a response with a key. The completion stays open until the node of the socket has the response.

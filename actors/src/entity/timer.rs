@@ -45,8 +45,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let Some(due) = machine.next_timer().filter(|due| *due <= self.context.now()) else { return };
         // Each successor inherits the timer. A timer in quarantine is postponed.
-        let fingerprint =
-            self.context.quarantine.is_active().then(|| Fingerprint::of_event(&self.address, &due));
+        let fingerprint = self.context.quarantine.fingerprint(|| Fingerprint::of_event(&self.address, &due));
         if !self.context.quarantine.contains(fingerprint) {
             let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
             self.report_all_safe(ctx);

@@ -162,10 +162,8 @@ impl<M: EntityKind> EntityActor<M> {
             AfterWrite::Takeover => {
                 self.replayed_writes -= 1;
                 let left = self.replayed_writes as usize;
-                (
-                    DeliveryContext::default(),
-                    Box::new(move |machine, _, step| machine.on_takeover(left, step)),
-                )
+                let Some(delivery) = self.takeover_delivery("takeover") else { return done.settle() };
+                (delivery, Box::new(move |machine, _, step| machine.on_takeover(left, step)))
             }
         };
         // The machine first gets the answers to its earlier queries, which did not see this write.

@@ -97,15 +97,17 @@ impl CrashLog {
         Ok(Self { path, in_progress, crashes: crashes.into(), checked: Mutex::default() })
     }
 
-    /// Records the input that this thread is handling.
-    pub(super) fn record(&self, input: Option<Fingerprint>) {
+    /// Records the input that this thread is handling, and returns the previous one.
+    pub(super) fn record(&self, input: Option<Fingerprint>) -> Option<Fingerprint> {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
             static OFFSET: usize = (1 + THREADS.fetch_add(1, Ordering::Relaxed) % THREADS_MAX) * ENTRY_BYTES;
             static SERIAL: Cell<u64> = const { Cell::new(0) };
+            static CURRENT: Cell<Option<Fingerprint>> = const { Cell::new(None) };
         }
         let entry = entry(input.map_or(0, |input| input.0.get()), SERIAL.replace(SERIAL.get() + 1));
         self.write(&entry, OFFSET.with(|offset| *offset));
+        CURRENT.replace(input)
     }
 
     fn write(&self, bytes: &[u8], offset: usize) {

@@ -56,12 +56,12 @@ struct CrashHistory {
     crashes: BTreeMap<String, Crash>,
 }
 
-/// An input is recorded as being handled until this is dropped.
-pub struct InProgress<'a>(&'a CrashLog);
+/// An input is recorded as being handled until this is dropped. Then the record has the enclosing input again.
+pub struct InProgress<'a>(&'a CrashLog, Option<Fingerprint>);
 
 impl Drop for InProgress<'_> {
     fn drop(&mut self) {
-        self.0.record(None);
+        self.0.record(self.1);
     }
 }
 
@@ -120,6 +120,11 @@ impl Quarantine {
         self.is_active.load(Ordering::Relaxed)
     }
 
+    /// Computes a fingerprint if inputs need them now.
+    pub fn fingerprint(&self, compute: impl FnOnce() -> Fingerprint) -> Option<Fingerprint> {
+        self.is_active().then(compute)
+    }
+
     /// Whether the input must be refused.
     pub fn contains(&self, input: Option<Fingerprint>) -> bool {
         input.is_some_and(|input| self.refused.load().contains(&input))
@@ -128,8 +133,7 @@ impl Quarantine {
     /// Records that this thread handles the input.
     pub fn record(&self, input: Option<Fingerprint>) -> Option<InProgress<'_>> {
         let log = input.and_then(|_| self.log.get())?;
-        log.record(input);
-        Some(InProgress(log))
+        Some(InProgress(log, log.record(input)))
     }
 
     /// Exchanges crashes with the store, and decides which inputs are refused. The node's own crashes count without the store, too.

@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Role, Slot, State};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Effect, Machine, Timestamp};
+use muster_proto::machine::{Effect, Machine, OpenRequest, Order, Timestamp};
 use muster_proto::options::Limits;
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
@@ -59,14 +59,36 @@ async fn start(directory: &Path, storage: &dyn Storage) -> Quarantine {
     quarantine
 }
 
-/// A process handles one message, aborts during the next, and is restarted.
+/// A process finishes an inner input, aborts during the enclosing one, and is restarted.
 async fn crash(directory: &Path, storage: &dyn Storage) -> Quarantine {
+    crash_during(fingerprint("poison"), directory, storage).await
+}
+
+async fn crash_during(input: Option<Fingerprint>, directory: &Path, storage: &dyn Storage) -> Quarantine {
     let process = start(directory, storage).await;
+    std::mem::forget(process.record(input));
     drop(process.record(fingerprint("honest")));
-    std::mem::forget(process.record(fingerprint("poison")));
     let file = std::fs::File::options().write(true).open(directory.join("in-progress")).unwrap();
     file.write_all_at(&[6], 0).unwrap();
     start(directory, storage).await
+}
+
+async fn quarantine(context: &NodeContext, input: Option<Fingerprint>) {
+    for _ in 0..2 {
+        crash_during(input, tempfile::tempdir().unwrap().path(), context.storage.as_ref()).await;
+    }
+    context.quarantine.refresh(context.storage.as_ref(), now()).await;
+}
+
+fn juliet() -> BareJid {
+    "juliet@capulet.lit".parse().unwrap()
+}
+
+/// The node takes over the account of Juliet.
+fn inherit(context: &Arc<NodeContext>, tracker: DeliveryTracker) {
+    let replica = EntitySnapshot { machine: Box::new(Session::new(juliet())), tracker, old_holders: vec![] };
+    context.kinds.of::<Session>().inherit(slot(juliet().as_str()).0, &juliet(), replica);
+    context.resume_pending(&[(Session::ID, juliet())]);
 }
 
 /// Sends text, and returns what arrives up to the expected text.
@@ -190,10 +212,7 @@ fn a_stanza_in_quarantine_is_refused_and_counted_and_the_next_one_is_delivered()
     for is_managed in [false, true] {
         actix::System::new().block_on(async {
             let (context, mut client) = node_with_romeo(is_managed).await;
-            for _ in 0..2 {
-                crash(tempfile::tempdir().unwrap().path(), context.storage.as_ref()).await;
-            }
-            context.quarantine.refresh(context.storage.as_ref(), now()).await;
+            quarantine(&context, fingerprint("poison")).await;
             let read =
                 exchange(&mut client, &(xml(ROMEO, "poison") + &xml(ROMEO, "honest")), "honest!").await;
             assert!(read.contains("policy-violation") && !read.contains("poison!"), "{read}");
@@ -253,14 +272,48 @@ fn a_socket_repeats_a_stanza_after_many_deaths() {
 fn a_pending_effect_is_repeated_after_many_deaths() {
     actix::System::new().block_on(async {
         let (context, mut client) = node_with_romeo(false).await;
-        let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
         let mut tracker = DeliveryTracker::default();
         tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
         (1..DEATHS).for_each(|_| tracker.count_death());
-        let machine = Box::new(Session::new(juliet.clone()));
-        let replica = EntitySnapshot { machine, tracker, old_holders: vec![] };
-        context.kinds.of::<Session>().inherit(slot(juliet.as_str()).0, &juliet, replica);
-        context.resume_pending(&[(Session::ID, juliet)]);
+        inherit(&context, tracker);
         exchange(&mut client, "", "effect!").await;
+    });
+}
+
+#[test]
+fn a_new_owner_drops_only_the_pending_effect_that_is_in_quarantine() {
+    actix::System::new().block_on(async {
+        let (context, mut client) = node_with_romeo(false).await;
+        let mut tracker = DeliveryTracker::default();
+        let effects = [
+            Effect::<Session>::Order(romeo(), Order::EndResource("orchard".into())),
+            Effect::Route(message(ROMEO, "effect")),
+        ];
+        let number = tracker.add_pending(&effects, Default::default()).unwrap().number;
+        quarantine(&context, Some(Fingerprint::of_event(&juliet(), &(number, 0)))).await;
+        inherit(&context, tracker);
+        exchange(&mut client, "", "effect!").await;
+    });
+}
+
+#[test]
+fn a_new_owner_refuses_only_the_open_request_that_is_in_quarantine() {
+    actix::System::new().block_on(async {
+        let (context, mut client) = node_with_romeo(false).await;
+        let request = |id| {
+            let head = format!("xmlns='jabber:client' from='{ROMEO}' to='{}' type='get' id='{id}'", juliet());
+            Stanza::parse(format!("<iq {head}><vCard xmlns='vcard-temp'>{id}</vCard></iq>").as_bytes())
+                .unwrap()
+        };
+        let mut tracker = DeliveryTracker::default();
+        for stanza in ["poison", "honest"].map(request) {
+            tracker.add_request(OpenRequest { stanza, first_write: None, undo: vec![] }, Default::default());
+        }
+        quarantine(&context, Some(Fingerprint::of_stanza(&juliet(), &request("poison")))).await;
+        inherit(&context, tracker);
+        for (id, is_refused) in [("poison", true), ("honest", false)] {
+            let read = exchange(&mut client, "", "</iq>").await;
+            assert!(read.contains(id) && read.contains("policy-violation") == is_refused, "{read}");
+        }
     });
 }

@@ -17,7 +17,7 @@ use crate::poison;
 
 impl NodeContext {
     /// Counts and logs a refusal. `sender` is the account or room from which the input came.
-    fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>) {
+    pub(crate) fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>) {
         crate::runtime::metrics::muster_poison_refused_total().increment(1);
         tracing::error!(
             from = sender.map(|jid| display(self.redacted(jid))),

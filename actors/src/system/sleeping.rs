@@ -33,6 +33,8 @@ const PAGE_SIZE: usize = 64;
 const LOAD_PAUSE: Duration = Duration::from_millis(5);
 /// The pause for an account whose summary is enough: at most 500 in a second.
 const PING_PAUSE: Duration = Duration::from_millis(2);
+/// The pause for an account that needs no check: at most 5,000 in a second.
+const SKIP_PAUSE: Duration = Duration::from_micros(200);
 
 /// A stored list of accounts, by slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -183,13 +185,16 @@ async fn check_sessions(
     account: BareJid,
     announced: &mut Vec<BareJid>,
 ) -> Result<Duration, StoreError> {
-    let is_loaded = context.kinds.of::<Session>().is_running(slot, &account);
+    // An account in memory has ended its lost sessions with its first input.
+    if context.kinds.of::<Session>().is_running(slot, &account) {
+        return Ok(SKIP_PAUSE);
+    }
     if context.is_account(&account) && context.options.is_here(&account) {
         announced.push(account);
     } else if !context.options.is_moving(&account) {
         Store::write(&*context.storage, vec![sessions::index_write(&account, false)]).await?;
     }
-    Ok(if is_loaded { Duration::ZERO } else { LOAD_PAUSE })
+    Ok(LOAD_PAUSE)
 }
 
 /// Adds the stanzas that check an account, and returns the pause for it.

@@ -1,6 +1,6 @@
 //! The events of sessions. Each session gets its `unavailable` and `disconnected` once, also if it is lost with all its copies.
 //!
-//! An account stores the sessions that still owe such an event, in the batch of their events. Before a login or an order, it
+//! An account stores the sessions that still owe such an event, in the batch of their events. After its load, it
 //! ends the stored sessions that it does not have. The owner of a slot finds the other accounts in [`ANNOUNCED`].
 
 use std::collections::BTreeMap;

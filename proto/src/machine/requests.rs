@@ -279,8 +279,13 @@ impl<M: Machine> Step<'_, M> {
         self.request().is_some_and(|request| request.0.lock().run == Run::Repeating)
     }
 
-    /// Runs the open requests of a former owner again, in their order.
-    pub fn repeat_requests(&mut self, machine: &mut M, mut requests: Vec<(OpenRequest, ReplicaEntry)>) {
+    /// Runs the open requests of a former owner again, in their order. The result of `guard` lives while its request runs.
+    pub fn repeat_requests<G>(
+        &mut self,
+        machine: &mut M,
+        mut requests: Vec<(OpenRequest, ReplicaEntry)>,
+        guard: impl Fn(&Stanza) -> G,
+    ) {
         for (record, _) in requests.iter_mut().rev() {
             let undo = std::mem::take(&mut record.undo);
             if machine.prepare_repetition(&record.stanza) {
@@ -288,7 +293,7 @@ impl<M: Machine> Step<'_, M> {
             }
         }
         for (record, entry) in requests {
-            let stanza = record.stanza.clone();
+            let (stanza, _guard) = (record.stanza.clone(), guard(&record.stanza));
             let run = if record.first_write.is_some() { Run::Repeating } else { Run::Again };
             let request = RunningRequest::new(record, run);
             request.set_entry(entry);

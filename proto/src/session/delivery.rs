@@ -5,7 +5,7 @@ use super::{Change, Resource, Session};
 use crate::accounts::AccountQuery;
 use crate::classify::classify;
 use crate::hooks::{AddressKind, Cx, Delivery, Event, Filter, Responder, Verdict};
-use crate::machine::{Machine, Step, store_error};
+use crate::machine::{Env, Machine, Step, store_error};
 use crate::ns;
 use crate::sm_queue::ends_with_session;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
@@ -45,7 +45,11 @@ pub fn decide_delivery(
     {
         return DeliveryDecision::Deliver(vec![found.sid]); // §8.5.3.1
     }
-    // §8.5.3.2: no resource matches.
+    decide_for_absent_resource(kind, resources)
+}
+
+/// §8.5.3.2: no resource matches.
+fn decide_for_absent_resource(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
     match kind {
         Kind::Message(MessageType::Chat) => decide_for_bare_jid(kind, resources),
         Kind::Message(MessageType::Normal | MessageType::Groupchat) => {
@@ -163,6 +167,16 @@ impl Session {
         }
     }
 
+    /// The result of the delivery rules for a stanza to this account.
+    pub fn delivery_decision(&self, stanza: &Stanza, env: &Env<'_>) -> DeliveryDecision {
+        let name = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
+        let kind = self.delivery_kind(stanza, env);
+        match name.and_then(|name| self.resource_named(name)) {
+            Some(found) if found.is_absent_for(stanza) => decide_for_absent_resource(kind, &self.resources),
+            _ => decide_delivery(kind, self.exists, name, &self.resources),
+        }
+    }
+
     /// Checks that the store and the journals can take a stanza to this account.
     fn check_queues(&self, stanza: &Stanza, step: &Step<'_, Self>) -> Result<(), StanzaError> {
         // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
@@ -197,9 +211,7 @@ impl Session {
             Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
         let delivery = cx.delivery;
-        let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
-        let kind = self.delivery_kind(&stanza, step);
-        let delivered = match decide_delivery(kind, self.exists, resource, &self.resources) {
+        let delivered = match self.delivery_decision(&stanza, step) {
             DeliveryDecision::Deliver(sids) => {
                 // A client that is in no room can get a message for an earlier session, before its stream is managed. The replica
                 // must record the delivery, or a new owner would repeat it.

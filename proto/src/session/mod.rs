@@ -5,6 +5,7 @@ mod backlog;
 pub mod bounces;
 pub(crate) mod budget;
 mod client;
+mod closing;
 pub(crate) mod daily_quota;
 pub mod delivery;
 mod directed_presence;
@@ -174,6 +175,7 @@ pub enum Change {
 /// The types in [`Session::features`] and [`Resource::features`] that the session itself uses.
 pub(crate) fn state_kinds() -> Vec<StateKind> {
     let mut kinds = vec![
+        StateKind::of::<closing::Closing>(),
         StateKind::of::<daily_quota::DailyUsage>(),
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
@@ -257,7 +259,7 @@ impl Machine for Session {
         self.notice_groups(step);
         let is_stanza_of_client =
             matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
-        if matches!(input, Input::Login { .. } | Input::Order(_)) {
+        if self.transient.is_just_loaded || matches!(input, Input::Login { .. } | Input::Order(_)) {
             sessions::end_lost(&mut Cx::of_account(self, step));
         }
         match input {
@@ -311,6 +313,9 @@ impl Machine for Session {
     fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.transient.repeated_writes = writes;
+        if self.transient.repetitions_until == ClusterTime::default() {
+            self.transient.repetitions_until = step.now.after_millis(closing::REPETITION_MILLIS);
+        }
         if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);

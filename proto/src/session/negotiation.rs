@@ -73,12 +73,8 @@ impl Session {
 
     /// Ends the former session of the same client. Its resource has the same client part but another random part.
     pub(super) fn end_previous_session(&mut self, sid: u64, step: &mut Step<'_, Self>) {
-        let id = |name: &str| name.rsplit('/').next().map(ToOwned::to_owned);
-        let Some(own) = self.resource(sid).and_then(|resource| id(resource.jid.resource().as_str())) else {
-            return;
-        };
-        let others = self.resources.iter().filter(|other| other.sid != sid);
-        let same = others.filter(|other| id(other.jid.resource().as_str()).as_ref() == Some(&own));
+        let Some(name) = self.resource(sid).map(|resource| resource.jid.resource().as_str()) else { return };
+        let same = self.resources.iter().filter(|other| other.sid != sid && other.is_of_client(name));
         for sid in same.map(|other| other.sid).collect::<Vec<_>>() {
             let reason = "this client has connected again";
             self.end(sid, StreamError::with_text(StreamCondition::Conflict, reason), step);

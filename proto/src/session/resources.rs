@@ -76,7 +76,7 @@ impl Resource {
 
     /// Whether the client gets messages to the account (RFC 6121 §4.7.2.3).
     pub fn wants_messages(&self) -> bool {
-        self.is_available() && self.priority >= 0
+        self.is_available() && self.priority >= 0 && !self.is_closing()
     }
 }
 
@@ -114,8 +114,8 @@ impl Session {
         instead_of: Option<SocketId>,
         step: &mut Step<'_, Self>,
     ) {
-        if let Some(holder) = self.holder(&ask).filter(|holder| *holder != socket)
-            && instead_of != Some(holder)
+        let unconfirmed = self.holder(&ask).filter(|holder| instead_of != Some(*holder));
+        if let Some(holder) = self.repeating_holder(&ask, step.now).or(unconfirmed).filter(|it| *it != socket)
         {
             return step.socket(socket, ToSocket::HeldBy(holder));
         }

@@ -1,8 +1,9 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 
+use super::closing::Closing;
 use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
 use super::{Change, Session, pacing};
-use crate::hooks::{Event, Responder};
+use crate::hooks::{Event, FeatureChange, Responder};
 use crate::machine::{ClusterTime, Machine, SocketId, Step, Timestamp, ToSocket};
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
@@ -35,10 +36,8 @@ impl Session {
                     self.refresh_presence(sid, step);
                 }
             }
-            // The client may be gone. With a negative priority, messages to the account go to other clients or wait offline.
-            (None, SmEvent::Closing) if resource.wants_messages() => {
-                let presence = resource.presence.clone().map(|presence| (presence, -1));
-                self.commit(Change::Presence(sid, presence), step);
+            (None, SmEvent::Closing) => {
+                self.commit(Change::ClientFeature(sid, FeatureChange::new::<Closing>(&true)), step);
             }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),

@@ -10,7 +10,7 @@ use super::shared_groups::GroupProgress;
 use super::unacked::SharedDelivery;
 use crate::archive;
 use crate::hooks::{Requests, Transient};
-use crate::machine::{Effect, Step, Then, Timestamp};
+use crate::machine::{ClusterTime, Effect, Step, Then, Timestamp};
 use crate::stanza::Stanza;
 
 /// Operations in progress. They are not part of the account's state, so replicas do not have them.
@@ -20,6 +20,8 @@ pub(crate) struct TransientState {
     pub(super) pending_queries: usize,
     /// The number of writes of a former owner that are being repeated. They can contain stored messages.
     pub(super) repeated_writes: usize,
+    /// Until this time connections may repeat the stanzas that a former owner has not confirmed.
+    pub(super) repetitions_until: ClusterTime,
     /// The remaining budget of the account for messages.
     pub(super) budget: Budget,
     /// The usage of the daily quota that is not stored yet.

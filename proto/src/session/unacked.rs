@@ -47,7 +47,7 @@ impl Session {
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
         let copy_group = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
-            copy_group.into_iter().for_each(|copy_group| copy_group.read = true);
+            copy_group.into_iter().for_each(|copy_group| copy_group.read |= !resource.is_closing());
             let (socket, bytes) = (resource.socket, stanza.bytes());
             step.socket(socket, ToSocket::Stanza(stanza));
             return self.count_backlog(sid, socket, bytes, step);

@@ -13,7 +13,7 @@ use muster_proto::hooks::{
 };
 use muster_proto::machine::Env;
 use muster_proto::ns;
-use muster_proto::session::delivery::{DeliveryDecision, decide_delivery};
+use muster_proto::session::delivery::DeliveryDecision;
 use muster_proto::session::{Change, Session, bounces};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
@@ -132,11 +132,9 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     let peer = message.from.as_ref().filter(|from| !cx.session.is_own(from)).or(message.to.as_ref());
-    let resource = message.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
     // A message that the account refuses is not archived (§5.1).
     let is_accepted = || {
-        let kind = cx.session.delivery_kind(message, cx.step);
-        let decision = decide_delivery(kind, cx.session.exists, resource, &cx.session.resources);
+        let decision = cx.session.delivery_decision(message, cx.step);
         matches!(decision, DeliveryDecision::Deliver(_) | DeliveryDecision::StoreOffline)
     };
     let class = classify(message);

@@ -147,3 +147,61 @@ fn the_stream_ends_at_once_without_a_fault_and_with_an_error_after_a_long_one() 
         });
     }
 }
+
+async fn bind(client: &mut Connection) {
+    ask(client, "", &format!("<bind xmlns='{}'><resource>r</resource></bind>", ns::BIND)).await;
+}
+
+/// The store fails, so the session of the disconnected client waits for its last message.
+#[test]
+fn a_reply_to_a_disconnected_client_reaches_another_one() {
+    on_three_nodes(0, 2, 0, async |scene, mut clients| {
+        let mut other = Connection::open(&scene.network, 1, "u1").await.unwrap();
+        ask(&mut other, "", &format!("<bind xmlns='{}'/>", ns::BIND)).await;
+        other.send("<presence/>").await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        scene.store.set_unavailable(true);
+        clients.pop().unwrap().send(&burst(&format!("u0@{DOMAIN}/r"), "chat", 1)).await.unwrap();
+        receives_burst(&mut clients[0], 1).await;
+        sleep(Duration::from_secs(1)).await;
+        let to = format!("u1@{DOMAIN}/r");
+        let ping = format!("<iq type='get' id='p' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>");
+        clients[0].send(&(burst(&to, "chat", 1) + &ping)).await.unwrap();
+        receives_burst(&mut other, 1).await;
+        wait_for(&mut clients[0], "service-unavailable").await;
+    });
+}
+
+#[test]
+fn a_client_that_has_closed_its_stream_gets_the_error_for_its_last_message() {
+    on_three_nodes(0, 1, 10, async |_, mut clients| {
+        clients[0].send(&(burst(&format!("nobody@{DOMAIN}"), "chat", 1) + END)).await.unwrap();
+        wait_for(&mut clients[0], "service-unavailable").await;
+    });
+}
+
+/// The first connection has the slower link to the next owner. If it stays open, it delays the second one only for a while.
+#[test]
+fn a_login_with_the_same_resource_does_not_overtake_repeated_messages() {
+    for stays_open in [false, true] {
+        with_nodes(4, async move |scene| {
+            let address = format!("u1@{DOMAIN}");
+            let ring = scene.nodes.ask(0, |system| system.ring(&address.parse().unwrap())).unwrap();
+            let is_backup =
+                |place: &usize| crate::environment::name(*place).to_string() == ring.preference[1];
+            let (owner, backup) = (owner_of(&scene, &address), (0..4).find(is_backup).unwrap());
+            let node = (0..4).find(|place| ![owner, backup].contains(place)).unwrap();
+            let mut connection = Connection::open(&scene.network, node, "u1").await.unwrap();
+            bind(&mut connection).await;
+            let mut next = Connection::open(&scene.network, backup, "u1").await.unwrap();
+            let mut sender = Sender { connection, address, node, owner };
+            scene.network.slow(node, backup, Duration::from_millis(200));
+            scene.nodes.kill(owner, true);
+            sender.send(1, "").await;
+            let _open = stays_open.then_some(sender);
+            bind(&mut next).await;
+            sleep(Duration::from_secs(2)).await;
+            assert!(is_stored(&scene, 0), "{stays_open}");
+        });
+    }
+}

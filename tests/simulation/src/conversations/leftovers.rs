@@ -14,7 +14,7 @@ async fn log_in(scene: &FaultTargets, node: usize, user: usize) -> Connection {
     client
 }
 
-/// The first client returns at once, with the same resource. The others never do.
+/// The first client returns at once, with the same resource. The others never do, and a message loads one of them.
 #[test]
 fn sessions_that_are_lost_with_both_copies_or_with_all_nodes_get_their_last_events() {
     for killed in [2, 4] {
@@ -29,11 +29,28 @@ fn sessions_that_are_lost_with_both_copies_or_with_all_nodes_get_their_last_even
             (0..killed).for_each(|place| scene.nodes.kill(place, false));
             (0..killed).for_each(|place| scene.nodes.start(place));
             wait_ready(&scene.nodes, 0).await;
-            drop((log_in(&scene, 0, 0).await, clients));
+            let mut first = log_in(&scene, 0, 0).await;
+            first.send(&burst(&format!("u1@{DOMAIN}"), "chat", 1)).await.unwrap();
+            drop((first, clients));
             sleep(Duration::from_secs(15)).await;
             assert_eq!(unpaired_events(&scene).await, [""; 0], "{killed} nodes");
         });
     }
+}
+
+#[test]
+fn the_hourly_check_of_sessions_wakes_no_online_account() {
+    let script = Script { nodes: Some(1), ends_empty: true, ..Script::default() };
+    simulate(0, script, false, async move |scene, _, mut rng| {
+        start(&scene, 1, Duration::ZERO, &mut rng).await;
+        let (mut client, account) = (log_in(&scene, 0, 0).await, format!("u0@{DOMAIN}").parse().unwrap());
+        for seconds in (0..3_640).step_by(4) {
+            client.send(" ").await.unwrap();
+            sleep(Duration::from_secs(4)).await;
+            let state = scene.nodes.ask(0, |it| (it.has_entity(&account), it.has_actor(&account)));
+            assert!(seconds < 60 || state == Some((true, false)), "{state:?} after {seconds} s");
+        }
+    });
 }
 
 #[test]

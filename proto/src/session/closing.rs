@@ -1,0 +1,57 @@
+//! Sessions whose client has gone, and whose connection still waits until its last stanzas are safe.
+//!
+//! Such a session takes no new messages. A new session does not replace it before its connection has repeated these stanzas.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Resource, Session};
+use crate::hooks::State;
+use crate::machine::{ClusterTime, SessionRequest, SocketId};
+use crate::stanza::{Facts, Kind, MessageType, Stanza};
+
+/// The time after a takeover in which connections repeat their unconfirmed stanzas, in milliseconds.
+pub(super) const REPETITION_MILLIS: u64 = 5_000;
+
+/// The mark of a client without stream management that has closed its stream or lost its connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Closing(bool);
+
+impl State for Closing {
+    type Change = bool;
+    const NAME: &'static str = "closing";
+
+    fn apply(&mut self, is_closing: bool) {
+        self.0 = is_closing;
+    }
+}
+
+impl Resource {
+    /// Whether the client may be gone, so that a stanza for it would be lost.
+    pub(super) fn is_closing(&self) -> bool {
+        self.managed.is_none() && self.features.get::<Closing>().is_some_and(|closing| closing.0)
+    }
+
+    /// Whether the resource counts as absent for this stanza. Answers to its own last stanzas still reach it.
+    pub(super) fn is_absent_for(&self, stanza: &Stanza) -> bool {
+        let is_message = matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal));
+        self.is_closing()
+            && (stanza.is_request() || is_message && !stanza.facts.contains(Facts::RESULT))
+            && stanza.from.as_ref().is_none_or(|from| self.jid != *from)
+    }
+
+    /// Whether a client that binds this name together with its login is the client of this resource.
+    pub(super) fn is_of_client(&self, name: &str) -> bool {
+        self.jid.resource().as_str().rsplit('/').next() == name.rsplit('/').next()
+    }
+}
+
+impl Session {
+    /// The connection whose session the request would end, while that connection may still repeat stanzas.
+    pub(super) fn repeating_holder(&self, ask: &SessionRequest, now: ClusterTime) -> Option<SocketId> {
+        let SessionRequest::Bind { resource: Some(name), inline, .. } = ask else { return None };
+        let is_replaced =
+            |it: &Resource| it.jid.resource().as_str() == name || inline.is_some() && it.is_of_client(name);
+        let holder = self.resources.iter().find(|it| it.is_attached() && is_replaced(it))?;
+        (now < self.transient.repetitions_until).then_some(holder.socket)
+    }
+}
