@@ -19,6 +19,7 @@ use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::SlotKey;
 use crate::state::moving_slots::view_acks::{DepartedSlots, VIEW_ACK_TIME_MAX};
 use crate::state::registry::EntityRegistry;
+use crate::state::stops::{STORE, Stage};
 
 impl NodeContext {
     /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
@@ -118,7 +119,9 @@ impl NodeContext {
             .handovers
             .leaving
             .add_entity((registry.kind.role, slot), &(registry.kind.id, address.clone()));
-        if let Some(to) = to {
+        if self.lifecycle.stops.has_reached(Stage::Frozen) {
+            registry.call_if_running(slot, address, Call::Leave(STORE));
+        } else if let Some(to) = to {
             reached!("received-entity-moves-on");
             registry.call_if_running(slot, address, Call::Leave(to));
         }

@@ -276,6 +276,7 @@ impl NodeContext {
         let Call::Input(input, delivery) = call else { return };
         let address = address.clone();
         let message = match input {
+            // Links lack this input. Only a late snapshot in a slot that has just left comes here.
             Input::Undelivered(stanza) => {
                 let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
                 return self.deliver_or_refuse(owner, table, routed, delivery);

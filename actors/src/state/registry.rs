@@ -223,7 +223,8 @@ impl EntityRegistry {
         if !still_ours() {
             return Err(Undelivered::Moved(call));
         }
-        if self.is_frozen.load(Ordering::Relaxed) {
+        // No sender repeats an undelivered message.
+        if self.is_frozen.load(Ordering::Relaxed) && !matches!(call, Call::Input(Input::Undelivered(_), _)) {
             return Err(Undelivered::Frozen(call));
         }
         let bound = match (&call, checks) {

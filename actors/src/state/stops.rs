@@ -3,7 +3,7 @@
 //! A snapshot has the encoding of links, so only its version and the next one can read it. Its header is JSON, and repeats the
 //! undelivered messages. So a node that cannot use the snapshot still delivers these.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 
 use jid::BareJid;
 use muster_proto::machine::{Clocks, ClusterTime, Timestamp};
@@ -48,6 +48,8 @@ pub(crate) enum Stage {
     Quiet,
     /// The entities get no inputs, and the node applies no views.
     Frozen,
+    /// The store has all snapshots of the node.
+    Stored,
 }
 
 /// The state of a node that stores or restores entities.
@@ -57,6 +59,10 @@ pub(crate) struct StopState {
     pub(crate) stage: AtomicU8,
     /// The snapshots that wait for their write.
     pub(crate) unwritten: Mutex<Vec<(SnapshotName, Vec<u8>)>>,
+    /// The number of snapshots that have left `unwritten`, and are not in the store yet.
+    pub(crate) writing: AtomicUsize,
+    /// A write of the stop has exceeded its time limit, and can still take effect.
+    pub(crate) has_late_write: AtomicBool,
     /// Whether the store can have snapshots. Meanwhile each new slot of this node waits for its snapshots.
     pub(crate) expects_snapshots: AtomicBool,
     /// Wakes the task that restores snapshots.
@@ -107,7 +113,7 @@ pub async fn invalidate_snapshots(store: &dyn Storage) -> Result<(), StoreError>
     change_stops(store, |stop| stop.is_outdated = true).await
 }
 
-/// A command has created this account. It must not continue the sessions of a removed account with the same name.
+/// A command removes or creates this account. The sessions of a removed account must not continue.
 pub(crate) async fn discard_snapshot(store: &dyn Storage, account: &BareJid) -> Result<(), StoreError> {
     let name = SnapshotName { kind: Session::ID, address: account.clone() };
     let (owner, field) = (partition_name(name.partition()), name.field());

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, Role, Slot, reached};
+use muster_cluster::{Incarnation, Role, Slot, State, reached};
 use muster_metrics::Outage;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::stanza::Stanza;
@@ -32,6 +32,8 @@ use crate::storage::{Batch, Retry};
 
 /// The interval at which a node reads the store while it can have snapshots.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval doubles up to this time while no slot waits and no view changes.
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// A pass waits so long for the lease of its node.
 const LEASE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The number of snapshots in one query.
@@ -46,12 +48,19 @@ impl System {
         self.context.lifecycle.stops.expect_snapshots();
         self.tasks().serve("snapshots", async move || {
             let stops = &system.context.lifecycle.stops;
+            let mut interval = INTERVAL;
             loop {
-                match stops.expects_snapshots.load(Ordering::Acquire) {
-                    true => _ = timeout(INTERVAL, stops.restore_due.notified()).await,
-                    false => stops.restore_due.notified().await,
-                }
-                let Err(error) = system.restore().await else {
+                let is_due = match stops.expects_snapshots.load(Ordering::Acquire) {
+                    true => timeout(interval, stops.restore_due.notified()).await.is_ok(),
+                    false => {
+                        stops.restore_due.notified().await;
+                        true
+                    }
+                };
+                let result = system.restore().await;
+                let is_idle = !is_due && system.context.handovers.arriving_count() == 0;
+                interval = if is_idle { INTERVAL_MAX.min(2 * interval) } else { INTERVAL };
+                let Err(error) = result else {
                     outage.ends();
                     continue;
                 };
@@ -82,6 +91,11 @@ impl System {
         if !restore.stops.is_empty() {
             state.expects_snapshots.store(true, Ordering::Release);
             restore.continue_time();
+            // A node that has not joined has no slots.
+            let state = table.member_of(Incarnation(me)).map(|member| member.state);
+            if restore.slots.is_empty() && !matches!(state, Some(State::Up | State::Draining)) {
+                return Ok(());
+            }
             counts = restore.read_partitions().await?;
         }
         if counts.restored > 0 {
@@ -267,11 +281,24 @@ impl Restore<'_> {
     }
 
     /// Delivers the messages of an entity that does not continue.
+    ///
+    /// If the slot waits for this pass, a new entity gets them here and then follows the slot. Another node would take
+    /// them for new messages.
     fn deliver(&self, name: &SnapshotName, messages: Vec<Stanza>) {
-        self.mark_incomplete(self.slot_key(name));
+        let (context, key) = (self.context, self.slot_key(name));
+        self.mark_incomplete(key);
+        let is_held = self.slots.contains(&key) && context.membership.me() == self.me;
+        let registry = context.kinds.get(name.kind);
         for message in messages {
             let call = Call::Input(Input::Undelivered(message), DeliveryContext::default());
-            self.context.call(name.kind, &name.address, call);
+            match registry.filter(|_| is_held) {
+                // The registry does not refuse this call.
+                Some(registry) => drop(registry.call(key.1, &name.address, call, None, || true)),
+                None => context.call(name.kind, &name.address, call),
+            }
+        }
+        if let Some(registry) = registry.filter(|it| it.is_running(key.1, &name.address)) {
+            context.forward_entity(registry, key.1, &name.address);
         }
     }
 

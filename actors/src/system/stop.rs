@@ -3,6 +3,7 @@
 //! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no input is on its way when the
 //! entities are stored. If a wait ends early, the snapshots are still as good as replicas: senders repeat what is unconfirmed.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,12 +26,14 @@ use crate::requests::Request;
 use crate::state::stops::{SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, partition_name};
 use crate::storage::{Batch, Retry};
 
-/// A stop waits so long for the store, for a handover, or for another node, unless these make progress.
+/// A stop waits so long for a handover or for another node, unless these make progress.
 const STALL_TIME_MAX: Duration = Duration::from_secs(15);
 /// The same for the work of entities. The HTTP API and other sites can add new work at any time.
 const WORK_TIME_MAX: Duration = Duration::from_secs(5);
-/// A stop waits so long for the snapshots that this node is restoring.
-const RESTORE_TIME_MAX: Duration = Duration::from_secs(60);
+/// All waits before [`Stage::Frozen`] together take at most this time, unless a handover still makes progress.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(25);
+/// A stop waits so long for the store, which can be in a failover.
+const STORE_TIME_MAX: Duration = Duration::from_secs(60);
 /// All entities must be without work so many times in a row. In each round, a stanza advances by at least one mailbox.
 const QUIET_ROUNDS: usize = 6;
 /// A batch ends at this number of snapshots, or at so many bytes.
@@ -46,13 +49,22 @@ impl Request for StopProgress {
     const NAME: &'static str = "stop-progress";
     const TIME_MAX: Duration = Duration::from_secs(2);
     type State = NodeContext;
-    /// The number of its [`Stage`], and its connections and moving slots.
+    /// The number of its [`Stage`], and its connections, moving slots and entities that are not stored.
     type Response = (u8, usize);
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(u8, usize), String> {
-        let work = SocketRegistry::of(&context).count() + moving_slots(&context);
-        Ok((context.lifecycle.stops.stage.load(Ordering::Acquire), work))
+        let stops = &context.lifecycle.stops;
+        let work = SocketRegistry::of(&context).count() + moving_slots(&context) + entities(&context);
+        let unwritten = stops.unwritten.lock();
+        Ok((
+            stops.stage.load(Ordering::Acquire),
+            work + unwritten.len() + stops.writing.load(Ordering::Relaxed),
+        ))
     }
+}
+
+fn entities(context: &NodeContext) -> usize {
+    context.kinds.iter().map(|registry| registry.count()).sum()
 }
 
 fn moving_slots(context: &NodeContext) -> usize {
@@ -82,21 +94,12 @@ fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
 
 impl System {
     /// Leaves the cluster and ends the threads. If no other node can take its slots, the node first stores its entities.
-    /// Each wait has a time limit.
-    pub async fn stop(&self) {
+    /// Each wait has a time limit. When `hurry` completes, the node stores its entities without waiting for their work.
+    pub async fn stop(&self, hurry: impl Future<Output = ()>) {
         self.tasks().stop();
         let left = match self.cluster.leave_unless_last().await {
             Some(left) => left,
-            None => {
-                match self.store_entities().await {
-                    Some(count) => tracing::info!(count, "this node has stored its sessions and rooms"),
-                    None => tracing::error!(
-                        "this node could not store all its sessions and rooms; as after a crash, clients log in again and \
-                         read their archives. Check the store before the next start"
-                    ),
-                }
-                self.cluster.leave().await
-            }
+            None => self.store_and_leave(hurry).await,
         };
         if let Err(error) = left {
             tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
@@ -108,8 +111,23 @@ impl System {
         self.kill();
     }
 
+    async fn store_and_leave(&self, hurry: impl Future<Output = ()>) -> Result<(), TransitionError> {
+        match self.store_entities(hurry).await {
+            Some(count) => tracing::info!(count, "this node has stored its sessions and rooms"),
+            None => tracing::error!(
+                "this node could not store all its sessions and rooms; as after a crash, clients log in again and \
+                 read their archives. Check the store before the next start"
+            ),
+        }
+        // The next owners would miss a late snapshot. So the node keeps its slots until it has closed the store.
+        if self.context.lifecycle.stops.has_late_write.load(Ordering::Relaxed) {
+            return Err(TransitionError::Timeout);
+        }
+        self.cluster.leave().await
+    }
+
     /// Returns the number of stored entities. `None`: some are missing.
-    async fn store_entities(&self) -> Option<usize> {
+    async fn store_entities(&self, hurry: impl Future<Output = ()>) -> Option<usize> {
         let (context, stops) = (&self.context, &self.context.lifecycle.stops);
         context.lifecycle.draining.store(true, Ordering::Release);
         context.lifecycle.closing.store(true, Ordering::Release);
@@ -119,38 +137,72 @@ impl System {
             while self.cluster.drain().await == Err(TransitionError::Timeout) {}
             self.write_stop(false).await
         };
-        timeout(STALL_TIME_MAX, announced).await.ok()??;
-        let slots = || moving_slots(context);
-        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
-        let has_peers = self.reach(Stage::Closed, true).await;
-        Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", async || self.open_work().await).await;
-        let has_peers = self.reach(Stage::Quiet, has_peers).await;
-        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
-        let _restoring = timeout(RESTORE_TIME_MAX, stops.restoring.lock()).await;
+        timeout(STORE_TIME_MAX, announced).await.ok()??;
+        tokio::select! {
+            biased;
+            () = self.settle() => {}
+            () = self.settle_deadline() => {}
+            () = hurry => {}
+        }
         stops.stage.store(Stage::Frozen as u8, Ordering::Release);
         context.kinds.iter().for_each(|registry| registry.freeze());
         context.kinds.iter().for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
         let count = self.write_snapshots().await?;
         self.write_stop(true).await?;
-        // Otherwise another node would restore the snapshots of this one, and store them again.
-        self.reach(Stage::Frozen, has_peers).await;
+        stops.stage.store(Stage::Stored as u8, Ordering::Release);
+        // Otherwise this node could start again, and take slots whose snapshots are not written yet.
+        let storing =
+            async || self.work_of_peers(Stage::Closed as u8..Stage::Stored as u8).await.unwrap_or(0);
+        Progress::new(STORE_TIME_MAX)
+            .wait_for_zero("other nodes that store sessions and rooms", storing)
+            .await;
         Some(count)
+    }
+
+    /// Waits until no slot moves and no input is on its way.
+    async fn settle(&self) {
+        let slots = || moving_slots(&self.context);
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        let has_peers = self.reach(Stage::Closed, true).await;
+        Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", async || self.open_work().await).await;
+        self.reach(Stage::Quiet, has_peers).await;
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+    }
+
+    /// Completes after [`SETTLE_TIME_MAX`]. An unfinished handover that has made progress gets that time again.
+    async fn settle_deadline(&self) {
+        let mut before = moving_slots(&self.context);
+        loop {
+            sleep(SETTLE_TIME_MAX).await;
+            let count = moving_slots(&self.context);
+            if !(1..before).contains(&count) {
+                return;
+            }
+            before = count;
+        }
     }
 
     /// Enters a stage. With `has_peers`, waits until the other draining nodes have entered it. Returns whether they have.
     async fn reach(&self, stage: Stage, has_peers: bool) -> bool {
         self.context.lifecycle.stops.stage.store(stage as u8, Ordering::Release);
-        let remaining = async || loop {
-            let answers = self.context.requests.ask_each(self.draining_peers(), &StopProgress).await;
-            let work = |(reached, work)| if reached < stage as u8 { 1 + work } else { 0 };
-            match answers.into_iter().map(|answer| answer.map(work)).sum::<Result<usize, _>>() {
-                Ok(sum) => return sum,
-                // A slow node answers later, and a dead one leaves the view.
-                Err(_) => sleep(STEP).await,
+        let remaining = async || self.work_of_peers(0..stage as u8).await.unwrap_or(usize::MAX);
+        has_peers && Progress::new(STALL_TIME_MAX).wait_for_zero("other nodes that stop", remaining).await
+    }
+
+    /// The remaining work of the other draining nodes in these stages. `None`: a node has not answered in time.
+    async fn work_of_peers(&self, stages: Range<u8>) -> Option<usize> {
+        let work = |(stage, work)| if stages.contains(&stage) { 1 + work } else { 0 };
+        let sum = async {
+            loop {
+                let answers = self.context.requests.ask_each(self.draining_peers(), &StopProgress).await;
+                match answers.into_iter().map(|answer| answer.map(work)).sum::<Result<usize, _>>() {
+                    Ok(sum) => return sum,
+                    // A slow node answers later, and a dead one leaves the view.
+                    Err(_) => sleep(STEP).await,
+                }
             }
         };
-        let remaining = async || timeout(STALL_TIME_MAX, remaining()).await.unwrap_or(usize::MAX);
-        has_peers && Progress::new(STALL_TIME_MAX).wait_for_zero("other nodes that stop", remaining).await
+        timeout(STALL_TIME_MAX, sum).await.ok()
     }
 
     /// The other nodes that own slots without a successor by the applied view, and have not left since.
@@ -192,20 +244,29 @@ impl System {
 
     /// Writes snapshots until no entity is left, and returns their number.
     async fn write_snapshots(&self) -> Option<usize> {
-        let (mut count, mut has_failed) = (0, false);
+        let (stops, mut count, mut has_failed) = (&self.context.lifecycle.stops, 0, false);
         let write_some = async || {
+            // A pass that has removed snapshots from the store still starts their entities.
+            let restoring = usize::from(stops.restoring.try_lock().is_err());
             // An entity adds its snapshot before it leaves the registry.
-            let running = self.context.kinds.iter().map(|registry| registry.count()).sum();
-            let snapshots = std::mem::take(&mut *self.context.lifecycle.stops.unwritten.lock());
+            let running = restoring + entities(&self.context);
+            let snapshots = {
+                let mut unwritten = stops.unwritten.lock();
+                stops.writing.store(unwritten.len(), Ordering::Relaxed);
+                std::mem::take(&mut *unwritten)
+            };
             count += snapshots.len();
             let mut batches = batches(snapshots).into_iter().peekable();
             while !has_failed && batches.peek().is_some() {
-                let some = batches.by_ref().take(PENDING_BATCHES_MAX).map(|it| self.write_in_time(it));
-                has_failed = join_all(some).await.contains(&None);
+                let some = Vec::from_iter(batches.by_ref().take(PENDING_BATCHES_MAX));
+                let written = some.iter().map(Vec::len).sum();
+                has_failed =
+                    join_all(some.into_iter().map(|it| self.write_in_time(it))).await.contains(&None);
+                stops.writing.fetch_sub(written, Ordering::Relaxed);
             }
             if has_failed { 0 } else { running }
         };
-        let is_empty = Progress::new(STALL_TIME_MAX).wait_for_zero("sessions and rooms", write_some).await;
+        let is_empty = Progress::new(STORE_TIME_MAX).wait_for_zero("sessions and rooms", write_some).await;
         (is_empty && !has_failed).then_some(count)
     }
 
@@ -224,7 +285,10 @@ impl System {
             let retry = Retry::UntilWritten { held_bytes: 0 };
             self.context.storage.write(Batch { retry, ..Batch::unfenced(writes) }).await
         };
-        let written = timeout(STALL_TIME_MAX, written).await.ok()?;
+        let Ok(written) = timeout(STORE_TIME_MAX, written).await else {
+            self.context.lifecycle.stops.has_late_write.store(true, Ordering::Relaxed);
+            return None;
+        };
         written.inspect_err(|error| tracing::warn!(%error, "the store has refused a write of the stop")).ok()
     }
 }

@@ -20,8 +20,8 @@ pub const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
 /// The command of the process that carries the links between sites.
 pub const NETWORK_COMMAND: &str = "up-network";
 
-/// The time between SIGTERM and SIGKILL.
-const STOP_TIME_MAX: Duration = Duration::from_secs(30);
+/// The time between SIGTERM and SIGKILL. A stopping node can wait a minute for its store.
+const STOP_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The directories of the servers that the nodes use, which are stopped after the nodes.
 const STORES: [&str; 4] = ["redis", "postgres", "ldap", network::DIRECTORY];

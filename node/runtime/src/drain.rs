@@ -13,8 +13,12 @@ pub async fn drain(system: &System, node: &Node) -> bool {
     system.drain(Duration::from_secs(node.drain_seconds_max)).await
 }
 
-/// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the drain short.
+/// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the waits short, except those for the store.
 pub async fn leave(system: &System, node: &Node, abort: impl Future<Output = ()>) {
+    let mut abort = std::pin::pin!(async {
+        abort.await;
+        tracing::warn!("second stop signal: not waiting for the drain");
+    });
     tokio::select! {
         drained = drain(system, node) => if !drained {
             tracing::warn!(
@@ -22,7 +26,7 @@ pub async fn leave(system: &System, node: &Node, abort: impl Future<Output = ()>
                 "the drain stalled for node.drain_seconds_max; this node stops now"
             );
         },
-        () = abort => tracing::warn!("second stop signal: not waiting for the drain"),
+        () = &mut abort => return system.stop(async {}).await,
     }
-    system.stop().await;
+    system.stop(abort).await;
 }

@@ -271,7 +271,7 @@ impl Nodes {
             let local = run.local.borrow();
             local.spawn_local(async move {
                 system.drain(Duration::from_secs(20)).await;
-                system.stop().await;
+                system.stop(std::future::pending()).await;
             })
         };
         if task.await.is_ok() {

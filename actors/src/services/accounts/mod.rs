@@ -162,6 +162,9 @@ impl AccountEnvironment for AccountService {
         if !is_removal {
             related.extend(muster_proto::events::account_change(self, address, change));
         }
+        if is_removal && !self.has_cluster() {
+            crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
+        }
         let changed = self.providers.change(address, change, related);
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();

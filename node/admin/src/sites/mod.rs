@@ -333,6 +333,10 @@ pub async fn recover(
     own.proof = recovery_proof(storage, own.generation).await.map_err(describe)?;
     let own = own.clone();
     let store = async {
+        // The old site can have continued the sessions that this store has.
+        muster_actors::invalidate_snapshots(storage)
+            .await
+            .map_err(|error| RegisterError(error.to_string()))?;
         storage
             .write(Batch::unfenced(vec![table.write()]))
             .await

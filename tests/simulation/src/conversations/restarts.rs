@@ -164,18 +164,65 @@ fn only_the_messages_continue_after_a_command_has_replaced_stored_data() {
     });
 }
 
+/// The first node takes the snapshots while the others join.
 #[test]
-fn an_account_that_a_command_creates_again_has_no_session_and_leaves_its_room() {
-    with_waiting_message(0, nodes(1), async |scene, ids| {
-        stop_all(&scene).await;
-        let command = AccountService::of_store(store_of_command(&scene), crate::runner::options(), None);
-        for change in [Change::Remove, Change::Create(&crate::runner::credentials())] {
-            command.change(&format!("u1@{DOMAIN}").parse().unwrap(), change, vec![]).await.unwrap();
-        }
+fn a_message_of_an_outdated_snapshot_is_not_archived_again_when_its_slot_moves() {
+    for seed in 0..6 {
+        with_waiting_message(seed, nodes(3), async move |scene, ids| {
+            let archived = || scene.store.find("Hist!").iter().filter(|it| it.0.contains("archive")).count();
+            stop_all(&scene).await;
+            assert_eq!(archived(), 2);
+            muster_actors::invalidate_snapshots(&*store_of_command(&scene)).await.unwrap();
+            for place in 0..3 {
+                scene.nodes.start(place);
+                sleep(Duration::from_millis(40 * seed)).await;
+            }
+            for place in 0..3 {
+                wait_ready(&scene.nodes, place).await;
+            }
+            message_waits_offline(&scene, &ids).await;
+            assert_eq!(archived(), 2);
+        });
+    }
+}
+
+#[test]
+fn an_account_that_a_command_removes_has_no_session_and_leaves_its_room() {
+    for count in [1, 2] {
+        with_waiting_message(0, nodes(1), async move |scene, ids| {
+            stop_all(&scene).await;
+            let command = AccountService::of_store(store_of_command(&scene), crate::runner::options(), None);
+            for change in
+                [Change::Remove, Change::Create(&crate::runner::credentials())].into_iter().take(count)
+            {
+                command.change(&format!("u1@{DOMAIN}").parse().unwrap(), change, vec![]).await.unwrap();
+            }
+            assert_eq!(scene.store.find("Hist!").iter().find(|it| it.0 == "stop-snapshots"), None);
+            start_node(&scene, 0).await;
+            if count == 2 {
+                assert_eq!(resume(&scene, 0, "u1", &ids[1]).await.1.name, "failed");
+            }
+            let (mut sender, _) = resume(&scene, 0, "u0", &ids[0]).await;
+            assert!(wait_for(&mut sender, "code='333'").await.has(&format!("{ROOM}/1")));
+        });
+    }
+}
+
+#[test]
+fn a_node_ends_only_after_the_other_one_has_stored_its_sessions() {
+    with_waiting_message(0, nodes(2), async |scene, ids| {
+        let delay_one = async {
+            while scene.store.find("is_complete").len() < 2 {
+                sleep(Duration::from_millis(1)).await;
+            }
+            scene.store.cut(1, true);
+            sleep(Duration::from_secs(30)).await;
+            assert!(scene.nodes.exists(0));
+            scene.store.heal();
+        };
+        tokio::join!(stop_all(&scene), delay_one);
         start_node(&scene, 0).await;
-        assert_eq!(resume(&scene, 0, "u1", &ids[1]).await.1.name, "failed");
-        let (mut sender, _) = resume(&scene, 0, "u0", &ids[0]).await;
-        assert!(wait_for(&mut sender, "code='333'").await.has(&format!("{ROOM}/1")));
+        sessions_continue(&scene, 0, &ids).await;
     });
 }
 
@@ -198,7 +245,7 @@ fn a_snapshot_survives_a_crash_before_its_use_and_does_not_return_after_a_later_
 
 #[test]
 fn a_stop_waits_for_the_store_for_a_limited_time() {
-    for outage in [12, 600].map(Duration::from_secs) {
+    for outage in [50, 600].map(Duration::from_secs) {
         with_waiting_message(0, nodes(1), async move |scene, ids| {
             scene.store.set_unavailable(true);
             let (store, since) = (scene.store.clone(), Instant::now());
@@ -207,12 +254,12 @@ fn a_stop_waits_for_the_store_for_a_limited_time() {
                 store.set_unavailable(false);
             });
             stop_all(&scene).await;
-            assert!(since.elapsed() < Duration::from_secs(45), "{:?}", since.elapsed());
+            assert!(since.elapsed() < Duration::from_secs(90), "{:?}", since.elapsed());
             if since.elapsed() > outage {
                 start_node(&scene, 0).await;
                 sessions_continue(&scene, 0, &ids).await;
             } else {
-                assert!(outage > Duration::from_secs(45));
+                assert!(outage > Duration::from_secs(90));
             }
         });
     }
