@@ -113,8 +113,10 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
         true
     }
 
-    /// Reverts a change of such a request.
-    fn undo(&mut self, _undo: Undo, _step: &mut Step<'_, Self>) {}
+    /// Reverts a change of such a request. Returns `false` if a later change has superseded it.
+    fn undo(&mut self, _undo: Undo, _step: &mut Step<'_, Self>) -> bool {
+        true
+    }
 
     /// Serves such a request again, without the checks that it has passed on its arrival.
     fn repeat_request(&mut self, _request: RunningRequest, _stanza: Stanza, _step: &mut Step<'_, Self>) {}

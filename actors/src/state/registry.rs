@@ -329,6 +329,7 @@ impl EntityRegistry {
     }
 
     fn start(&self, slot: u16, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
+        tracing::trace!(slot, has_snapshot = snapshot.is_some(), "an entity starts");
         let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
         let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
         let initial = snapshot.map_or(InitialState::Stored, InitialState::Snapshot);

@@ -192,6 +192,9 @@ impl Cx<'_, '_> {
         mut writes: Vec<Write>,
         then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
     ) {
+        if self.step.is_superseded() {
+            return self.step.store(vec![], move |session, _, step| then(session, Ok(()), step));
+        }
         let old = self.session.features.json(S::NAME);
         let Some((write, new)) = self.change_stored::<S>(change) else {
             return then(self.session, Ok(()), self.step);

@@ -106,6 +106,7 @@ impl<M: Machine> Step<'_, M> {
     }
 
     /// Repeats an operation of a former owner. That owner may have completed the operation, and may have died with its lock.
+    /// The caller of a creation or a closure has checked the account before. Other callers get the outcome unchanged.
     fn operate_again(&mut self, account: BareJid, operation: Operation, waits: u8, then: Then<M, Outcome>) {
         let (address, attempt) = (account.clone(), operation.clone());
         let ask = |to| Ask::Operate(address, attempt, to);
@@ -114,9 +115,7 @@ impl<M: Machine> Step<'_, M> {
                 step.operate_again(account, operation, waits - 1, then)
             }
             (Operation::Create(_), Err(AccountError::Exists))
-            | (Operation::Close | Operation::Remove, Err(AccountError::Unknown)) => {
-                then(machine, Ok(()), step)
-            }
+            | (Operation::Close, Err(AccountError::Unknown)) => then(machine, Ok(()), step),
             (_, outcome) => then(machine, outcome, step),
         });
     }

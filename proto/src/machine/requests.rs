@@ -4,7 +4,8 @@
 //! first change or write, and loses it with the step that responds. In between, the request is *open*.
 //!
 //! A new owner reverts the changes of all open requests, and runs these requests again. So each one meets the same state, repeats
-//! its write, and has the same outcome.
+//! its write, and has the same outcome. A request is *superseded* if a later change has replaced its change. Such a request
+//! changes nothing again, and responds when the new owner has replayed its write.
 
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
@@ -50,6 +51,7 @@ struct Progress {
     /// The number of continuations that have not run.
     waits: usize,
     is_answered: bool,
+    is_superseded: bool,
     /// The replica needs the present record, even if the machine has no changes.
     is_due: bool,
     entry: Option<ReplicaEntry>,
@@ -98,8 +100,11 @@ pub struct CurrentRequest {
 }
 
 impl RunningRequest {
+    /// The record has only the changes that a new owner could not revert.
     fn new(record: OpenRequest, run: Run) -> Self {
-        let progress = Progress { record, run, waits: 0, is_answered: false, is_due: false, entry: None };
+        let is_superseded = !record.undo.is_empty();
+        let progress =
+            Progress { record, run, waits: 0, is_answered: false, is_superseded, is_due: false, entry: None };
         Self(Arc::new(Mutex::new(progress)))
     }
 
@@ -279,6 +284,11 @@ impl<M: Machine> Step<'_, M> {
         self.request().is_some_and(|request| request.0.lock().run == Run::Repeating)
     }
 
+    /// Whether a later change has replaced the change that a former owner has made for the current request.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_repeating() && self.request().is_some_and(|request| request.0.lock().is_superseded)
+    }
+
     /// Runs the open requests of a former owner again, in their order. The result of `guard` lives while its request runs.
     pub fn repeat_requests<G>(
         &mut self,
@@ -289,7 +299,9 @@ impl<M: Machine> Step<'_, M> {
         for (record, _) in requests.iter_mut().rev() {
             let undo = std::mem::take(&mut record.undo);
             if machine.prepare_repetition(&record.stanza) {
-                undo.into_iter().rev().for_each(|undo| machine.undo(undo, self));
+                // A superseded change stays in the record, because this owner can die too.
+                record.undo.extend(undo.into_iter().rev().filter(|undo| !machine.undo(undo.clone(), self)));
+                record.undo.reverse();
             }
         }
         for (record, entry) in requests {

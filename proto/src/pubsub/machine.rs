@@ -326,10 +326,11 @@ impl Machine for PubsubNode {
         self.state.apply(change);
     }
 
-    fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) {
+    fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) -> bool {
         if let Undo::Nodes(change) = undo {
             self.commit(change, step);
         }
+        true
     }
 
     fn prepare_repetition(&mut self, _: &Stanza) -> bool {

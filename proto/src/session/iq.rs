@@ -28,14 +28,16 @@ impl Session {
         !is_of_client || self.sid_of_sender(iq).is_some()
     }
 
-    /// Reverts a change of an open request, unless a later change has replaced it.
-    pub(super) fn revert(&mut self, undo: Undo, step: &mut Step<'_, Self>) {
+    /// Reverts a change of an open request. Returns `false` if a later change has superseded it.
+    pub(super) fn revert(&mut self, undo: Undo, step: &mut Step<'_, Self>) -> bool {
         match undo {
             _ if !self.exists => {}
-            Undo::State(old, digest) if self.features.digest(old.name()) != digest => {}
+            Undo::State(old, digest) if self.features.digest(old.name()) != digest => return false,
+            Undo::Contact(contact, states) if self.contact(&contact) != states[1] => return false,
             Undo::State(change, _) | Undo::Nodes(change) => self.commit(Change::Feature(change), step),
             Undo::Contact(contact, states) => _ = self.revert_contact(&contact, *states, step),
         }
+        true
     }
 
     pub(super) fn serve_request(

@@ -334,8 +334,8 @@ impl Machine for Session {
         self.can_repeat(iq)
     }
 
-    fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) {
-        self.revert(undo, step);
+    fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) -> bool {
+        self.revert(undo, step)
     }
 
     fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {

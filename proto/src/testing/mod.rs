@@ -5,6 +5,7 @@
 
 pub mod accounts;
 mod external;
+mod failover;
 mod fixtures;
 mod managed;
 mod nodes;
@@ -74,6 +75,8 @@ pub struct World {
     answers: Option<VecDeque<Event>>,
     /// Writes that wait for a full store.
     unwritten: Option<VecDeque<Event>>,
+    /// The open requests of sessions, oldest first.
+    open_requests: Vec<(BareJid, machine::RunningRequest, machine::OpenRequest)>,
 }
 
 /// A connection.
@@ -150,6 +153,7 @@ impl World {
             events: VecDeque::new(),
             answers: None,
             unwritten: None,
+            open_requests: vec![],
         }
     }
 

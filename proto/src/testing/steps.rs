@@ -66,6 +66,7 @@ impl World {
         let env = Env { queue: self.queue, ..env(random, clocks, options, features) };
         let replicated = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
         let out = replicated.step(&env, run);
+        self.record_requests(&address, out.requests);
         for effect in out.effects {
             match effect {
                 Effect::Query(query, then) => {

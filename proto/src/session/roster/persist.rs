@@ -51,7 +51,8 @@ impl Session {
         });
     }
 
-    fn contact(&self, contact: &BareJid) -> StoredContact {
+    /// The item and the subscription request of a contact.
+    pub(in crate::session) fn contact(&self, contact: &BareJid) -> StoredContact {
         (self.roster.personal(contact).cloned(), self.requests.get(contact).cloned())
     }
 

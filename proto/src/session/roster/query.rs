@@ -45,6 +45,10 @@ impl Session {
         if iq.kind == Kind::Iq(IqType::Get) {
             return self.roster_get(sid, iq, &query, step);
         }
+        if step.is_superseded() {
+            let result = iq.result(None);
+            return step.persist_then(vec![], move |_, step| step.route(result));
+        }
         match parse_update(&query) {
             Err(error) => step.refuse(iq, error),
             Ok(RosterUpdate { contact, .. }) if contact == self.address => {

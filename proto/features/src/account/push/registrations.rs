@@ -228,7 +228,8 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaEr
 /// For the API: removes a registration of any kind.
 pub(super) fn delete(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let number = api_request(cx, iq, "remove")?.attr("id").and_then(|id| u64::from_str_radix(id, 16).ok());
-    let number = number.filter(|number| find(cx.session, *number).is_some());
+    // A former owner has found the registration, and its removal may be superseded.
+    let number = number.filter(|number| cx.step.is_repeating() || find(cx.session, *number).is_some());
     let number = number.ok_or_else(|| Condition::ItemNotFound.text("No registration has this id."))?;
     save(cx, iq, &Change::Revoke(vec![number]), None);
     Ok(IqAnswer::Deferred)

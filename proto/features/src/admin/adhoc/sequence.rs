@@ -11,6 +11,8 @@ struct Sequence {
     operation: Operation,
     remaining: Vec<BareJid>,
     failures: Vec<String>,
+    /// The unknown accounts of a repeated removal. A former owner may have removed them, or their names may be wrong.
+    warnings: Vec<String>,
     success: &'static str,
     call: Call,
 }
@@ -23,15 +25,16 @@ pub(super) fn run(
     call: Call,
     step: &mut Step<'_, impl Machine>,
 ) {
-    Sequence { operation, remaining: accounts, failures: vec![], success, call }.advance(step);
+    Sequence { operation, remaining: accounts, failures: vec![], warnings: vec![], success, call }.advance(step);
 }
 
 impl Sequence {
     fn advance(mut self, step: &mut Step<'_, impl Machine>) {
         let Some(account) = self.remaining.pop() else {
-            return match self.failures.is_empty() {
-                true => self.call.complete(self.success, step),
-                false => self.call.fail(&self.failures.join(" "), step),
+            return match (self.failures.is_empty(), self.warnings.is_empty()) {
+                (true, true) => self.call.complete(self.success, step),
+                (true, false) => self.call.warn(&self.warnings.join(" "), step),
+                (false, _) => self.call.fail(&[self.failures, self.warnings].concat().join(" "), step),
             };
         };
         step.operate(account.clone(), self.operation.clone(), move |_, outcome, step| {
@@ -39,6 +42,9 @@ impl Sequence {
                 Ok(()) => {}
                 Err(AccountError::Store(error)) => return self.call.store_failed(&error, step),
                 Err(AccountError::Exists) => self.failures.push(format!("{account} exists already.")),
+                Err(AccountError::Unknown) if step.is_taken_over() && matches!(self.operation, Operation::Remove) => {
+                    self.warnings.push(format!("{account} was deleted before a failover, or did not exist."));
+                }
                 Err(AccountError::Unknown) => self.failures.push(format!("{account} does not exist.")),
                 Err(error) => self.failures.push(format!("{account}: {error}")),
             }

@@ -5,6 +5,7 @@ mod bounces;
 mod budget;
 mod component;
 mod damage;
+mod failover;
 mod managed;
 mod messages;
 mod negotiation;

@@ -5,7 +5,7 @@ mod service;
 
 use minidom::Element;
 use muster_proto::accounts::stored::CREDENTIALS;
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{OpenRequest, Timestamp};
 use muster_proto::session::Session;
 
 use super::*;
@@ -149,6 +149,20 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
     assert!(office.world.outside.len() >= 2, "the page is unsubscribed both ways");
     let (kind, text) = note(&office.runs(DELETE, &[("accountjids", &[TYBALT])]));
     assert_eq!((kind.as_str(), text.as_str()), ("error", "tybalt@capulet.lit does not exist."));
+}
+
+#[test]
+fn a_repeated_deletion_names_the_unknown_accounts() {
+    let AdminFixture { mut world, admin } = AdminFixture::new();
+    world.account(TYBALT);
+    let (ns, form) = (ns::COMMANDS, submit(&[("accountjids", &[TYBALT, "mistyped@capulet.lit"])]));
+    let command = format!("<command xmlns='{ns}' node='{DELETE}' sessionid='s'>{form}</command>");
+    let iq = format!("<iq id='a' type='set' from='{}' to='capulet.lit'>{command}</iq>", world.jid(admin));
+    let stanza = muster_proto::testing::stanza(&iq);
+    world.repeat_requests("admin@capulet.lit", vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }]);
+    let warning = "mistyped@capulet.lit was deleted before a failover, or did not exist.";
+    assert_eq!(note(&world.hears(admin).pop().expect("an answer")), ("warn".into(), warning.into()));
+    assert!(credentials(&world, TYBALT).is_none());
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! A new owner repeats open requests, and keeps later changes.
+
+use super::*;
+
+const ACCOUNT: &str = "romeo@montague.lit";
+
+fn set(world: &mut World, client: Client, payload: &str) {
+    world.says(client, &format!("<iq type='set' id='s'>{payload}</iq>"));
+}
+
+/// Two owners die in turn. The client gets one result, and only after the write.
+fn fail_over_twice(world: &mut World, client: Client) {
+    let responses = |world: &mut World| {
+        let heard = world.hears(client).into_iter().filter(Stanza::is_answer);
+        heard.map(|it| it.kind.type_name()).collect::<Vec<_>>()
+    };
+    world.fail_over(ACCOUNT);
+    world.fail_over(ACCOUNT);
+    assert!(responses(world).is_empty());
+    world.store_writes();
+    assert_eq!(responses(world), [Some("result")]);
+}
+
+/// The answers to a query: from memory, and from the store.
+fn read(world: &mut World, client: Client, payload: &str) -> [String; 2] {
+    let get = |world: &mut World, client| {
+        world.says(client, &format!("<iq type='get' id='g'>{payload}</iq>"));
+        world.hears_xml(client).pop().expect("an answer")
+    };
+    let in_memory = get(world, client);
+    world.lose_silently(&|_| true);
+    let client = world.bind(ROMEO);
+    [in_memory, get(world, client)]
+}
+
+#[test]
+fn a_repeated_removal_keeps_a_later_subscription_request() {
+    let mut world = crate::testing::new_world();
+    world.account("juliet@capulet.lit");
+    let romeo = world.bind(ROMEO);
+    let query = |item: &str| format!("<query xmlns='jabber:iq:roster'>{item}</query>");
+    set(&mut world, romeo, &query("<item jid='juliet@capulet.lit'/>"));
+    world.hears(romeo);
+    world.store_is_full();
+    set(&mut world, romeo, &query("<item jid='juliet@capulet.lit' subscription='remove'/>"));
+    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    fail_over_twice(&mut world, romeo);
+    for roster in read(&mut world, romeo, &query("")) {
+        assert!(roster.contains("juliet@capulet.lit") && roster.contains("ask="), "{roster}");
+    }
+}
+
+#[test]
+fn a_repeated_unblock_keeps_a_later_block() {
+    let mut world = crate::testing::new_world();
+    let (romeo, phone) = (world.bind(ROMEO), world.bind("romeo@montague.lit/phone"));
+    let command =
+        |name: &str| format!("<{name} xmlns='urn:xmpp:blocking'><item jid='tybalt@capulet.lit'/></{name}>");
+    set(&mut world, romeo, &command("block"));
+    world.hears(romeo);
+    world.store_is_full();
+    set(&mut world, romeo, &command("unblock"));
+    set(&mut world, phone, &command("block"));
+    world.closes(phone);
+    fail_over_twice(&mut world, romeo);
+    for list in read(&mut world, romeo, "<blocklist xmlns='urn:xmpp:blocking'/>") {
+        assert!(list.contains("tybalt@capulet.lit"), "{list}");
+    }
+}
