@@ -193,7 +193,9 @@ impl Cx<'_, '_> {
         then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
     ) {
         if self.step.is_superseded() {
-            return self.step.store(vec![], move |session, _, step| then(session, Ok(()), step));
+            return self.step.store(vec![], move |session, reply, step| {
+                then(session, reply.map_err(|error| store_error(&error)), step);
+            });
         }
         let old = self.session.features.json(S::NAME);
         let Some((write, new)) = self.change_stored::<S>(change) else {
