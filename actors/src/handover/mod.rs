@@ -303,6 +303,13 @@ impl NodeContext {
                     arrival.is_complete = true;
                     return;
                 }
+                if arrival.orphaned.as_ref().is_some_and(|orphaned| orphaned.may_wait_for_earlier_owner())
+                    && self.is_handed_over_by_other(slot_key)
+                {
+                    reached!("slot-waits-for-earlier-owner");
+                    arrival.is_complete = true;
+                    return;
+                }
                 if arrival.count() == 0 {
                     arriving.remove(&slot_key);
                     self.handovers.arriving_count.store(arriving.len(), Ordering::Release);

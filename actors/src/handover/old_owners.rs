@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
 use crate::requests::Request;
-use crate::state::moving_slots::SLOTS;
 use crate::state::moving_slots::table_diff::TableDiff;
+use crate::state::moving_slots::{SLOTS, SlotKey};
 
 /// All nodes have received the messages of this node for the slots that it has given away up to this epoch.
 #[derive(Serialize, Deserialize)]
@@ -38,16 +38,23 @@ impl NodeContext {
     /// Records the handovers of a new view. Returns for each slot whether its sockets must fail over, unless none must.
     pub(super) fn track_old_owners(&self, diff: &TableDiff, epoch: u64) -> Option<Vec<bool>> {
         let mut old_owners = self.handovers.old_owners.lock();
-        for (slot, node) in &diff.moved_sessions {
+        for (slot, node) in &diff.moved {
             let given = old_owners.entry(*node).or_default();
             given.epoch = epoch;
             given.slots.insert(*slot);
         }
         let interrupted = old_owners.extract_if(|node, _| !diff.is_alive(*node)).flat_map(|(_, it)| it.slots);
-        let ownerless = diff.owner_died.iter().filter(|it| it.0 == Role::Sessions).map(|it| it.1);
+        let all = interrupted.chain(diff.owner_died.iter().copied());
         let mut lost = vec![false; usize::from(SLOTS)];
-        interrupted.chain(ownerless).for_each(|slot| lost[usize::from(slot)] = true);
+        all.filter(|it| it.0 == Role::Sessions).for_each(|(_, slot)| lost[usize::from(slot)] = true);
         lost.contains(&true).then_some(lost)
+    }
+
+    /// Whether another node has an unfinished handover of the slot. If its target has died, it sends the remaining entities to the
+    /// next owner. They would replace those that this owner had loaded from the store.
+    pub(super) fn is_handed_over_by_other(&self, slot_key: SlotKey) -> bool {
+        let (me, old_owners) = (self.membership.me(), self.handovers.old_owners.lock());
+        old_owners.iter().any(|(node, given)| *node != me && given.slots.contains(&slot_key))
     }
 
     /// Tells all nodes that the slots of this node have left. `None`: some have not left, or all nodes know it.

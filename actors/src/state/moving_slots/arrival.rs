@@ -81,6 +81,11 @@ impl OrphanedSlot {
     pub(crate) fn may_receive_more(&self, lowest_applied_epoch: u64, grace: Duration) -> bool {
         self.since.elapsed() <= VIEW_ACK_TIME_MAX + grace && lowest_applied_epoch < self.epoch
     }
+
+    /// Whether the slot may still wait for the node that has given it to the dead owner.
+    pub(crate) fn may_wait_for_earlier_owner(&self) -> bool {
+        self.since.elapsed() <= ARRIVAL_TIME_MAX
+    }
 }
 
 impl Arrival {

@@ -64,12 +64,12 @@ pub struct Handovers {
     pub(crate) applied_epoch: AtomicU64,
 }
 
-/// The slots of sessions that one node hands over.
+/// The slots that one node hands over.
 #[derive(Default)]
 pub(crate) struct GivenSlots {
     /// The epoch of the last view that has moved one of them.
     pub(crate) epoch: u64,
-    pub(crate) slots: HashSet<u16>,
+    pub(crate) slots: HashSet<SlotKey>,
 }
 
 #[derive(Default)]

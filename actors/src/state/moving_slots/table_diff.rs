@@ -33,8 +33,8 @@ impl SlotSource {
 pub(crate) struct TableDiff {
     pub(crate) arriving: Vec<(SlotKey, SlotSource)>,
     pub(crate) leaving: HashMap<SlotKey, u64>,
-    /// The slots of sessions that any live node hands over, each with that node.
-    pub(crate) moved_sessions: Vec<(u16, u64)>,
+    /// The slots that any live node hands over, each with that node.
+    pub(crate) moved: Vec<(SlotKey, u64)>,
     /// Slots of dead owners that this node takes over as their backup.
     pub(crate) taken: HashSet<SlotKey>,
     /// Slots whose backup this node becomes, and the nodes that have replicas.
@@ -88,8 +88,8 @@ impl TableDiff {
         if after == Some(before) {
             return;
         }
-        if role == Role::Sessions && after.is_some() && self.alive.contains(&before) {
-            self.moved_sessions.push((slot.0, before));
+        if after.is_some() && self.alive.contains(&before) {
+            self.moved.push((slot_key, before));
         }
         if !self.alive.contains(&before) {
             self.owner_died.insert(slot_key);

@@ -172,6 +172,19 @@ fn messages_of_a_dead_node_to_two_owners_are_repeated_in_order() {
     reach("parked-message-of-dead-node", &races::sender_dies());
 }
 
+/// A slot moves twice, and its middle owner dies before the first one has sent its entities. Late entities must not replace
+/// those that the last owner has loaded, because both would continue a journal.
+#[test]
+fn a_slot_waits_for_the_node_that_has_given_it_to_a_dead_owner() {
+    let faults = [
+        (900, 2_000, Fault::CutOneWay(0, 1)),
+        (1_000, 2_000, Fault::Drain(0)),
+        (1_100, 2_000, Fault::Drain(1)),
+        (1_400, 4_000, Fault::Kill(1, false)),
+    ];
+    reach("slot-waits-for-earlier-owner", &Script { platform: true, ..script(5, &faults) });
+}
+
 /// A node that stops has messages for a node that it does not reach, and other nodes wait for these messages.
 #[test]
 fn an_orderly_stop_ends_without_a_link() {
