@@ -1,6 +1,7 @@
 //! Moves an entity's machine to the new owner of its slot. Older replicas stay until the new backup has one.
 
 use actix::Context;
+use muster_proto::machine::ToSocket;
 use muster_proto::stanza::Condition;
 
 use super::{Call, EntityActor, EntityKind, EntitySnapshot, State};
@@ -45,6 +46,10 @@ impl<M: EntityKind> EntityActor<M> {
         let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &tracker)) else {
             if !is_kept {
                 self.replica.end::<M>(&self.context, &self.address);
+            }
+            // The new owner lacks the unsafe stanzas. Its first report would make their sockets discard them.
+            for (socket, number) in self.unacked.newest_stanzas().filter(|_| M::IS_ACCOUNT) {
+                self.context.send_to_socket(socket, ToSocket::Repeat(number));
             }
             return self.finish_leaving(ctx);
         };

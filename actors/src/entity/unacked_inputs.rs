@@ -197,6 +197,12 @@ impl<I> UnackedInputs<I> {
         self.queues.iter().map(|queue| queue.sid).collect()
     }
 
+    /// The socket and the number of the newest stanza of each managed stream that has unsafe stanzas.
+    pub fn newest_stanzas(&self) -> impl Iterator<Item = (SocketId, u32)> {
+        let numbered = |entry: &Entry<I>| Some((entry.origin.0, entry.number?));
+        self.queues.iter().filter_map(move |queue| queue.entries.iter().rev().find_map(numbered))
+    }
+
     /// The approximate memory of all inputs.
     pub fn bytes(&self) -> usize {
         self.queues.iter().map(|queue| queue.bytes).sum()

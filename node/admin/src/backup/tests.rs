@@ -123,7 +123,9 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "list-state",
             "list-terms",
             "lock",
-            "room-occupants"
+            "room-occupants",
+            "stop-snapshots",
+            "stops"
         ]
     );
     assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));

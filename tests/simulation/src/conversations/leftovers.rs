@@ -44,12 +44,14 @@ fn the_hourly_check_of_sessions_wakes_no_online_account() {
     simulate(0, script, false, async move |scene, _, mut rng| {
         start(&scene, 1, Duration::ZERO, &mut rng).await;
         let (mut client, account) = (log_in(&scene, 0, 0).await, format!("u0@{DOMAIN}").parse().unwrap());
+        let mut awake = vec![];
         for seconds in (0..3_640).step_by(4) {
             client.send(" ").await.unwrap();
             sleep(Duration::from_secs(4)).await;
             let state = scene.nodes.ask(0, |it| (it.has_entity(&account), it.has_actor(&account)));
-            assert!(seconds < 60 || state == Some((true, false)), "{state:?} after {seconds} s");
+            awake.extend((seconds >= 60 && state != Some((true, false))).then_some(seconds));
         }
+        assert!(awake.is_empty(), "the account had an actor after these seconds: {awake:?}");
     });
 }
 
