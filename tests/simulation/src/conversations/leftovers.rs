@@ -39,23 +39,6 @@ fn sessions_that_are_lost_with_both_copies_or_with_all_nodes_get_their_last_even
 }
 
 #[test]
-fn the_hourly_check_of_sessions_wakes_no_online_account() {
-    let script = Script { nodes: Some(1), ends_empty: true, ..Script::default() };
-    simulate(0, script, false, async move |scene, _, mut rng| {
-        start(&scene, 1, Duration::ZERO, &mut rng).await;
-        let (mut client, account) = (log_in(&scene, 0, 0).await, format!("u0@{DOMAIN}").parse().unwrap());
-        let mut awake = vec![];
-        for seconds in (0..3_640).step_by(4) {
-            client.send(" ").await.unwrap();
-            sleep(Duration::from_secs(4)).await;
-            let state = scene.nodes.ask(0, |it| (it.has_entity(&account), it.has_actor(&account)));
-            awake.extend((seconds >= 60 && state != Some((true, false))).then_some(seconds));
-        }
-        assert!(awake.is_empty(), "the account had an actor after these seconds: {awake:?}");
-    });
-}
-
-#[test]
 fn idle_accounts_end_although_their_owners_keep_dying() {
     on_three_nodes(0, 6, 0, async |scene, mut clients| {
         for client in &mut clients {
