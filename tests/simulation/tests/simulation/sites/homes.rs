@@ -87,7 +87,10 @@ fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temp
         romeo.expect_all(&["type='wait'", "verona-"]).await;
 
         world.heal();
-        assert!(world.wait_home(&account("mantua-nurse"), MANTUA, seconds(30)).await);
+        // The two records use different connections.
+        for address in [&account("mantua-nurse"), &outage] {
+            assert!(world.wait_home(address, MANTUA, seconds(30)).await);
+        }
         assert!(!romeo.enter(&outage, "r").await.has("code='201'"));
         juliet.expect(&format!("{outage}/r")).await;
     });
