@@ -82,7 +82,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// What the machine knows of the connection that has sent an input.
+    /// Returns the state of the connection that has sent an input.
     fn connection_of(&self, input: &Input, delivery: &DeliveryContext) -> Connection {
         let (Some(_), Input::Client { sid, .. } | Input::SmEvent { sid, .. }) = (delivery.origin, input)
         else {

@@ -1,4 +1,4 @@
-//! What the last nodes of a cluster leave in the store when they stop in order: a snapshot of each entity, and a record of each stop.
+//! At an orderly stop, the last nodes of a cluster store a snapshot of each entity, and a record of each stop.
 //!
 //! A snapshot has the encoding of links, so only its version and the next one can read it. Its header is JSON, and repeats the
 //! undelivered messages. So a node that cannot use the snapshot still delivers these.

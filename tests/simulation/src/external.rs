@@ -40,7 +40,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// If the confirmation takes longer, the peer assumes that its connection is dead.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// What the faults of a history leave of the promises to the peers (docs/federation.md, docs/components.md).
+/// The promises to the peers that hold under the faults of a history (docs/federation.md, docs/components.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
     /// Only planned operations: nothing is lost or repeated. The peers keep their connections, and some have no stream management.

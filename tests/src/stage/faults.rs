@@ -31,7 +31,7 @@ pub enum NodeEnd {
     Drain,
 }
 
-/// What a connection has carried in the rehearsal.
+/// The traffic of one connection in the rehearsal.
 #[derive(Default)]
 struct Traffic {
     writes: Vec<String>,

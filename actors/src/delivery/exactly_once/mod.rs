@@ -17,7 +17,7 @@ use super::tracker::{DeliveryTracker, Item, TrackerTime};
 /// The number of names that [`EffectNumbering`] searches linearly.
 const LINEAR_NAMES_MAX: usize = 256;
 
-/// What an entity knows of the connection that has sent an input.
+/// The state of the connection that has sent an input, as its entity knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
     /// The input has no number of a socket.
@@ -68,7 +68,7 @@ pub fn turn(
     }
 }
 
-/// What an entity does with an input that has a key.
+/// The decision about an input that has a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Treatment {
     /// The input is new.
