@@ -261,8 +261,7 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
         let Some(sleeper) = find(session, sid) else { continue };
         let mut schedule = sleeper.schedule;
         let is_online = session.available().any(|it| it.is_attached() && sleeper.is_device(session, it));
-        schedule.leave_at =
-            is_online.then(|| schedule.leave_at.unwrap_or(now.after_millis(REJOIN_MILLIS)));
+        schedule.leave_at = is_online.then(|| schedule.leave_at.unwrap_or(now.after_millis(REJOIN_MILLIS)));
         if sleeper.registrations(session).is_empty() || schedule.leave_at.is_some_and(|at| at <= now) {
             leave_all(cx, sid);
             continue;

@@ -162,11 +162,9 @@ impl Search {
     /// too.
     fn run(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         let may_read = match self.is_of_contact {
-            true => session.transient().value::<ContactReads>().0.take(
-                1,
-                &CONTACT_READS,
-                step.now.since_origin(),
-            ),
+            true => {
+                session.transient().value::<ContactReads>().0.take(1, &CONTACT_READS, step.now.since_origin())
+            }
             false => session.try_charge_work(muster_proto::archive::reading_points(0), step),
         };
         if !may_read {

@@ -83,7 +83,11 @@ impl Call {
         let is_offered = |media: &&str| step.children().any(|child| child.attr("media") == Some(*media));
         let media = ["audio", "video"].into_iter().filter(is_offered).map(str::to_owned).collect();
         let rings = step.name() == "propose" && !stanza.facts.contains(Facts::DELAY);
-        Some(Self { id, media, rings_until: if rings { now.after_millis(RING_MILLIS) } else { ClusterTime::default() } })
+        Some(Self {
+            id,
+            media,
+            rings_until: if rings { now.after_millis(RING_MILLIS) } else { ClusterTime::default() },
+        })
     }
 }
 

@@ -83,7 +83,9 @@ impl Call {
     ) -> Result<Self, StanzaError> {
         let call = Self { iq: iq.clone(), node, session: id.to_owned(), domain: domain.to_owned() };
         // A former owner has checked the form, and has closed it.
-        let Some(account) = cx.session.account().filter(|_| !cx.step.is_taken_over()) else { return Ok(call) };
+        let Some(account) = cx.session.account().filter(|_| !cx.step.is_taken_over()) else {
+            return Ok(call);
+        };
         let client = cx.sid.and_then(|sid| account.resource(sid));
         let open = client.and_then(|client| client.features.get::<OpenCommands>());
         let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));

@@ -25,7 +25,8 @@ pub(super) fn run(
     call: Call,
     step: &mut Step<'_, impl Machine>,
 ) {
-    Sequence { operation, remaining: accounts, failures: vec![], warnings: vec![], success, call }.advance(step);
+    Sequence { operation, remaining: accounts, failures: vec![], warnings: vec![], success, call }
+        .advance(step);
 }
 
 impl Sequence {
@@ -42,7 +43,9 @@ impl Sequence {
                 Ok(()) => {}
                 Err(AccountError::Store(error)) => return self.call.store_failed(&error, step),
                 Err(AccountError::Exists) => self.failures.push(format!("{account} exists already.")),
-                Err(AccountError::Unknown) if step.is_taken_over() && matches!(self.operation, Operation::Remove) => {
+                Err(AccountError::Unknown)
+                    if step.is_taken_over() && matches!(self.operation, Operation::Remove) =>
+                {
                     self.warnings.push(format!("{account} was deleted before a failover, or did not exist."));
                 }
                 Err(AccountError::Unknown) => self.failures.push(format!("{account} does not exist.")),

@@ -159,7 +159,10 @@ fn a_repeated_deletion_names_the_unknown_accounts() {
     let command = format!("<command xmlns='{ns}' node='{DELETE}' sessionid='s'>{form}</command>");
     let iq = format!("<iq id='a' type='set' from='{}' to='capulet.lit'>{command}</iq>", world.jid(admin));
     let stanza = muster_proto::testing::stanza(&iq);
-    world.repeat_requests("admin@capulet.lit", vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }]);
+    world.repeat_requests(
+        "admin@capulet.lit",
+        vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }],
+    );
     let warning = "mistyped@capulet.lit was deleted before a failover, or did not exist.";
     assert_eq!(note(&world.hears(admin).pop().expect("an answer")), ("warn".into(), warning.into()));
     assert!(credentials(&world, TYBALT).is_none());
