@@ -232,7 +232,8 @@ impl NodeContext {
         }
     }
 
-    /// Routes a call that waited here for its slot.
+    /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it from owner to owner.
+    /// The last owner would take a call that comes directly for a newer one.
     pub fn call_after_waiting(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
@@ -241,7 +242,9 @@ impl NodeContext {
         let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
         if let Some(other) = owner.filter(|owner| *owner != self.membership.me()) {
             reached!("parked-message-moves-on");
-            return self.call_remote(other, &table, kind, address, call);
+            let next = self.handovers.leaving.destination((registry.kind.role, slot.0));
+            let next = next.filter(|next| !self.membership.is_dead(*next));
+            return self.call_remote(next.unwrap_or(other), &table, kind, address, call);
         }
         match registry.call(slot.0, address, call, None, || self.membership.is_current_table(&table)) {
             Ok(()) => {}

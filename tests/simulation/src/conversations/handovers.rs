@@ -1,4 +1,4 @@
-//! The old owner of `u1` dies during a handover, and its last traffic with a socket is lost.
+//! The handover of `u1` meets the death of its old owner, or further handovers.
 
 use muster_proto::ns::{BIND, SM};
 
@@ -92,5 +92,30 @@ fn no_socket_repeats_anything_after_a_finished_handover() {
         sleep(Duration::from_secs(10)).await;
         let received = crate::environment::take_received();
         assert!(received.contains_key("Handover") && !received.contains_key("Input"), "{received:?}");
+    });
+}
+
+#[test]
+fn messages_keep_their_order_if_the_slot_moves_twice_before_its_first_arrival() {
+    on_nodes(0, Script { nodes: Some(4), ..Script::default() }, 24, async |scene, _| {
+        let preference = |user: &str| {
+            let ring = scene.nodes.ask(0, |system| system.ring(&format!("{user}@{DOMAIN}").parse().unwrap()));
+            let place = |node: &String| (0..4).find(|it| crate::environment::name(*it).to_string() == *node);
+            Vec::from_iter(ring.unwrap().preference.iter().filter_map(place))
+        };
+        let owners = preference("u1");
+        let last = owners[3];
+        let sender = (2..24).map(|it| format!("u{it}")).find(|it| preference(it)[0] == last).unwrap();
+        let mut writer = Connection::open(&scene.network, last, &sender).await.unwrap();
+        request_session(&mut writer, "writer").await;
+        wait_for(&mut writer, "<jid>").await;
+        let mut reader = log_in(&scene, last, "reader", true).await;
+        scene.network.slow(owners[0], owners[1], Duration::from_millis(1_500));
+        for (number, owner) in owners[..3].iter().enumerate() {
+            begin_handover(&scene, *owner, last).await;
+            send(&mut writer, 3 * number..3 * number + 3).await;
+        }
+        scene.network.heal();
+        receives_burst(&mut reader, 9).await;
     });
 }
