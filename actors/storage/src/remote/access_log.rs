@@ -1,4 +1,5 @@
 //! The recent changes of access of all nodes: their writes to the tables with [`Flag::Access`], and removals with [`Flag::Revocable`].
+//! The erasure of an account or a room belongs to them as a whole. Otherwise the next holder of its name would get its data.
 //!
 //! Several nodes write the same account or setting, so a node cannot repeat only its own writes after a failover. Instead the server
 //! numbers these changes in each slot, and the writer gives a copy to each other node. The first node that reaches a server
@@ -80,6 +81,15 @@ fn is_access(write: &Write) -> bool {
     has_flag(table, Flag::Access) || (is_removal && has_flag(table, Flag::Revocable))
 }
 
+/// The writes of a batch that change access, and the removals of records that accompany the removal of their owner's access.
+fn access_writes(batch: &Batch) -> impl Iterator<Item = &Write> {
+    let is_removal = |write: &Write| matches!(write, Write::Remove(_));
+    let withdrawals = batch.writes.iter().filter(|write| is_removal(write) && is_access(write));
+    let owners = BTreeSet::from_iter(withdrawals.map(|write| &*write.key().owner));
+    let is_erasure = move |write: &Write| is_removal(write) && owners.contains(&*write.key().owner);
+    batch.writes.iter().filter(move |write| is_access(write) || is_erasure(write))
+}
+
 /// The writer whose marks hold the numbers that the server has given this batch.
 pub(crate) fn receipt_writer(id: BatchId) -> u64 {
     hash64(&[id.writer.to_le_bytes(), id.number.to_le_bytes()].concat()).max(ACCESS_WRITER + 1)
@@ -152,7 +162,7 @@ impl AccessChanges {
     /// The server has given these numbers to a batch of this process.
     pub(super) fn record(&self, batch: &Batch, ids: &[ChangeId], now: Instant) {
         let mut writes = BTreeMap::<_, Vec<_>>::new();
-        for write in batch.writes.iter().filter(|write| is_access(write)) {
+        for write in access_writes(batch) {
             writes.entry(slots::slot(write.key())).or_default().push(write.clone());
         }
         let change = |id: &ChangeId| {
@@ -379,6 +389,16 @@ mod tests {
                 assert_eq!((&server.values[..], nodes[node].losses()), (&[1, 2, 3, 4][..], 0), "{order:?}");
             }
         }
+    }
+
+    #[test]
+    fn the_erasure_of_a_room_is_one_change_with_its_history() {
+        let history = |room: &str| Write::Remove(contract::log(room));
+        let erasure = [history("hall@x"), Write::Remove(ROOM.key("hall@x"))];
+        let batch = Batch::unfenced([&erasure[..], &[history("porch@x")]].concat());
+        assert!(access_writes(&batch).eq(&erasure));
+        let purge = Batch::unfenced(vec![history("hall@x"), Write::Put(ROOM.key("hall@x"), vec![])]);
+        assert!(access_writes(&purge).eq(&purge.writes[1..]));
     }
 
     #[test]
