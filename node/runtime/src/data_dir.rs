@@ -11,6 +11,9 @@ use muster_cluster::ProcessLock;
 use crate::error::StartError;
 use muster_config::Config;
 
+/// The file with the ports of the running node, one on each line.
+const PORTS: &str = "ports";
+
 /// The data directory of a running node.
 pub struct DataDir {
     directory: File,
@@ -35,6 +38,8 @@ impl DataDir {
         // A second process must not replace the token that programs use for the first.
         if is_held != Some(false) || !config.admin_token_file().try_exists()? {
             write_random(&config.admin_token_file())?;
+            let ports = config.listeners.iter().map(|it| format!("{}\n", it.address.port()));
+            write_private(&config.node.data.join(PORTS), String::from_iter(ports).as_bytes())?;
         }
         let secret = config.generated_secret_file();
         if config.secret_file() == secret && !secret.try_exists()? {
@@ -57,6 +62,13 @@ impl Drop for DataDir {
 pub fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     let is_held = File::open(&config.node.data).ok()?.try_lock().is_ok();
     Some(ProcessLock { id: lock_id(config)?, is_held })
+}
+
+/// Whether a node runs in the directory, and may have this port. Its file can have changed since its start.
+pub fn is_port_of_running_node(config: &Config, port: u16) -> bool {
+    let is_listed = |ports: String| ports.lines().any(|line| line.parse() == Ok(port));
+    inspect_lock(config).is_some_and(|lock| !lock.is_held)
+        && std::fs::read_to_string(config.node.data.join(PORTS)).ok().is_none_or(is_listed)
 }
 
 /// Identifies the directory within the running kernel. A copy of the directory has another id.
@@ -85,4 +97,23 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     std::fs::rename(fresh, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_config::Listener;
+
+    use super::*;
+
+    #[test]
+    fn a_running_node_has_only_the_ports_of_its_start() {
+        let (folder, mut config) = (tempfile::tempdir().unwrap(), Config::default());
+        let listener = |port| Listener { address: ([127, 0, 0, 1], port).into(), ..Listener::default() };
+        (config.node.data, config.listeners) = (folder.path().into(), vec![listener(5222)]);
+        let running = DataDir::open(&config).unwrap();
+        config.listeners.push(listener(5998));
+        assert_eq!([5222, 5998].map(|port| is_port_of_running_node(&config, port)), [true, false]);
+        drop(running);
+        assert!(!is_port_of_running_node(&config, 5222));
+    }
 }

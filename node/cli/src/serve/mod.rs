@@ -145,10 +145,10 @@ fn check_machine(config: &Config) -> Result<(), StartError> {
         let error = tempfile::tempfile_in(directory).err().filter(|_| !is_created)?;
         Some(StartError::Socket { path: path.clone(), error })
     });
-    let is_running = data_dir::inspect_lock(config).is_some_and(|lock| !lock.is_held);
     let ports = config.listeners.iter().filter_map(|it| {
         // A running node has its ports, and nodes can share the port of uploads. So these listeners try only their address.
-        let is_shared = is_running || [Kind::Gossip, Kind::Upload].contains(&it.kind);
+        let is_shared = [Kind::Gossip, Kind::Upload].contains(&it.kind)
+            || data_dir::is_port_of_running_node(config, it.address.port());
         let mut address = it.address;
         address.set_port(if is_shared { 0 } else { address.port() });
         let error = std::net::TcpListener::bind(address).err()?;
