@@ -166,7 +166,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       # The sum of preStop, the drain, 25 s to leave the cluster, and 5 s in reserve.
-      terminationGracePeriodSeconds: 945
+      terminationGracePeriodSeconds: 2445
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

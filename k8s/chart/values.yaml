@@ -116,7 +116,7 @@ pod:
   # Seconds for which a terminating pod keeps serving, until load balancers have noticed the termination.
   preStopSeconds: 15
   # Seconds that Kubernetes allows for the drain that follows. The node itself ends a drain that makes no progress.
-  drainSecondsMax: 900
+  drainSecondsMax: 2400
 
 zones:
   # The label that names the zone of a machine. Muster reads it from the pod: see "Zones" in the guide.
