@@ -5,7 +5,8 @@
 //!
 //! A node that is slow, or lacks descriptors or disk space, drains and keeps its clients. A node that stalls or lacks the store goes
 //! down instead. A handover would wait for its threads and its open queries, and senders would wait for its writes. After a failover,
-//! the backup nodes repeat those writes, and the store fences the old attempts.
+//! the backup nodes repeat those writes, and the store fences the old attempts. A node that is too slow even for its own clients
+//! goes down too, because its handover would take minutes.
 //!
 //! Slowness is relative. The peers must keep up, and have much shorter delays and more processor time for each busy thread.
 //! So a node stays if it only has more work, which would overload the next owner too.
@@ -37,6 +38,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 const DELAY_SLOW: Duration = Duration::from_millis(250);
 /// A slow node withdraws only if its delay is so many times that of its peers.
 const DELAY_RATIO: u32 = 4;
+/// Connections cause about half of a node's work. So a node cannot serve them if all its work needs over twice its processor time.
+const DEMAND_MAX: f64 = 2.0;
 /// A node that drains cannot serve its own clients if their work waits for this time.
 const DELAY_STALLED: Duration = Duration::from_secs(20);
 /// A node is stalled if its other threads have reported nothing for this time.
@@ -225,7 +228,10 @@ impl Health {
             (self.worse_for, self.unable_for) = (Duration::ZERO, Duration::ZERO);
         }
         let may_withdraw = |_: &State| now >= self.stays_until && peers.can_take_over(fitness, load);
-        let wanted = fitness.next_state(state).filter(may_withdraw);
+        let cannot_forward =
+            fitness == Fitness::Slow && state == State::Up && peers.have_too_much_work_for(load);
+        let next = if cannot_forward { Some(State::Down) } else { fitness.next_state(state) };
+        let wanted = next.filter(may_withdraw);
         if let Some(next) = self.due_state(wanted, passed) {
             return self.withdraw(fitness, next, now);
         }
@@ -346,6 +352,15 @@ impl Peers {
         load.level() < LEVEL_LOW
             || ((load.has_headroom() || load.keeps_up())
                 && !self.suffice(|seen| seen.load().unwrap_or_default().level() < load.level()))
+    }
+
+    /// Whether the work that most peers do would need over [`DEMAND_MAX`] times the processor time of a node with this load.
+    fn have_too_much_work_for(&self, load: Load) -> bool {
+        let millicores =
+            |peer: Load| f64::from(peer.thread_millicores) * f64::from(peer.utilization_percent) / 100.0;
+        let millicores_max = DEMAND_MAX * f64::from(load.thread_millicores);
+        load.thread_millicores > 0
+            && self.suffice(|seen| seen.load().is_some_and(|it| millicores(it) > millicores_max))
     }
 
     /// Whether enough peers are better off than a node with this fitness and this load, and a failover would be a single fault.

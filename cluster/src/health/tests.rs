@@ -164,11 +164,13 @@ fn an_impaired_node_takes_no_slots() {
 }
 
 #[test]
-fn a_slow_node_drains_only_for_peers_that_are_faster_and_keep_up() {
+fn a_slow_node_withdraws_only_for_peers_that_are_faster_and_keep_up() {
     let storm = Load { admission_wait_millis: 3_000, ..load((60, 20, 1_000)) };
     for (case, own, peers, state) in [
-        ("a quarter of the quota", (100, 2_000, 25), load((85, 40, 100)), State::Draining),
-        ("the same beside peers that just keep up", (100, 2_000, 25), load((100, 60, 100)), State::Draining),
+        ("half of the quota", (100, 2_000, 50), load((85, 40, 100)), State::Draining),
+        ("a quarter of the quota, at a low load", (100, 2_000, 25), load((40, 10, 100)), State::Draining),
+        ("a quarter of the quota", (100, 2_000, 25), load((85, 40, 100)), State::Down),
+        ("the same beside peers that just keep up", (100, 2_000, 25), load((100, 60, 100)), State::Down),
         ("pauses", (85, 400, 10), load((1, 0, 1_000)), State::Draining),
         ("an overload that reaches this node first", (100, 2_000, 50), load((98, 60, 100)), State::Up),
         ("logins wait at the peers", (100, 2_000, 250), storm, State::Up),
