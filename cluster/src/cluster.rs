@@ -502,13 +502,16 @@ impl<M: Message> Cluster<M> {
         *self.shared.load.lock() = load;
     }
 
-    /// The longest [`Load::delay`] that the other members that are up have reported.
+    /// The upper quartile of the [`Load::delay`] of the other members that are up. Of up to four, that is the longest delay.
+    /// A larger cluster nearly always has a busy node, which gets little of the work that this figure slows down.
     pub fn peer_delay(&self) -> Duration {
         let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
         let is_up = |incarnation| table.member_of(incarnation).is_some_and(|it| it.state == State::Up);
         let peers =
             reports.values().filter(|it| it.incarnation != self.incarnation() && is_up(it.incarnation));
-        peers.map(|report| report.load.delay()).max().unwrap_or_default()
+        let mut delays = Vec::from_iter(peers.map(|report| report.load.delay()));
+        delays.sort_unstable();
+        delays.get(delays.len() * 3 / 4).copied().unwrap_or_default()
     }
 
     /// The additional time that the removal of a silent member can take. It is zero unless a member has lacked processor time lately.

@@ -34,6 +34,9 @@ pub struct Load {
     /// How long new clients wait for their admission, in milliseconds.
     #[serde(default)]
     pub admission_wait_millis: u64,
+    /// How long its writes wait for the store, in milliseconds. More nodes would not shorten this time, so [`Self::level`] omits it.
+    #[serde(default)]
+    pub write_delay_millis: u64,
     /// The used share of its processor time, in percent.
     #[serde(default)]
     pub utilization_percent: u8,

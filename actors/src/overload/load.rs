@@ -179,12 +179,12 @@ impl LoadMeter {
         self.0.lock().admission_wait = wait;
     }
 
-    /// The longest [`Self::delay`] of this node and of the peers that are up. Gossip brings their values in about a second.
+    /// The [`Self::delay`] of this node, or that of its busier peers if it is longer. Gossip brings their values in about a second.
     pub fn cluster_delay(&self) -> Duration {
         self.delay().max(self.0.lock().peer_delay)
     }
 
-    /// Sets the longest delay of the peers that are up.
+    /// Sets the delay of the busier peers.
     pub(crate) fn set_peer_delay(&self, delay: Duration) {
         self.0.lock().peer_delay = delay;
     }

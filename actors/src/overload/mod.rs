@@ -84,7 +84,7 @@ impl Overload {
         }
     }
 
-    /// Exchanges the measurements of the load meter and the admission queue. `peer_delay` is the longest delay of other nodes.
+    /// Exchanges the measurements of the load meter and the admission queue. `peer_delay` is the delay of the busier peers.
     pub(crate) fn tick(&self, peer_delay: Duration) {
         self.load.set_admission_wait(self.admission.longest_wait());
         self.load.set_peer_delay(peer_delay);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-/// Users wait if their work is delayed for this time on any node.
+/// Users wait if their work is delayed for this time.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause, as a multiple of the work before it. So the work keeps a tenth of its speed, and always ends.
 const FACTOR_MAX: f64 = 9.0;
 
-/// The pause after a step of planned work that took `work`. `delay` is the longest delay of users' work in the cluster.
+/// The pause after a step of planned work that took `work`. `delay` is the delay of users' work in the cluster.
 pub fn pause_after(work: Duration, delay: Duration) -> Duration {
     work.mul_f64((delay.div_duration_f64(DELAY_MIN) - 1.0).clamp(0.0, FACTOR_MAX))
 }

@@ -199,6 +199,10 @@ impl Storage for CompressedArchives {
         self.store.queue_state()
     }
 
+    fn write_delay(&self) -> std::time::Duration {
+        self.store.write_delay()
+    }
+
     async fn close(&self) {
         self.store.close().await;
     }

@@ -91,6 +91,11 @@ pub trait Storage: Send + Sync + 'static {
         QueueState::Normal
     }
 
+    /// The time for which the oldest unfinished write has waited.
+    fn write_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// If this process has repeated missing writes since the last call: the earliest time to which the store may have gone back.
     fn take_rollback(&self) -> Option<std::time::Instant> {
         None

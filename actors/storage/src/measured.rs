@@ -138,6 +138,10 @@ impl Storage for MeteredStorage {
         self.store.queue_state()
     }
 
+    fn write_delay(&self) -> std::time::Duration {
+        self.store.write_delay()
+    }
+
     async fn close(&self) {
         self.store.close().await;
     }

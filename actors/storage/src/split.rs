@@ -100,6 +100,10 @@ impl Storage for SplitStorage {
         self.main.queue_state().max(self.archive.queue_state())
     }
 
+    fn write_delay(&self) -> std::time::Duration {
+        self.main.write_delay().max(self.archive.write_delay())
+    }
+
     async fn close(&self) {
         self.main.close().await;
         self.archive.close().await;

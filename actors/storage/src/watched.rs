@@ -96,6 +96,10 @@ impl<S: Storage> Storage for WatchedLists<S> {
         self.store.queue_state()
     }
 
+    fn write_delay(&self) -> std::time::Duration {
+        self.store.write_delay()
+    }
+
     fn take_list_changes(&self) -> ListChanges {
         std::mem::take(&mut self.changes.lock())
     }

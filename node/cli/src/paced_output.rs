@@ -24,12 +24,15 @@ pub(super) struct PacedOutput<W, F> {
 pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration + use<W>> {
     let node = Remote::find(config).ok().flatten().map(|node| node.with_timeout(STEP));
     let delay = move || {
+        let began = Instant::now();
         let Some(Ok(Response::Success(status))) = node.as_ref().map(|node| node.get("/status")) else {
-            return Duration::ZERO;
+            // An overloaded node does not answer in time. One that has ended refuses at once.
+            return began.elapsed();
         };
         let peers = elements(&status["nodes"]).iter().filter(|node| node["member"]["state"] == "up");
         let loads = peers.map(|node| &node["gossip"]["load"]).chain([&status["load"]]);
-        Duration::from_millis(loads.filter_map(|load| load["delay_millis"].as_u64()).max().unwrap_or(0))
+        let delays = loads.flat_map(|load| [&load["delay_millis"], &load["write_delay_millis"]]);
+        Duration::from_millis(delays.filter_map(|delay| delay.as_u64()).max().unwrap_or(0))
     };
     PacedOutput { output, delay, step_began: Instant::now() }
 }

@@ -59,11 +59,12 @@ impl AccountService {
         }
     }
 
-    /// Runs a step of planned work, and then pauses if users wait.
+    /// Runs a step of planned work, and then pauses if users wait for the nodes or for the store.
     pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let (began, outcome) = (Instant::now(), step.await);
         if let Process::Node(context) = &self.process {
-            let pause = pause_after(began.elapsed(), context.overload.load.cluster_delay());
+            let delay = context.overload.load.cluster_delay().max(context.storage.write_delay());
+            let pause = pause_after(began.elapsed(), delay);
             if !pause.is_zero() {
                 sleep(pause).await;
             }

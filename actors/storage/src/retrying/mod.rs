@@ -138,6 +138,10 @@ impl Storage for RetryingStorage {
         STATES[usize::from(self.0.state.load(Ordering::Relaxed))]
     }
 
+    fn write_delay(&self) -> Duration {
+        self.0.queue().oldest().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     async fn close(&self) {
         let idle = self.0.queue().close();
         self.0.end_delay();

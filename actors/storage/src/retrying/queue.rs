@@ -149,6 +149,11 @@ impl Queue {
         self.entries.len()
     }
 
+    /// The arrival of the oldest request.
+    pub(super) fn oldest(&self) -> Option<Instant> {
+        self.entries.values().next().map(|entry| entry.queued_at)
+    }
+
     /// The state of the queue.
     pub(super) fn state(&self) -> QueueState {
         match (self.bytes / self.bytes_max.max(1)).max(self.entries.len() / budget::REQUESTS_MAX) {

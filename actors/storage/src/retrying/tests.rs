@@ -167,6 +167,20 @@ fn a_waiting_query_is_not_sent_after_its_caller_has_gone() {
 }
 
 #[test]
+fn the_delay_of_writes_is_that_of_the_oldest_unfinished_one() {
+    let store = Arc::new(FaultyStore::default());
+    let subject = RetryingStorage::without_thread(store.clone(), 100_000, LONG);
+    store.be(FaultMode::Silent);
+    let _older = subject.write(append("a@x", 1));
+    let between = Instant::now();
+    let _newer = subject.write(append("b@x", 1));
+    assert!(between.elapsed() <= subject.write_delay() && !subject.write_delay().is_zero());
+    let answers = std::mem::take(&mut *store.held.lock());
+    answers.into_iter().for_each(|answer| answer.send(Ok(())));
+    assert_eq!(subject.write_delay(), Duration::ZERO);
+}
+
+#[test]
 fn writes_with_an_unknown_result_take_effect_once() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
