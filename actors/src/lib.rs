@@ -42,7 +42,7 @@ pub use diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};
 pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
-pub use overload::admission::{AdmissionQueue, LoginPermit, NotAdmitted, PeerClass};
+pub use overload::admission::{AdmissionQueue, LoginPermit, NotAdmitted, PeerClass, network_of_turns};
 pub use overload::json;
 pub use overload::planned::pause_after;
 pub use overload::rate_limits::{Admission, LoginSource, network};

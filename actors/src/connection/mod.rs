@@ -310,6 +310,14 @@ impl Socket {
 
     /// Continues the TLS handshake. Returns whether it has succeeded.
     fn continue_handshake(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+        match self.admission.login.as_mut().map(|permit| permit.poll_turn(cx)) {
+            Some(Poll::Pending) => return false,
+            Some(Poll::Ready(true)) if self.io.is_closed_by_peer() => {
+                self.close_now(ctx);
+                return false;
+            }
+            Some(Poll::Ready(_)) | None => {}
+        }
         let error = match self.io.poll_handshake(cx) {
             Poll::Pending => return false,
             Poll::Ready(Err(error)) => Some(error.to_string()),
@@ -440,7 +448,9 @@ impl Handler<Envelope<SocketCall>> for Socket {
         match envelope.body {
             SocketCall::Owner(message) => self.on_session_message(message, ctx),
             SocketCall::Failover(failover, _open) => self.handle_failover(&failover, ctx),
-            SocketCall::End(error) => {
+            SocketCall::EndIfWaiting(_)
+                if !self.gate.is_closed() && self.events_handled == self.events_sent => {}
+            SocketCall::End(error) | SocketCall::EndIfWaiting(error) => {
                 self.parse_last_messages(ctx);
                 self.end(error, ctx);
             }

@@ -36,6 +36,8 @@ pub enum SocketCall {
     Failover(Arc<Failover>, watch::Receiver<()>),
     /// The node ends the connection at once.
     End(StreamError),
+    /// The same, but only if input of the peer waits for this node.
+    EndIfWaiting(StreamError),
     /// The node closes the connection as planned: after its login, and after the last acknowledgements.
     Close(StreamError),
     /// Check whether the client has been silent since the last check.
@@ -247,6 +249,11 @@ impl SocketRegistry {
     /// Ends the connections whose mailboxes have fewer than `waiting_max` messages.
     pub fn close_all(&self, why: &StreamError, waiting_max: usize) {
         self.broadcast(waiting_max, |_| Some(SocketCall::End(why.clone())));
+    }
+
+    /// Ends the connections whose input waits for this node.
+    pub fn close_waiting(&self, why: &StreamError) {
+        self.broadcast(usize::MAX, |_| Some(SocketCall::EndIfWaiting(why.clone())));
     }
 
     /// The number of connections.

@@ -35,8 +35,8 @@ use actix_rt::task::JoinHandle;
 use futures_util::future::join_all;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State, TlsMaterial,
-    TransitionError,
+    Cluster, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State,
+    TlsMaterial, TransitionError,
 };
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
@@ -525,9 +525,16 @@ impl System {
         let barrier =
             || join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier));
         context.apply_table(self.cluster.table(), NodeContext::handle_message);
+        let why = "this node was cut off; please connect again";
+        // A slow node needs many seconds to end all connections. So active users reach the other nodes before idle devices do.
+        if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
+            SocketRegistry::of(context)
+                .close_waiting(&StreamError::with_text(StreamCondition::SystemShutdown, why));
+            barrier().await;
+        }
         // During the first round, a call by the previous table or a promoted replica can still start an entity.
         for _ in 0..2 {
-            self.discard_state("this node was cut off; please connect again").await;
+            self.discard_state(why).await;
             barrier().await;
             context.deliveries.clear();
             context.handovers.clear();
@@ -574,7 +581,7 @@ impl System {
         }
     }
 
-    /// The longest time that the work of online users waits at this node, or at another one that is up.
+    /// The time that the work of online users waits at this node, or at its busier peers.
     pub fn cluster_delay(&self) -> Duration {
         self.context.overload.load.cluster_delay()
     }
@@ -603,6 +610,7 @@ impl System {
             phase,
             delay_millis: millis(meter.delay()),
             admission_wait_millis: millis(meter.admission_wait()),
+            write_delay_millis: millis(self.context.storage.write_delay()),
             utilization_percent: (meter.utilization() * 100.0) as u8,
             thread_millicores: (meter.thread_cores() * 1_000.0) as u16,
             arriving: number(self.context.handovers.arriving_count()),

@@ -7,13 +7,15 @@ use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AdmissionQueue, KeyedSemaphore, LoginPermit, PeerClass, Permit, closed_by_peer, network,
+    AdmissionQueue, KeyedSemaphore, LoginPermit, PeerClass, Permit, closed_by_peer, network, network_of_turns,
 };
 use tokio::net::TcpStream;
 
 use super::budget::{Budget, CONNECTION_BYTES, count_excess};
 use muster_config::Listener;
 use muster_runtime::proxy_protocol;
+
+// queue: HTTPS connections in the admission queue | half of the listener's `connections_max`; one network gets half of the rest | that of the admission queue | – | The connection closes.
 
 /// An HTTP status and an error message.
 pub(super) type Refusal = (StatusCode, &'static str);
@@ -37,7 +39,7 @@ pub(crate) struct Clients {
     needs_proxy_tls: bool,
     permits: KeyedSemaphore<IpAddr>,
     /// The connections in the admission queue. They leave half of the listener's connections to online users and administrators.
-    waiting: KeyedSemaphore<IpAddr>,
+    waiting: KeyedSemaphore<u64>,
 }
 
 impl Clients {
@@ -74,12 +76,11 @@ impl Clients {
         &self,
         queue: &Arc<AdmissionQueue>,
         tcp: &std::net::TcpStream,
-        peer: IpAddr,
+        (class, peer): (PeerClass, IpAddr),
     ) -> Option<LoginPermit> {
-        let class = queue.web_class(peer);
         let leaves = async {
-            let place = self.waiting.try_acquire(network(peer));
-            if place.is_some() || class == PeerClass::Administrator {
+            let place = self.waiting.try_acquire(network_of_turns(peer));
+            if place.is_some() || class != PeerClass::Web {
                 closed_by_peer(tcp).await;
             } else {
                 count_excess("waiting_connections");
@@ -103,7 +104,8 @@ impl Clients {
         self.permits.try_acquire(network(client)).map(Some).ok_or(TOO_MANY)
     }
 
-    fn is_http_proxy(&self, peer: SocketAddr) -> bool {
+    /// Whether the connections of this peer carry the requests of many clients.
+    pub(super) fn is_http_proxy(&self, peer: SocketAddr) -> bool {
         self.settings.has_http_proxies() && self.settings.is_proxy(peer.ip())
     }
 

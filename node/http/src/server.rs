@@ -1,7 +1,7 @@
 //! The servers of listeners for pages and for files: TLS, requests, and upgrades to WebSockets.
 
 use std::io;
-use std::net::{IpAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use actix_web::dev::{AppConfig, Server, ServiceResponse};
 use actix_web::web::Data;
 use actix_web::{App, Error, HttpResponse};
 use futures_util::future::LocalBoxFuture;
-use muster_actors::System;
+use muster_actors::{PeerClass, System};
 use muster_proto::options::Options;
 use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
@@ -122,24 +122,32 @@ impl Worker {
             let (http, worker) = (http.clone(), worker.clone());
             async move {
                 let Some((peer, _permit)) = worker.clients.admit(&mut tcp).await else { return Ok(()) };
-                let Some(connection) = worker.open(tcp, peer.ip()).await? else { return Ok(()) };
+                let Some(connection) = worker.open(tcp, peer).await? else { return Ok(()) };
                 http.call((connection, Protocol::Http1, Some(peer))).await
             }
         })))
     }
 
     /// Performs the TLS handshake. If XMPP clients use the listener, the admission queue comes first. `None`: it has refused.
-    async fn open(&self, tcp: TcpStream, peer: IpAddr) -> io::Result<Option<Connection>> {
+    /// Behind an HTTP proxy only the stream waits, because its request names the client.
+    async fn open(&self, tcp: TcpStream, peer: SocketAddr) -> io::Result<Option<Connection>> {
         let tls = self.tls(&tcp).await?;
+        let is_queued = tls.is_some() && !self.clients.is_http_proxy(peer);
         let system = match &self.content {
-            Content::Pages(listener, backend) if tls.is_some() && listener.serves_xmpp() => backend.system(),
+            Content::Pages(listener, backend) if is_queued && listener.serves_xmpp() => {
+                backend.system().zip(Some(listener))
+            }
             Content::Pages(..) | Content::Files(..) => None,
         };
-        let Some(system) = system else { return Connection::open(tcp, tls).await.map(Some) };
-        let tcp = tcp.into_std()?;
-        let turn = self.clients.wait_for_turn(system.admission_queue(), &tcp, peer).await;
-        let Some(mut permit) = turn else { return Ok(None) };
-        let connection = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls)).await?;
+        let Some((system, listener)) = system else { return Connection::open(tcp, tls).await.map(Some) };
+        let (queue, peer, tcp) = (system.admission_queue(), peer.ip(), tcp.into_std()?);
+        let is_online = queue.waiting() > 0 && listener.sessions.has_user_at(peer);
+        let class = if is_online { PeerClass::Known } else { queue.web_class(peer) };
+        let Some(mut permit) = self.clients.wait_for_turn(queue, &tcp, (class, peer)).await else {
+            return Ok(None);
+        };
+        let opened = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls)).await;
+        let Some(connection) = opened.transpose()? else { return Ok(None) };
         connection.demand.permit.set(Some(Box::new(permit)));
         Ok(Some(connection))
     }

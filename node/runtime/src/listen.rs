@@ -22,6 +22,8 @@ use tokio::time::{sleep, timeout};
 use crate::error::StartError;
 use crate::proxy_protocol::PendingHeaders;
 
+// queue: Connections of addresses above their rate limit | {DELAYED_MAX} for each listener | by the end of their delay | – | The connection closes.
+
 /// The number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 4096;
 /// File descriptors that clients cannot use: for HTTP connections and for links to up to a hundred nodes.

@@ -126,7 +126,10 @@ class ResumingSocket {
   #open(count) {
     const socket = new BrowserWebSocket(this.#nodes[0], "xmpp");
     this.#use(socket);
+    // A connection that is closed before it is open reports its end like a refused one.
+    this.#watchdog = setTimeout(() => socket.close(), SILENCE_MS_MAX);
     socket.onclose = (event) => {
+      this.#stopWatchdog();
       this.#nodes.push(this.#nodes.shift());
       if (count > 1) return this.#open(count - 1);
       failures += 1;
@@ -134,6 +137,7 @@ class ResumingSocket {
       this.close();
     };
     socket.onopen = () => {
+      this.#stopWatchdog();
       this.#use(socket);
       this.readyState = BrowserWebSocket.OPEN;
       this.onopen?.();

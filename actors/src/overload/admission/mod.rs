@@ -3,6 +3,7 @@
 //! - A connection that closes leaves the queue at no cost. One that waits for [`WAIT_MAX`] is refused.
 //! - Classes of peers, their networks and their addresses take [turns](turns).
 //! - An admitted connection holds a [`LoginPermit`] until it has resumed, or its first requests are answered. It waits in no other queue.
+//!   Only a peer that has paused before the end of TLS takes a new turn.
 //! - The [window](window) is the number of permits. It follows the delay of the threads, so no rate or limit is configured.
 
 mod permit;
@@ -26,6 +27,7 @@ use crate::runtime::executor::Executor;
 use crate::runtime::sabotage;
 pub use permit::LoginPermit;
 use permit::SERVER_WAIT_MAX;
+pub use turns::network_of_turns;
 use turns::{Path, Turns};
 use window::{Held, Window};
 
@@ -51,6 +53,8 @@ pub enum PeerClass {
     Server,
     /// An external component.
     Component,
+    /// A peer that was admitted earlier: its login has paused, or its BOSH session needs a further connection.
+    Known,
     /// A client that this other site relays.
     Relayed(SiteId),
 }
@@ -209,7 +213,7 @@ impl AdmissionQueue {
         }
     }
 
-    /// Takes the load of the node, from 0 to 1, and the delay of online users' work on the slowest node. Called periodically.
+    /// Takes the load of the node, from 0 to 1, and the delay of online users' work in the cluster. Called periodically.
     pub(super) fn set_load(&self, utilization: f64, cluster_delay: Duration) {
         self.expire();
         self.update(clock::now(), |state| state.window.set_load(utilization, cluster_delay, state.in_use()));

@@ -1,13 +1,17 @@
 //! The permit of an admitted connection. It expires when its login makes no progress, so a silent peer or a dead owner blocks nobody.
 //! Such a login continues, and its time still counts. It takes its permit back while the server works on a later request.
+//! TLS continues only with a new permit. Otherwise an attacker could collect silent connections, and start all their handshakes at once.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use muster_cluster::clock;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-use super::QueueEntry;
+use super::{PeerClass, QueueEntry, WAIT_MAX};
 
 /// The longest wait for one answer of the store or an owner.
 pub(super) const SERVER_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -29,6 +33,8 @@ const BATCHES_MAX: u8 = 32;
 /// Lets a login proceed. Dropping it admits the next connection.
 pub struct LoginPermit {
     entry: QueueEntry,
+    /// Set while the login waits for a new permit.
+    turn: Option<oneshot::Receiver<()>>,
     answers: u32,
     /// The number of answers that the server owes.
     open_requests: u32,
@@ -47,6 +53,7 @@ impl LoginPermit {
     pub(super) fn new(entry: QueueEntry, now: Duration) -> Self {
         let mut permit = Self {
             entry,
+            turn: None,
             answers: 0,
             open_requests: 0,
             progress_at: now,
@@ -118,15 +125,31 @@ impl LoginPermit {
         }
     }
 
-    /// Runs work of the login, such as a TLS handshake, and counts its time.
-    pub async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
+    /// Waits for a new permit if this one has expired. Returns whether it was so.
+    pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if self.turn.is_none() && !self.entry.queue.state.lock().held.contains_key(&self.entry.number) {
+            let (entry, turn) = self.entry.queue.enter(self.entry.path.with_class(PeerClass::Known));
+            (self.entry, self.turn) = (entry, Some(turn));
+        }
+        let Some(turn) = &mut self.turn else { return Poll::Ready(false) };
+        _ = ready!(Pin::new(turn).poll(cx));
+        self.turn = None;
+        // The delay of the thread is unknown here, so the share of a busy thread applies.
+        let now = clock::now();
+        self.entry.queue.update(now, |state| state.window.adapt(Duration::MAX, state.in_use(), now));
+        Poll::Ready(true)
+    }
+
+    /// Runs a TLS handshake, and counts its time. `None`: the peer has paused, and has got no new permit within [`WAIT_MAX`].
+    pub async fn run<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
-        poll_fn(|cx| {
+        let work = poll_fn(|cx| {
+            ready!(self.poll_turn(cx));
             let (began, polled) = (clock::now(), work.as_mut().poll(cx));
             self.record(began, false);
             polled
-        })
-        .await
+        });
+        timeout(WAIT_MAX, work).await.ok()
     }
 }
 

@@ -21,21 +21,28 @@ pub(super) struct Path([u64; LEVELS]);
 
 impl Path {
     pub(super) fn new(class: PeerClass, address: IpAddr) -> Self {
-        let class = match class {
+        let path = match address.to_canonical() {
+            IpAddr::V4(address) => Self([0, u64::from(address.to_bits() >> 8), address.to_bits().into()]),
+            IpAddr::V6(address) => {
+                let bits = (address.to_bits() >> 64) as u64;
+                Self([0, bits >> 16 | 1 << 48, bits])
+            }
+        };
+        path.with_class(class)
+    }
+
+    /// The same address in another class.
+    pub(super) fn with_class(mut self, class: PeerClass) -> Self {
+        self.0[0] = match class {
             PeerClass::Client => 0,
             PeerClass::Web => 1,
             PeerClass::Administrator => 2,
             PeerClass::Server => 3,
             PeerClass::Component => 4,
-            PeerClass::Relayed(site) => 5 + u64::from(site.0),
+            PeerClass::Known => 5,
+            PeerClass::Relayed(site) => 6 + u64::from(site.0),
         };
-        match address.to_canonical() {
-            IpAddr::V4(address) => Self([class, u64::from(address.to_bits() >> 8), address.to_bits().into()]),
-            IpAddr::V6(address) => {
-                let bits = (address.to_bits() >> 64) as u64;
-                Self([class, bits >> 16 | 1 << 48, bits])
-            }
-        }
+        self
     }
 
     /// The path with `value` from this level on.
@@ -43,6 +50,11 @@ impl Path {
         self.0[level..].fill(value);
         self
     }
+}
+
+/// A number for the network in which this address takes its turns.
+pub fn network_of_turns(address: IpAddr) -> u64 {
+    Path::new(PeerClass::Client, address).0[1]
 }
 
 /// The waiting connections.

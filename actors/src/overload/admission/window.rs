@@ -9,7 +9,7 @@
 //! |---|---|
 //! | the thread has time | all that online users leave |
 //! | tasks of the thread wait | three quarters |
-//! | online users wait, on any node | a quarter |
+//! | online users wait, here or at the busier peers | a quarter |
 //!
 //! More permits help if logins wait for their clients. If new sessions wait for a busy cluster, their cost is still to come, so the window grows slowly.
 
@@ -28,7 +28,7 @@ const GROWTH: f64 = 0.5;
 const GROWTH_SLOW: f64 = 0.125;
 /// Tasks wait if a new one waits for this time. It is half the delay at which the pacer slows the reads of online users.
 const THREAD_DELAY_MAX: Duration = Duration::from_millis(25);
-/// Online users wait if any node reports this delay.
+/// Online users wait from this delay on.
 const CLUSTER_DELAY_MAX: Duration = Duration::from_millis(150);
 /// The part of a thread's time that logins always get.
 const SHARE_MIN: f64 = 0.25;
@@ -92,7 +92,7 @@ impl Window {
         self.permits as usize
     }
 
-    /// Takes the utilization of the node, from 0 to 1, and the longest delay of online users' work on any node.
+    /// Takes the utilization of the node, from 0 to 1, and the delay of online users' work in the cluster.
     pub(super) fn set_load(&mut self, utilization: f64, cluster_delay: Duration, held: Held) {
         self.do_users_wait = cluster_delay > CLUSTER_DELAY_MAX;
         self.is_idle = utilization < 0.5 && !self.do_users_wait;

@@ -8,6 +8,7 @@ mod session;
 
 use std::collections::HashMap;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,9 +46,11 @@ const PIPE_BYTES: usize = 16 * 1024;
 const QUEUED_REQUESTS_MAX: usize = 8;
 /// The maximum size of a request before login, in bytes. Afterwards a request can have one stanza of maximum size in addition.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
+/// The condition of a node that takes no new sessions (XEP-0124 §17.2).
+const NOT_SERVING: &str = "system-shutdown";
 
-/// The queue of a session, and whether its client has authenticated.
-type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>);
+/// The queue of a session, whether its client has authenticated, and the address at which that client began.
+type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>, IpAddr);
 
 /// The sessions of a listener, by id.
 #[derive(Default)]
@@ -56,6 +59,11 @@ pub(super) struct Sessions(Mutex<HashMap<String, Entry>>);
 impl Sessions {
     fn all(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
         self.0.lock()
+    }
+
+    /// Whether an authenticated session has this address. The limit of the listener's connections bounds the search.
+    pub(super) fn has_user_at(&self, address: IpAddr) -> bool {
+        self.all().values().any(|(_, is_user, at)| *at == address && is_user.load(Ordering::Relaxed))
     }
 }
 
@@ -83,11 +91,17 @@ async fn request(
     let permit = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.permit.take());
     let permit = permit.filter(|_| body.attribute("sid").is_none());
     let session = match body.attribute("sid") {
-        Some(sid) => listener.sessions.all().get(sid).map(|(queue, _)| queue.clone()).ok_or("item-not-found"),
+        Some(sid) => {
+            listener.sessions.all().get(sid).map(|(queue, ..)| queue.clone()).ok_or("item-not-found")
+        }
         None => open(&request, &body, &listener, &**backend, permit),
     };
     let session = match session {
         Ok(session) => session,
+        // With this status, a proxy tries another node.
+        Err(NOT_SERVING) => {
+            return response.status(StatusCode::SERVICE_UNAVAILABLE).body(refuse(NOT_SERVING));
+        }
         Err(condition) => return response.body(refuse(condition)),
     };
     let (reply, answered) = oneshot::channel();
@@ -114,7 +128,7 @@ async fn read(
         if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
             let tag = Body::parse_tag(&bytes, limits).ok_or(None)?;
             let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
-            let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
+            let (_, is_authenticated, _) = session.ok_or(Some("item-not-found"))?;
             if !is_authenticated.load(Ordering::Relaxed) {
                 break;
             }
@@ -157,7 +171,7 @@ fn open(
     permit: Option<Box<LoginPermit>>,
 ) -> Result<mpsc::Sender<Request>, &'static str> {
     let place = websocket::system_with_capacity(backend).zip(request.peer_addr());
-    let (system, peer) = place.ok_or("system-shutdown")?;
+    let (system, peer) = place.ok_or(NOT_SERVING)?;
     // The delay of the connection rate limit is not applied here. The login is delayed instead.
     let (mut admission, _) = system.admit(peer, &listener.sockets).ok_or("policy-violation")?;
     admission.login = permit;
@@ -170,7 +184,10 @@ fn open(
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
     system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &listener.sockets);
     let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-    listener.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
+    listener
+        .sessions
+        .all()
+        .insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone(), peer.ip()));
     let listener = listener.clone();
     actix_rt::spawn(async move {
         session.run(requests, ours).await;

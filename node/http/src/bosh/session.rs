@@ -148,6 +148,8 @@ impl BoshSession {
                         self.to_stream = BytesMut::new();
                     }
                 }
+                // The client has left without the id of the session.
+                () = first_is_closed(&mut self.held), if !self.creation_attributes.is_empty() => return,
                 () = sleep_until(deadline) => self.is_terminated = self.held.is_empty(),
             }
             self.respond_to_held();
@@ -295,6 +297,14 @@ fn empty(attributes: &str) -> String {
     format!("<body xmlns='{}'{attributes}/>", ns::HTTP_BIND)
 }
 
+/// Completes when the connection of the oldest request has closed.
+async fn first_is_closed(held: &mut VecDeque<HeldRequest>) {
+    match held.front_mut() {
+        Some(first) => first.reply.closed().await,
+        None => std::future::pending().await,
+    }
+}
+
 /// Sends an answer. If the connection breaks meanwhile, the client repeats the request.
 fn send(answer: oneshot::Sender<String>, text: String) {
     drop(answer.send(text));
@@ -302,6 +312,7 @@ fn send(answer: oneshot::Sender<String>, text: String) {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use muster_proto::options::Limits;
 
     use super::*;
@@ -345,6 +356,20 @@ mod tests {
                 assert!(!text.contains("terminate"), "{requests:?}: {text}");
             }
         }
+    }
+
+    #[test]
+    fn a_session_ends_with_its_first_request_if_that_got_no_answer() {
+        actix_rt::System::new().block_on(async {
+            let (_requests, calls) = mpsc::channel(1);
+            let (ours, _theirs) = tokio::io::duplex(1024);
+            let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+            let first = request(&mut session, 1);
+            let mut running = std::pin::pin!(session.run(calls, ours));
+            assert!(running.as_mut().now_or_never().is_none());
+            drop(first);
+            assert!(running.now_or_never().is_some());
+        });
     }
 
     #[test]

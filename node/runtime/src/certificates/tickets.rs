@@ -12,6 +12,8 @@ use std::time::Duration;
 use muster_actors::requests::Request;
 use muster_actors::tasks::{Next, Refresher};
 use muster_actors::{System, server_end_point};
+use muster_backoff::Backoff;
+use muster_cluster::simulation;
 use muster_openssl::{KeyName, KeySecret, Tickets};
 use muster_proto::site::SiteId;
 use openssl::error::ErrorStack;
@@ -22,6 +24,8 @@ use tokio::time::Instant;
 
 use super::DAY;
 
+// queue: Exchanges of the keys of TLS tickets | one | – | {RETRY} | –
+
 /// How long a ticket is valid. A client gets it when it connects, and needs it when that connection ends, often days later.
 const TICKET_LIFETIME: Duration = Duration::from_secs(6 * DAY);
 /// How long a key is accepted. It issues tickets only as long as it outlives them.
@@ -30,8 +34,8 @@ const KEY_LIFETIME: Duration = Duration::from_secs(7 * DAY);
 const KEYS_MAX: usize = 256;
 /// The interval of exchanges without a new key. They repair a node that was cut off, and erase expired keys.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(300);
-/// The pause after an exchange that some node has not answered. Each further one doubles it.
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The pauses after exchanges that some node has not answered.
+const RETRY: Backoff = Backoff::millis(1_000, 300_000);
 
 /// The ticket keys that a node knows.
 #[derive(Default)]
@@ -60,18 +64,18 @@ impl TicketKeys {
     /// Exchanges keys with all nodes: now, after this node has created one, and at an interval.
     pub fn share(self: Arc<Self>, system: &System) {
         system.requests().register::<KeyExchange>(&self);
-        let (keys, node, mut retry_pause) = (self.clone(), system.clone(), RETRY_PAUSE_MIN);
+        let (keys, node, mut failures) = (self.clone(), system.clone(), 0_u32);
         system.tasks().follow("ticket-keys", EXCHANGE_INTERVAL, &self.exchanges, async move |_| {
             let responses = node.requests().ask_all(&keys.export(Instant::now())).await;
             let is_complete = responses.iter().all(Result::is_ok);
             responses.into_iter().flatten().for_each(|response| keys.merge(response, Instant::now()));
             if is_complete {
-                retry_pause = RETRY_PAUSE_MIN;
+                failures = 0;
                 return Ok(Next::Interval);
             }
             // A node that starts or has just died does not answer, so this is no failure of the task.
-            let next_pause = EXCHANGE_INTERVAL.min(2 * retry_pause);
-            Ok(Next::After(std::mem::replace(&mut retry_pause, next_pause)))
+            failures = failures.saturating_add(1);
+            Ok(Next::After(RETRY.pause(failures - 1, simulation::random())))
         });
     }
 
