@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: ee54fd6eeb0973d30174e2a84dc1c7cf
+# k8s/generate has written this file and muster.toml. Checksum: 5bc911341e9da7c40baed443d196044c
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

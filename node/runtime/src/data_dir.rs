@@ -107,7 +107,9 @@ mod tests {
 
     #[test]
     fn a_running_node_has_only_the_ports_of_its_start() {
-        let (folder, mut config) = (tempfile::tempdir().unwrap(), Config::default());
+        let (folder, text) =
+            (tempfile::tempdir().unwrap(), "[node]\nid = 'a'\n[[domain]]\nname = 'capulet.lit'");
+        let mut config = Config::parse(&folder.path().join("muster.toml"), text, &[]).unwrap();
         let listener = |port| Listener { address: ([127, 0, 0, 1], port).into(), ..Listener::default() };
         (config.node.data, config.listeners) = (folder.path().into(), vec![listener(5222)]);
         let running = DataDir::open(&config).unwrap();
