@@ -414,8 +414,11 @@ impl<M: EntityKind> EntityActor<M> {
         let out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
         let mut step = Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env() }, out };
         let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
-        let updates =
-            if stepped { requests::finish_step(machine.as_mut(), &delivery, &mut step) } else { vec![] };
+        let updates = if stepped {
+            requests::finish_step(machine.as_mut(), &delivery, &mut step)
+        } else {
+            Default::default()
+        };
         let Step { env: Env { now, date, .. }, mut out } = step;
         if !stepped {
             self.send_batch();

@@ -45,7 +45,7 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) -> (Lsn, Option<u32>) {
         let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
-        let has_requests = !updates.is_empty();
+        let (has_requests, is_only_request) = (!updates.all.is_empty(), updates.is_only_change);
         delta.pending_earlier = self.record_requests(updates, now);
         if out.changed && !self.context.membership.is_alone() {
             exactly_once::keep_responses(self.name_hash, delivery, has_requests, &mut out.effects);
@@ -55,7 +55,10 @@ impl<M: EntityKind> EntityActor<M> {
                     .record(key, self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
-            delta.pending = self.tracker.add_pending(&out.effects, now);
+            delta.pending = match is_only_request {
+                true => self.tracker.add_pending_of_request(&out.effects, now),
+                false => self.tracker.add_pending(&out.effects, now),
+            };
         }
         if has_requests {
             self.settle_repeated();

@@ -15,7 +15,12 @@ use crate::message::NodeMessage;
 use crate::poison::Fingerprint;
 
 /// The updates of the replica that the requests of a step need.
-pub(super) type RequestUpdates = Vec<(RunningRequest, ReplicaUpdate)>;
+#[derive(Default)]
+pub(super) struct RequestUpdates {
+    pub(super) all: Vec<(RunningRequest, ReplicaUpdate)>,
+    /// The step has no change of its own, and the replica gets an open request.
+    pub(super) is_only_change: bool,
+}
 
 /// Ends a step of a machine. The step gets a change if the replica must learn of its requests or its effects.
 pub(super) fn finish_step<M: EntityKind>(
@@ -23,7 +28,8 @@ pub(super) fn finish_step<M: EntityKind>(
     delivery: &DeliveryContext,
     step: &mut Step<'_, M>,
 ) -> RequestUpdates {
-    if !step.out.changed && delivery.key.is_some() {
+    let has_own_changes = step.out.changed;
+    if !has_own_changes && delivery.key.is_some() {
         // An address that does not exist gets no replica, because anybody can write to many of them.
         let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
         if delivery.is_request && exactly_once::has_effects_beside_response(&step.out.effects)
@@ -46,7 +52,8 @@ pub(super) fn finish_step<M: EntityKind>(
         }
         machine.record_input(step);
     }
-    updates
+    let is_only_change = !has_own_changes && updates.iter().any(|(_, update)| update.added.is_some());
+    RequestUpdates { all: updates, is_only_change }
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -57,7 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
         now: ClusterTime,
     ) -> Vec<PendingEffects> {
         let mut entries = Vec::new();
-        for (request, ReplicaUpdate { removed, added }) in updates {
+        for (request, ReplicaUpdate { removed, added }) in updates.all {
             if let Some(record) = added.filter(|_| !self.context.membership.is_alone()) {
                 let entry = self.tracker.add_request(record, now);
                 request.set_entry(self.replica_entry(entry.number));

@@ -260,7 +260,30 @@ impl DeliveryTracker {
         effects: &[Effect<M>],
         now: ClusterTime,
     ) -> Option<PendingEffects> {
-        let items: Vec<Item> = effects.iter().filter_map(Item::of).collect();
+        self.add_items(effects.iter().filter_map(Item::of).collect(), effects, now)
+    }
+
+    /// As [`Self::add_pending`], for a step that has changed only the record of an open request. It omits the data of the request's writes.
+    ///
+    /// A new owner runs an open request again. The writes of an answered one could overwrite later changes of other writers.
+    pub fn add_pending_of_request<M: Machine>(
+        &mut self,
+        effects: &[Effect<M>],
+        now: ClusterTime,
+    ) -> Option<PendingEffects> {
+        let item = |effect: &Effect<M>| match effect {
+            Effect::Store(..) => Some(Item::Store(Vec::new())),
+            other => Item::of(other),
+        };
+        self.add_items(effects.iter().filter_map(item).collect(), effects, now)
+    }
+
+    fn add_items<M: Machine>(
+        &mut self,
+        items: Vec<Item>,
+        effects: &[Effect<M>],
+        now: ClusterTime,
+    ) -> Option<PendingEffects> {
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
         }

@@ -146,3 +146,20 @@ fn a_command_that_adds_an_account_gets_one_true_response() {
         });
     }
 }
+
+#[test]
+fn a_failover_does_not_revive_an_invitation_that_was_revoked_after_its_response() {
+    super::socket_copies::around_owner(0, async |scene, [owner, _, third]| {
+        let mut client = super::handovers::log_in(&scene, third, "inviter", true).await;
+        let command = "<command xmlns='http://jabber.org/protocol/commands' node='urn:xmpp:invite#invite'/>";
+        ask(&mut client, &format!("to='{DOMAIN}'"), command).await;
+        scene.nodes.kill(owner, true);
+        let invitations = || scene.store.find("used_by").len();
+        assert_eq!(invitations(), 1);
+        let revocation = muster_proto::invitations::INVITATIONS.clear(format!("u1@{DOMAIN}").as_str());
+        let batch = muster_actors::storage::Batch::unfenced(vec![revocation]);
+        super::restarts::store_of_command(&scene).write(batch).await.unwrap();
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(invitations(), 0);
+    });
+}

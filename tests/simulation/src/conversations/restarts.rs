@@ -96,7 +96,7 @@ async fn message_waits_offline(scene: &FaultTargets, ids: &[String]) {
     assert_eq!(count(&mut phone, "Hist!").await, 1);
 }
 
-fn store_of_command(scene: &FaultTargets) -> Arc<dyn Storage> {
+pub(super) fn store_of_command(scene: &FaultTargets) -> Arc<dyn Storage> {
     let (store, lane) = scene.store.connect(0, &Default::default(), crate::rng::Rng::new(0));
     tokio::task::spawn_local(lane);
     store
