@@ -259,7 +259,8 @@ impl Health {
             self.slow_start = Some(SlowStart::FIRST);
         }
         if fitness == Fitness::Slow && has_grown {
-            (self.last_return, self.worse_for) = ((hold, now), Duration::ZERO);
+            (self.last_return, self.worse_for, self.unable_for) =
+                ((hold, now), Duration::ZERO, Duration::ZERO);
             return Advice::Serve(SHARE_MIN);
         }
         (self.hold, self.withdrawn_for) = (hold, Some(fitness));

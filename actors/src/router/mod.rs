@@ -233,7 +233,7 @@ impl NodeContext {
     }
 
     /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it from owner to owner.
-    /// The last owner would take a call that comes directly for a newer one.
+    /// The last owner would treat a call that arrives directly as newer than the forwarded ones.
     pub fn call_after_waiting(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);

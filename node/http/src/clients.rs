@@ -15,7 +15,7 @@ use super::budget::{Budget, CONNECTION_BYTES, count_excess};
 use muster_config::Listener;
 use muster_runtime::proxy_protocol;
 
-// queue: HTTPS connections in the admission queue | half of the listener's `connections_max`; one network gets half of the rest | that of the admission queue | – | The connection closes.
+// queue: HTTPS connections in the admission queue | half of the listener's `connections_max`, and an eighth for BOSH users | that of the admission queue | – | The connection closes.
 
 /// An HTTP status and an error message.
 pub(super) type Refusal = (StatusCode, &'static str);
@@ -38,8 +38,10 @@ pub(crate) struct Clients {
     pub(super) budget: Budget,
     needs_proxy_tls: bool,
     permits: KeyedSemaphore<IpAddr>,
-    /// The connections in the admission queue. They leave half of the listener's connections to online users and administrators.
+    /// The connections in the admission queue. They get half of the listener's connections at most.
     waiting: KeyedSemaphore<u64>,
+    /// The same for further connections of BOSH sessions. They get an eighth.
+    waiting_known: KeyedSemaphore<u64>,
 }
 
 impl Clients {
@@ -53,6 +55,7 @@ impl Clients {
             needs_proxy_tls: settings.needs_proxy_tls(),
             permits,
             waiting,
+            waiting_known: KeyedSemaphore::fair(settings.connection_limit().div_ceil(8)),
         }
     }
 
@@ -79,8 +82,9 @@ impl Clients {
         (class, peer): (PeerClass, IpAddr),
     ) -> Option<LoginPermit> {
         let leaves = async {
-            let place = self.waiting.try_acquire(network_of_turns(peer));
-            if place.is_some() || class != PeerClass::Web {
+            let places = if class == PeerClass::Known { &self.waiting_known } else { &self.waiting };
+            let place = places.try_acquire(network_of_turns(peer));
+            if place.is_some() || class == PeerClass::Administrator {
                 closed_by_peer(tcp).await;
             } else {
                 count_excess("waiting_connections");

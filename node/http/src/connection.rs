@@ -21,8 +21,6 @@ use tokio_openssl::SslStream;
 
 use super::budget::count_excess;
 
-/// How long a TLS handshake may take.
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The wait for the first bytes, before the timeout for the head starts. actix-http updates its clock at this interval.
 const FIRST_READ_TIME_MAX: Duration = Duration::from_millis(500);
 /// The time for which a client may accept no byte of a response.
@@ -103,13 +101,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Performs the TLS handshake, if the listener is encrypted, and reads the first bytes.
+    /// Performs the TLS handshake, if the listener is encrypted, and reads the first bytes. The caller limits the time.
     pub(super) async fn open(tcp: TcpStream, tls: Option<Arc<SslContext>>) -> io::Result<Self> {
         tcp.set_nodelay(true)?;
         let mut connection = if let Some(context) = tls {
             let mut stream = Box::new(SslStream::new(Ssl::new(&context)?, tcp)?);
-            let handshake = Pin::new(stream.as_mut()).accept();
-            timeout(HANDSHAKE_TIME_MAX, handshake).await?.map_err(io::Error::other)?;
+            Pin::new(stream.as_mut()).accept().await.map_err(io::Error::other)?;
             Self::new(stream)
         } else {
             Self::new(Box::new(tcp))

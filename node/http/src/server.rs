@@ -16,6 +16,7 @@ use muster_actors::{PeerClass, System};
 use muster_proto::options::Options;
 use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::budget::BodyKind;
 use super::clients::Clients;
@@ -26,6 +27,8 @@ use super::upload::{self, Files};
 use super::{API_PATH, headers, websocket};
 use muster_config::ListenerTls;
 
+/// The timeout for the TLS handshake and the wait for the first bytes.
+const OPENING_TIME_MAX: Duration = Duration::from_secs(6);
 /// The timeout for the head of a request.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// The same on a listener for files.
@@ -139,15 +142,19 @@ impl Worker {
             }
             Content::Pages(..) | Content::Files(..) => None,
         };
-        let Some((system, listener)) = system else { return Connection::open(tcp, tls).await.map(Some) };
+        let Some((system, listener)) = system else {
+            return timeout(OPENING_TIME_MAX, Connection::open(tcp, tls)).await?.map(Some);
+        };
         let (queue, peer, tcp) = (system.admission_queue(), peer.ip(), tcp.into_std()?);
-        let is_online = queue.waiting() > 0 && listener.sessions.has_user_at(peer);
-        let class = if is_online { PeerClass::Known } else { queue.web_class(peer) };
+        let class = match queue.web_class(peer) {
+            PeerClass::Web if listener.sessions.has_user_at(peer) => PeerClass::Known,
+            class => class,
+        };
         let Some(mut permit) = self.clients.wait_for_turn(queue, &tcp, (class, peer)).await else {
             return Ok(None);
         };
-        let opened = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls)).await;
-        let Some(connection) = opened.transpose()? else { return Ok(None) };
+        let opening = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls));
+        let connection = timeout(OPENING_TIME_MAX, opening).await??;
         connection.demand.permit.set(Some(Box::new(permit)));
         Ok(Some(connection))
     }
@@ -185,7 +192,7 @@ impl Worker {
 /// chat of `muster up` needs no trusted certificate, and apps get the `https` URLs that XEP-0363 §4 requires.
 async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
-    tokio::time::timeout(FILE_HEAD_TIME_MAX, tcp.peek(&mut first)).await??;
+    timeout(FILE_HEAD_TIME_MAX, tcp.peek(&mut first)).await??;
     Ok(first == [TLS_HANDSHAKE])
 }
 

@@ -64,7 +64,7 @@ pub fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     Some(ProcessLock { id: lock_id(config)?, is_held })
 }
 
-/// Whether a node runs in the directory, and may have this port. Its file can have changed since its start.
+/// Whether a node runs in the directory, and may have this port. Its configuration can have changed since its start.
 pub fn is_port_of_running_node(config: &Config, port: u16) -> bool {
     let is_listed = |ports: String| ports.lines().any(|line| line.parse() == Ok(port));
     inspect_lock(config).is_some_and(|lock| !lock.is_held)

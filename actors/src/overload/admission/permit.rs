@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use muster_cluster::clock;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
-use super::{PeerClass, QueueEntry, WAIT_MAX};
+use super::{PeerClass, QueueEntry};
 
 /// The longest wait for one answer of the store or an owner.
 pub(super) const SERVER_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -125,7 +124,7 @@ impl LoginPermit {
         }
     }
 
-    /// Waits for a new permit if this one has expired. Returns whether it was so.
+    /// Waits for a new permit if this one has expired. Returns whether it had expired.
     pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.turn.is_none() && !self.entry.queue.state.lock().held.contains_key(&self.entry.number) {
             let (entry, turn) = self.entry.queue.enter(self.entry.path.with_class(PeerClass::Known));
@@ -133,23 +132,23 @@ impl LoginPermit {
         }
         let Some(turn) = &mut self.turn else { return Poll::Ready(false) };
         _ = ready!(Pin::new(turn).poll(cx));
-        self.turn = None;
-        // The delay of the thread is unknown here, so the share of a busy thread applies.
         let now = clock::now();
+        (self.turn, self.progress_at) = (None, now);
+        // The delay of the thread is unknown here, so the share of a busy thread applies.
         self.entry.queue.update(now, |state| state.window.adapt(Duration::MAX, state.in_use(), now));
         Poll::Ready(true)
     }
 
-    /// Runs a TLS handshake, and counts its time. `None`: the peer has paused, and has got no new permit within [`WAIT_MAX`].
-    pub async fn run<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs a TLS handshake, and counts its time. The caller limits that time, which includes the waits for new permits.
+    pub async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
-        let work = poll_fn(|cx| {
+        poll_fn(|cx| {
             ready!(self.poll_turn(cx));
             let (began, polled) = (clock::now(), work.as_mut().poll(cx));
             self.record(began, false);
             polled
-        });
-        timeout(WAIT_MAX, work).await.ok()
+        })
+        .await
     }
 }
 

@@ -73,11 +73,11 @@ async fn the_permit_of_a_session_lasts_until_its_requests_are_answered() {
 async fn the_handshake_of_a_peer_that_has_paused_waits_for_one_turn_of_a_flood() {
     let queue = AdmissionQueue::new(&[]);
     let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
-    assert_eq!(permit.run(ready(1)).now_or_never(), Some(Some(1)));
+    assert_eq!(permit.run(ready(1)).now_or_never(), Some(1));
     queue.state.lock().held.clear();
     let mut all = fill(&queue);
     let _flood = [(); 500].map(|()| queue.enter(Path::new(PeerClass::Client, USER)));
     assert_eq!(permit.run(ready(2)).now_or_never(), None);
     all.truncate(all.len() - 2);
-    assert_eq!(permit.run(ready(3)).now_or_never(), Some(Some(3)));
+    assert_eq!(permit.run(ready(3)).now_or_never(), Some(3));
 }

@@ -24,7 +24,7 @@ use actix_web::web::{self, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
-use muster_actors::{AcceptedStream, LoginPermit};
+use muster_actors::{AcceptedStream, KeyedSemaphore, LoginPermit};
 use muster_cluster::simulation::Pipe;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -49,21 +49,30 @@ const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// The condition of a node that takes no new sessions (XEP-0124 §17.2).
 const NOT_SERVING: &str = "system-shutdown";
 
-/// The queue of a session, whether its client has authenticated, and the address at which that client began.
-type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>, IpAddr);
+/// The queue of a session, and whether its client has authenticated.
+type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>);
 
 /// The sessions of a listener, by id.
-#[derive(Default)]
-pub(super) struct Sessions(Mutex<HashMap<String, Entry>>);
+pub(super) struct Sessions {
+    entries: Mutex<HashMap<String, Entry>>,
+    /// Counts the open requests of authenticated sessions by their address.
+    users: KeyedSemaphore<IpAddr>,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        Self { entries: Mutex::default(), users: KeyedSemaphore::fair(usize::MAX) }
+    }
+}
 
 impl Sessions {
     fn all(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        self.0.lock()
+        self.entries.lock()
     }
 
-    /// Whether an authenticated session has this address. The limit of the listener's connections bounds the search.
+    /// Whether an authenticated session has an open request from this address.
     pub(super) fn has_user_at(&self, address: IpAddr) -> bool {
-        self.all().values().any(|(_, is_user, at)| *at == address && is_user.load(Ordering::Relaxed))
+        self.users.is_held(&address)
     }
 }
 
@@ -90,10 +99,15 @@ async fn request(
     };
     let permit = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.permit.take());
     let permit = permit.filter(|_| body.attribute("sid").is_none());
-    let session = match body.attribute("sid") {
-        Some(sid) => {
-            listener.sessions.all().get(sid).map(|(queue, ..)| queue.clone()).ok_or("item-not-found")
-        }
+    let entry = body.attribute("sid").map(|sid| listener.sessions.all().get(sid).cloned());
+    let is_user =
+        entry.iter().flatten().any(|(_, is_authenticated)| is_authenticated.load(Ordering::Relaxed));
+    let _user = request
+        .peer_addr()
+        .filter(|_| is_user)
+        .and_then(|peer| listener.sessions.users.try_acquire(peer.ip()));
+    let session = match entry {
+        Some(entry) => entry.map(|(queue, _)| queue).ok_or("item-not-found"),
         None => open(&request, &body, &listener, &**backend, permit),
     };
     let session = match session {
@@ -128,7 +142,7 @@ async fn read(
         if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
             let tag = Body::parse_tag(&bytes, limits).ok_or(None)?;
             let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
-            let (_, is_authenticated, _) = session.ok_or(Some("item-not-found"))?;
+            let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
             if !is_authenticated.load(Ordering::Relaxed) {
                 break;
             }
@@ -184,10 +198,7 @@ fn open(
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
     system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &listener.sockets);
     let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-    listener
-        .sessions
-        .all()
-        .insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone(), peer.ip()));
+    listener.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
     let listener = listener.clone();
     actix_rt::spawn(async move {
         session.run(requests, ours).await;
