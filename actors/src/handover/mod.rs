@@ -277,7 +277,7 @@ impl NodeContext {
                 None => misplaced.push(slot_key),
             }
         }
-        self.forward_slots(misplaced);
+        self.forward_slots(misplaced, is_requested);
     }
 
     /// Handles the waiting calls of an arrived slot, in order.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use jid::BareJid;
-use muster_cluster::map::HashMap;
+use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Role, Slot, critical, reached};
 use tokio::time::Instant;
 
@@ -128,14 +128,30 @@ impl NodeContext {
     }
 
     /// Forwards slots that an older view has moved here, and that the current view assigns to other nodes.
-    pub(super) fn forward_slots(self: &Arc<Self>, slot_keys: Vec<SlotKey>) {
+    ///
+    /// A requested report can repeat an earlier one, so it forwards only slots that have entities here. The owner would start any other
+    /// slot before the forwarded messages arrive.
+    pub(super) fn forward_slots(self: &Arc<Self>, slot_keys: Vec<SlotKey>, is_requested: bool) {
         let table = self.membership.table();
         let with_owner = |it: SlotKey| Some((it, table.owner(it.0, Slot(it.1))?.incarnation.0));
-        let leaving: HashMap<SlotKey, u64> = slot_keys.into_iter().filter_map(with_owner).collect();
+        let mut leaving: HashMap<SlotKey, u64> = slot_keys.into_iter().filter_map(with_owner).collect();
         if leaving.is_empty() {
             return;
         }
         reached!("slot-arrives-at-former-owner");
+        if is_requested {
+            let mut occupied = HashSet::default();
+            for registry in self.kinds.iter() {
+                registry.call_in_slots(
+                    |slot_key| leaving.contains_key(&slot_key),
+                    |slot_key, _| {
+                        occupied.insert(slot_key);
+                        None
+                    },
+                );
+            }
+            leaving.retain(|slot_key, _| occupied.contains(slot_key));
+        }
         leaving.iter().for_each(|(slot_key, to)| self.handovers.leaving.begin_or_extend(*slot_key, *to));
         self.tell_to_leave(&leaving);
         self.handovers.leaving.all_are_notified(leaving.into_keys(), |_| false, self.on_departure());
