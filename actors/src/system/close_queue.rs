@@ -1,32 +1,33 @@
 //! The pace at which a drain closes connections: as fast as the other nodes admit the clients, and slowly while users wait. This module is pure.
 //!
-//! The rate starts low, and changes once in each round. A round lasts until its first clients have returned, so the drain sees the
-//! effect of a rate before it raises it.
+//! A window limits the clients that are absent, as in TCP. It is the number of clients that have returned in the last seconds.
+//! So that time bounds the absence of a client at any rate of admissions, and late gossip cannot cause a burst.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The interval at which a drain closes connections.
 pub(super) const STEP: Duration = Duration::from_millis(100);
-/// The connections of the first step. A small node closes all at once.
-const FIRST_BATCH: f64 = 50.0;
-/// The first rate: 25 connections in a second.
-const FIRST_PER_STEP: f64 = 2.5;
+/// The smallest window, and the connections of the first step. A small node closes all at once.
+const WINDOW_MIN: usize = 50;
+/// The window adds the clients that have returned within this time, less twice the waiting time at the peers.
+const WINDOW_TIME: Duration = Duration::from_secs(6);
+/// A client that neither arrives nor waits at a peer within this time counts as returned. Some clients never return.
+const RETURN_TIME_MAX: Duration = Duration::from_secs(4);
+/// Each step fills this part of the free window, which spreads the closes between two reports of gossip.
+const PART_PER_STEP: f64 = 0.25;
 /// The lowest rate closes five connections in a second, or all within half an hour if that is faster. So each drain ends.
 const SLOWEST: (f64, f64) = (0.5, 18_000.0);
 /// The highest rate closes 2,000 connections in a second, or all within half a minute if that is faster.
 const FASTEST: (f64, f64) = (200.0, 300.0);
-/// The steps of a round. Gossip needs the shorter time, and some clients never return.
-const ROUND_STEPS: (usize, usize) = (10, 50);
-/// The rate rises by half after a round in which clients have waited less than this time.
-const WAIT_SHORT: Duration = Duration::from_millis(500);
-/// The rate halves after a round in which they have waited for this time. Meanwhile the lowest rate applies.
-const WAIT_LONG: Duration = Duration::from_secs(2);
 
 /// The state of the nodes that take the clients.
 #[derive(Clone, Copy)]
 pub(super) struct Peers {
-    /// The sum of their connections.
+    /// The sum of their admitted connections.
     pub(super) connections: usize,
+    /// The sum of the connections that wait for their admission.
+    pub(super) waiting: usize,
     /// The median of their waiting times. Each node has the longer one of new clients and of online users.
     pub(super) wait: Duration,
 }
@@ -35,21 +36,20 @@ pub(super) struct Peers {
 #[derive(Default)]
 pub(super) struct CloseQueue {
     numbers: Vec<u64>,
-    total: f64,
-    per_step: f64,
+    total: usize,
     /// The connections that are due, with a fraction.
     due: f64,
-    round: Round,
-    /// The connections of the peers when all closed clients have returned.
-    expected: usize,
+    /// The connections of the peers in the last step.
+    peer_connections: usize,
+    /// The counts in each step of the last [`WINDOW_TIME`], newest first.
+    history: VecDeque<Counts>,
 }
 
-#[derive(Default)]
-struct Round {
-    steps: usize,
-    longest_wait: Duration,
-    /// The connections of the peers when the clients of the first half second have returned.
-    goal: usize,
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    /// The connections that have ended. A busy node closes late.
+    closed: usize,
+    returned: usize,
 }
 
 impl CloseQueue {
@@ -62,69 +62,67 @@ impl CloseQueue {
         peers: Option<Peers>,
     ) -> Vec<u64> {
         if self.numbers.is_empty() {
-            let (numbers, expected) = (open(), peers.map_or(0, |it| it.connections));
-            let round = Round { goal: expected + FIRST_BATCH as usize, ..Round::default() };
-            let total = numbers.len() as f64;
-            *self = Self { numbers, total, per_step: FIRST_PER_STEP, due: FIRST_BATCH, round, expected };
+            let (numbers, peer_connections) = (open(), peers.map_or(0, |it| it.connections));
+            let (total, due) = (numbers.len(), WINDOW_MIN as f64);
+            *self = Self { numbers, total, due, peer_connections, history: VecDeque::new() };
         }
-        let [slowest, fastest] = [SLOWEST, FASTEST].map(|(least, steps)| least.max(self.total / steps));
-        // A busy node closes late. Those clients cannot have reached the peers.
-        let is_late = own.saturating_sub(self.numbers.len()) as f64 > FIRST_BATCH + 20.0 * self.per_step;
-        self.due += match peers {
-            None => fastest,
-            Some(_) if is_late => slowest,
-            Some(peers) => {
-                self.adapt(peers);
-                self.per_step = self.per_step.clamp(slowest, fastest);
-                if peers.wait >= WAIT_LONG { slowest } else { self.per_step }
-            }
-        };
+        let [slowest, fastest] =
+            [SLOWEST, FASTEST].map(|(least, steps)| least.max(self.total as f64 / steps));
+        let free = peers.map_or(f64::INFINITY, |peers| self.free_window(own, peers) as f64);
+        self.due += ((free - self.due) * PART_PER_STEP).clamp(slowest, fastest);
         let count = (self.due as usize).min(self.numbers.len());
-        (self.due, self.expected) = (self.due.fract(), self.expected + count);
+        self.due = self.due.fract();
         self.numbers.split_off(self.numbers.len() - count)
     }
 
-    /// Counts a step of the round, and changes the rate at its end.
-    fn adapt(&mut self, peers: Peers) {
-        let round = &mut self.round;
-        (round.steps, round.longest_wait) = (round.steps + 1, round.longest_wait.max(peers.wait));
-        let is_seen = peers.connections >= round.goal && peers.wait < WAIT_LONG;
-        if round.steps < if is_seen { ROUND_STEPS.0 } else { ROUND_STEPS.1 } {
-            return;
-        }
-        self.per_step *= match round.longest_wait {
-            wait if wait < WAIT_SHORT => 1.5,
-            wait if wait < WAIT_LONG => 1.0,
-            _ => 0.5,
-        };
-        *round = Round { goal: self.expected + (5.0 * self.per_step) as usize, ..Round::default() };
+    /// Records a step. Returns the number of further clients that may be absent.
+    fn free_window(&mut self, own: usize, peers: Peers) -> usize {
+        let closed = self.total.saturating_sub(own);
+        let arrived = (self.before(Duration::ZERO).returned + peers.connections)
+            .saturating_sub(std::mem::replace(&mut self.peer_connections, peers.connections));
+        let overdue = self.before(RETURN_TIME_MAX).closed.saturating_sub(peers.waiting);
+        let returned = arrived.max(overdue).min(closed);
+        let earlier = self.before(WINDOW_TIME.saturating_sub(2 * peers.wait)).returned;
+        self.history.truncate(steps(WINDOW_TIME));
+        self.history.push_front(Counts { closed, returned });
+        let absent = (self.total - self.numbers.len()).saturating_sub(returned);
+        (WINDOW_MIN + returned.saturating_sub(earlier)).saturating_sub(absent.max(peers.waiting))
     }
+
+    /// The counts at this time before the last step.
+    fn before(&self, time: Duration) -> Counts {
+        self.history.get(steps(time)).copied().unwrap_or_default()
+    }
+}
+
+fn steps(time: Duration) -> usize {
+    time.div_duration_f64(STEP) as usize
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
-
     use super::*;
 
-    /// Drains a node. This percentage of its clients returns after two seconds, the peers admit so many in each step, and gossip
-    /// reports once a second. Returns the seconds of the drain, and the longest wait of a client.
-    fn drain(connections: u64, percent: u64, admitted_per_step: usize) -> (usize, usize) {
+    /// Drains a node. This percentage of its clients returns after `delay` steps, and the peers admit so many in each step. Gossip
+    /// reports once a second, and a second late. Returns the seconds of the drain, and the longest wait of a client.
+    fn drain(connections: u64, percent: u64, delay: usize, admitted_per_step: usize) -> (usize, usize) {
         let (mut queue, mut arrivals, mut closed) = (CloseQueue::default(), VecDeque::new(), Vec::new());
-        let mut peers = Peers { connections: 70_000, wait: Duration::ZERO };
-        let (mut reported, mut steps, mut wait_max) = (peers, 0_usize, 0);
+        let mut peers = Peers { connections: 70_000, waiting: 0, wait: Duration::ZERO };
+        let (mut reports, mut steps, mut wait_max) = ([peers; 2], 0_usize, 0);
         while steps == 0 || !queue.numbers.is_empty() {
             if steps % 10 == 0 {
-                reported = peers;
+                reports = [reports[1], peers];
             }
-            let batch = queue.next_batch(|| (0..connections).collect(), queue.numbers.len(), Some(reported));
-            arrivals.extend(batch.iter().filter(|number| *number % 100 < percent).map(|_| steps + 20));
+            let own = usize::try_from(connections).unwrap() - closed.len();
+            let batch = queue.next_batch(|| (0..connections).collect(), own, Some(reports[0]));
+            arrivals.extend(batch.iter().filter(|number| *number % 100 < percent).map(|_| steps + delay));
             closed.extend(batch);
             peers.connections +=
                 (0..admitted_per_step).filter_map(|_| arrivals.pop_front_if(|at| *at <= steps)).count();
             let wait = arrivals.front().map_or(0, |at| steps.saturating_sub(*at));
             peers.wait = STEP * u32::try_from(wait).unwrap();
-            (steps, wait_max) = (steps + 1, wait_max.max(wait).max(arrivals.len() / admitted_per_step));
+            peers.waiting = arrivals.partition_point(|at| *at <= steps);
+            (steps, wait_max) = (steps + 1, wait_max.max(wait).max(peers.waiting / admitted_per_step));
         }
         closed.sort_unstable();
         assert!(closed.into_iter().eq(0..connections), "each connection is closed once");
@@ -133,26 +131,32 @@ mod tests {
 
     #[test]
     fn a_drain_follows_the_rate_of_admissions() {
-        for (connections, per_step) in [(2_500, 2), (2_500, 6), (20_000, 30), (200_000, 200)] {
-            for percent in [100, 70] {
-                let (seconds, wait_max) = drain(connections, percent, per_step);
+        for (connections, per_step) in [(2_500, 1), (2_500, 2), (2_500, 6), (20_000, 30), (200_000, 200)] {
+            for (percent, delay) in [(100, 2), (100, 20), (70, 2), (70, 20), (100, 50)] {
+                let (seconds, wait_max) = drain(connections, percent, delay, per_step);
                 let least = usize::try_from(connections).unwrap() / per_step / 10;
-                assert!(seconds <= 30 + least * 3 / 2, "{connections} {per_step} {percent}: {seconds} s");
-                assert!(wait_max <= 12, "{connections} {per_step} {percent}: {wait_max} s");
+                let case = format!("{connections} {per_step} {percent} {delay}");
+                assert!(seconds <= 30 + least * 3 / 2, "{case}: {seconds} s");
+                assert!(wait_max <= if delay > 40 { 12 } else { 6 }, "{case}: {wait_max} s");
             }
         }
     }
 
     #[test]
     fn clients_that_never_return_do_not_stall_a_drain() {
-        assert!(drain(200_000, 0, 1).0 <= 100);
+        assert!(drain(200_000, 0, 0, 1).0 <= 100);
     }
 
     #[test]
     fn a_drain_ends_at_the_lowest_rate_while_the_peers_are_overloaded_or_its_node_closes_nothing() {
-        for wait in [Duration::ZERO, WAIT_LONG] {
-            let (mut queue, peers) = (CloseQueue::default(), Some(Peers { connections: 0, wait }));
-            let mut step = |_| queue.next_batch(|| (0..180_000).collect(), 180_000, peers).len();
+        for (waiting, closes) in [(0, false), (1_000, true)] {
+            let peers = Some(Peers { connections: 0, waiting, wait: WINDOW_TIME });
+            let (mut queue, mut own) = (CloseQueue::default(), 180_000);
+            let mut step = |_| {
+                let count = queue.next_batch(|| (0..180_000).collect(), own, peers).len();
+                own -= if closes { count } else { 0 };
+                count
+            };
             assert!((0..17_000).map(&mut step).sum::<usize>() < 171_000);
             assert!((0..900).map(&mut step).sum::<usize>() >= 9_000);
         }

@@ -127,10 +127,11 @@ impl System {
         let loads = others.filter_map(|it| Some(it.gossip.as_ref()?.load));
         let loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
         let connections = usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
+        let waiting = usize::try_from(loads.iter().map(|it| it.waiting_logins).sum::<u64>()).ok()?;
         let mut waits = Vec::from_iter(loads.iter().map(|it| it.admission_wait_millis.max(it.delay_millis)));
         waits.sort_unstable();
         let wait = Duration::from_millis(waits.get(waits.len() / 2).copied().unwrap_or_default());
-        (!self.is_last()).then_some(Peers { connections, wait })
+        (!self.is_last()).then_some(Peers { connections, waiting, wait })
     }
 
     /// The number of replicas on this node that others may need until they have their own.

@@ -243,7 +243,8 @@ impl State {
 
     /// Hands out the free permits.
     fn admit(&mut self, now: Duration) {
-        while (self.held.len() < self.window.permits() || sabotage::is_on(sabotage::ADMIT_ALL))
+        let permits = if self.window.is_paused(now) { 0 } else { self.window.permits() };
+        while (self.held.len() < permits || sabotage::is_on(sabotage::ADMIT_ALL))
             && let Some((number, sender)) = self.waiting.pop(now)
         {
             self.held.insert(number, Holder { expires_at: now + SERVER_WAIT_MAX, ..Holder::default() });

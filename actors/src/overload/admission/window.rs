@@ -12,6 +12,7 @@
 //! | online users wait, here or at the busier peers | a quarter |
 //!
 //! More permits help if logins wait for their clients. If new sessions wait for a busy cluster, their cost is still to come, so the window grows slowly.
+//! On a slow node even one login at a time can exceed the share. Admissions then pause between the logins.
 
 use std::thread::ThreadId;
 use std::time::Duration;
@@ -41,6 +42,8 @@ const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
 const SESSION_COST_FACTOR: f64 = 64.0;
 /// An answer of the store or an owner is slow after the first time. The second applies while online users wait, because each hop then takes longer.
 const SLOW_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
+/// The longest pause between two admissions. A session can choose costly requests, and must not stop the logins.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// After this time without an admission, the holders of the permits may be idle.
 const STANDSTILL: Duration = Duration::from_millis(500);
 
@@ -79,6 +82,16 @@ impl Usage {
     fn share(&self) -> f64 {
         self.logins + self.sessions
     }
+
+    /// The averages at a later time.
+    fn at(&self, now: Duration) -> Self {
+        let decay = |over| (-now.saturating_sub(self.at).div_duration_f64(over)).exp();
+        Self {
+            logins: self.logins * decay(LOGINS_AVERAGED_OVER),
+            sessions: self.sessions * decay(SESSIONS_AVERAGED_OVER),
+            at: self.at.max(now),
+        }
+    }
 }
 
 impl Window {
@@ -90,6 +103,14 @@ impl Window {
 
     pub(super) fn permits(&self) -> usize {
         self.permits as usize
+    }
+
+    /// Whether admissions pause, because online users wait and new sessions exceed their share.
+    pub(super) fn is_paused(&self, now: Duration) -> bool {
+        let sessions = || self.usage.iter().map(|(_, usage)| usage.at(now).sessions).sum::<f64>();
+        self.do_users_wait
+            && now < self.adapted_at + PAUSE_MAX
+            && sessions() > SHARE_MIN * self.threads as f64
     }
 
     /// Takes the utilization of the node, from 0 to 1, and the delay of online users' work in the cluster.
@@ -166,10 +187,7 @@ impl Window {
             self.usage.len() - 1
         });
         let usage = &mut self.usage[index].1;
-        let decay = |over| (-now.saturating_sub(usage.at).div_duration_f64(over)).exp();
-        usage.logins *= decay(LOGINS_AVERAGED_OVER);
-        usage.sessions *= decay(SESSIONS_AVERAGED_OVER);
-        usage.at = usage.at.max(now);
+        *usage = usage.at(now);
         usage
     }
 }
@@ -222,6 +240,19 @@ mod tests {
         window.charge(MILLISECOND * 30, true, Duration::ZERO);
         let shares = [2, 4].map(|seconds| window.usage(Duration::from_secs(seconds)).share() > SHARE_MIN);
         assert_eq!(shares, [true, false]);
+    }
+
+    #[test]
+    fn admissions_pause_while_users_wait_and_sessions_exceed_their_share() {
+        // The delay of users, the time of sockets and whether they have sessions. Then the seconds of the pause.
+        for (delay, spent, has_session, seconds) in
+            [(1_000, 30, true, 3), (1_000, 900, true, 5), (1_000, 900, false, 0), (0, 900, true, 0)]
+        {
+            let mut window = Window::new(1);
+            window.set_load(1.0, MILLISECOND * delay, Held::default());
+            window.charge(MILLISECOND * spent, has_session, Duration::ZERO);
+            assert_eq!((0..20).filter(|it| window.is_paused(Duration::from_secs(*it))).count(), seconds);
+        }
     }
 
     #[test]
