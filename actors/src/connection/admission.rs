@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::simulation;
 use muster_proto::ns;
 use muster_proto::options::HostKind;
@@ -16,9 +17,10 @@ use tokio::io::unix::AsyncFd;
 
 use super::listener::ListenerTls;
 use super::registry::SocketRegistry;
-use super::{AcceptedStream, Connection, Socket, new_stream};
+use super::{AcceptedStream, Connection, Socket, State, new_stream};
 use crate::context::NodeContext;
 use crate::delivery::input::is_response;
+use crate::overload::ConnectionPermit;
 use crate::overload::admission::{LoginPermit, NotAdmitted, PeerClass};
 
 /// The interval at which a waiting connection without a TCP socket is checked.
@@ -33,13 +35,14 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     let (context, guard) = (context.clone(), context.lifecycle.connection_guard());
     let admitted = async move {
         let (class, address) = (class_of(&connection), connection.admission.address);
-        match context.overload.admission.acquire(class, address, closed(&mut connection.transport)).await {
-            Ok(permit) => {
+        let turn = context.overload.admission.acquire(class, address, closed(&mut connection.transport));
+        match ConnectionPermit::run(connection.admission.evictable(), turn).await {
+            Some(Ok(permit)) => {
                 connection.admission.login = Some(Box::new(permit));
                 SocketRegistry::open(&context, connection);
             }
-            Err(NotAdmitted::Left) => {}
-            Err(NotAdmitted::TimedOut) => refuse(&context, connection),
+            Some(Err(NotAdmitted::Left)) => {}
+            Some(Err(NotAdmitted::TimedOut)) | None => refuse(&context, connection),
         }
         drop(guard);
     };
@@ -87,13 +90,9 @@ fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connect
     else {
         return;
     };
-    let error = StreamError::with_text(
-        StreamCondition::ResourceConstraint,
-        "too many logins; please try again later",
-    );
     let (mut stream, mut effects) =
         (new_stream(&listener, None, muster_proto::stream::Channel::Clear), Vec::new());
-    stream.handle(Input::End(error), &context.env(), &mut effects);
+    stream.handle(Input::End(too_many_logins()), &context.env(), &mut effects);
     for effect in effects {
         if let muster_proto::stream::Effect::Write(bytes) = effect {
             // The buffer of a new connection has room, and the connection ends in any case.
@@ -102,7 +101,24 @@ fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connect
     }
 }
 
+fn too_many_logins() -> StreamError {
+    StreamError::with_text(StreamCondition::ResourceConstraint, "too many logins; please try again later")
+}
+
 impl Socket {
+    /// Closes the connection if another one evicts it before it has a session.
+    pub(super) fn watch_eviction(&mut self, ctx: &mut Context<Self>) {
+        let Some(permit) = self.admission.evictable() else { return };
+        ctx.spawn(permit.evicted().into_actor(self).map(|is_evicted, socket, ctx| match socket.state {
+            _ if !is_evicted || socket.admission.evictable().is_none() => {}
+            State::Open => {
+                socket.end(too_many_logins(), ctx);
+                socket.wake();
+            }
+            _ => socket.close_now(ctx),
+        }));
+    }
+
     /// Calls a function with the permit, while the connection logs in.
     pub(super) fn with_permit(&mut self, call: impl FnOnce(&mut LoginPermit)) {
         self.admission.login.as_deref_mut().map(call);

@@ -29,6 +29,7 @@ use crate::federation::dane::{PeerCertificates, Pins};
 use crate::federation::dial::{self, Failure, Targets};
 use crate::federation::peer_metrics;
 use crate::federation::resolver::{self, LookupFailed, Resolver};
+use crate::overload::rate_limits::Admission;
 use crate::overload::{KeyedSemaphore, Permit};
 
 // queue: Connections to other servers, with their DNS lookups | {ATTEMPTS_MAX} at once; {ATTEMPTS_PER_PARENT_MAX} for each parent domain | no queue | {RECONNECT} after a lost connection | The attempt fails.
@@ -255,7 +256,7 @@ fn open_dialled(
     listener: &Arc<ClientListener>,
     attempt: Attempt,
 ) {
-    let Some((admission, _)) = context.overload.rate_limits.admit(peer.ip(), false) else { return };
+    let admission = Admission::unlimited(peer.ip());
     let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
     SocketRegistry::open(context, Connection { transport, listener, admission, attempt });
 }

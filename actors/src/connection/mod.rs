@@ -427,6 +427,7 @@ impl Actor for Socket {
             return self.close_now(ctx);
         }
         self.start_login_timeout(ctx);
+        self.watch_eviction(ctx);
         self.start_target_timeouts(ctx);
         self.open_outgoing_stream(ctx);
         ctx.spawn(PollFn(Self::poll_io));

@@ -314,7 +314,7 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
         let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
         client.write_all(words().as_bytes()).await.unwrap();
         let (tcp, peer) = port.accept().unwrap();
-        let (admission, _) = context.overload.rate_limits.admit(peer.ip(), false).unwrap();
+        let admission = crate::Admission::unlimited(peer.ip());
         let listener = Arc::new(super::ClientListener::new(super::ListenerTls::StartTls, false, None));
         let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
         super::admission::admit(&context, connection);
@@ -334,6 +334,30 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
     tokio::time::advance(crate::overload::admission::WAIT_MAX).await;
     tokio::time::resume();
     assert!(hears(&mut clients[0], "</stream:stream>").await.contains("<resource-constraint"));
+}
+
+#[actix::test]
+async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_admission() {
+    for waits in [true, false] {
+        let context = context(Limits::default()).await;
+        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let _all = waits.then(|| crate::overload::admission::tests::fill(&context.overload.admission));
+        let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
+        let (_older, (admission, _)) = (admit(1, 2).unwrap(), admit(1, 1).unwrap());
+        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+        let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, true, None));
+        let transport = port.accept().unwrap().0.into();
+        super::admission::admit(
+            &context,
+            super::Connection { transport, listener, admission, attempt: None },
+        );
+        if !waits {
+            client.write_all(words().split_inclusive('>').next().unwrap().as_bytes()).await.unwrap();
+            hears(&mut client, "</stream:features>").await;
+        }
+        assert!(admit(1, 0).is_none() && admit(2, 0).is_some());
+        assert!(hears(&mut client, "</stream:stream>").await.contains("too many logins"));
+    }
 }
 
 #[test]

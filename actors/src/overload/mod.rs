@@ -4,15 +4,17 @@
 //! |---|---|
 //! | [`TokenBucket`] | a fixed rate |
 //! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
-//! | [`FairSemaphore`] | the same with a queue, in which domains take turns |
+//! | [`ConnectionLimit`] | connections, of which the largest network loses one near the limit |
+//! | [`FairSemaphore`] | concurrent use with a queue, in which domains take turns |
 //! | [`EvictionOrder`](eviction::EvictionOrder) | the share of a domain in a full table |
 //! | [`Pacer`] | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
-//! [`rate_limits`] applies the first two to IP addresses. [`admission`] orders new connections, and limits the time of their logins.
+//! [`rate_limits`] applies the first three to IP addresses. [`admission`] orders new connections, and limits the time of their logins.
 
 pub mod admission;
 pub mod backpressure;
+mod connection_limit;
 mod cpu_quota;
 pub mod eviction;
 pub(crate) mod fair_queue;
@@ -37,6 +39,7 @@ use crate::requests::Requests;
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
 use admission::AdmissionQueue;
+pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 use load::LoadMeter;
 use pacer::Pacer;
 use rate_limits::RateLimits;

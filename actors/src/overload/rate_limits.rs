@@ -17,7 +17,7 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
 use super::admission::LoginPermit;
-use super::{KeyedSemaphore, Permit};
+use super::{ConnectionLimit, ConnectionPermit, KeyedSemaphore, Permit};
 
 /// The time for which a failure counts.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -54,20 +54,19 @@ impl From<IpAddr> for LoginSource {
     }
 }
 
-/// The key by which connections without a session are counted.
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum ConnectionKey {
-    Network(IpAddr),
-    Site(SiteId),
+/// The permit of a connection without a session.
+enum PendingPermit {
+    Direct(ConnectionPermit),
+    Relayed { _permit: Permit<SiteId> },
 }
 
 /// The counters.
 pub struct RateLimits {
     limits: Mutex<Limits>,
     /// Connections without a session, by network.
-    connections: KeyedSemaphore<ConnectionKey>,
+    connections: ConnectionLimit,
     /// Relayed connections without a session, by site.
-    relayed: KeyedSemaphore<ConnectionKey>,
+    relayed: KeyedSemaphore<SiteId>,
     connects: Mutex<HashMap<IpAddr, AddressConnections>>,
     attempts: Mutex<Attempts>,
     /// The counted attempts that have no result yet. A connection has one at most.
@@ -121,12 +120,29 @@ pub struct Admission {
     /// The address.
     pub address: IpAddr,
     /// Boxed, so that a connection with a session keeps only a pointer.
-    permit: Option<Box<Permit<ConnectionKey>>>,
+    permit: Option<Box<PendingPermit>>,
     /// Set from the turn of the connection in the admission queue until the end of its login.
     pub login: Option<Box<LoginPermit>>,
 }
 
 impl Admission {
+    /// A connection to which no limit of its address applies.
+    pub fn unlimited(address: IpAddr) -> Self {
+        Self { address, permit: None, login: None }
+    }
+
+    fn limited(address: IpAddr, permit: PendingPermit) -> Self {
+        Self { address, permit: Some(Box::new(permit)), login: None }
+    }
+
+    /// The permit of a connection that another one can evict until it has a session.
+    pub(crate) fn evictable(&self) -> Option<&ConnectionPermit> {
+        match self.permit.as_deref()? {
+            PendingPermit::Direct(permit) => Some(permit),
+            PendingPermit::Relayed { .. } => None,
+        }
+    }
+
     /// Releases the permit. From now on the limits of the account apply.
     pub fn release_permit(&mut self) {
         self.permit = None;
@@ -158,7 +174,7 @@ impl RateLimits {
     /// Empty counters.
     pub fn new(limits: Limits) -> Self {
         Self {
-            connections: KeyedSemaphore::new(usize::MAX, limits.connections_per_address_max),
+            connections: ConnectionLimit::default(),
             relayed: KeyedSemaphore::new(usize::MAX, RELAYED_CONNECTIONS_MAX),
             connects: Mutex::default(),
             attempts: Mutex::default(),
@@ -169,25 +185,21 @@ impl RateLimits {
 
     /// Changes the limits for each address and account. The counters stay.
     pub(crate) fn set_limits(&self, limits: &Limits) {
-        self.connections.set_per_key_max(limits.connections_per_address_max);
         self.limits.lock().clone_from(limits);
     }
 
-    /// Counts a new connection of an address. Returns the time for which it must wait. `None` refuses the connection.
-    pub fn admit(&self, address: IpAddr, is_limited: bool) -> Option<(Admission, Duration)> {
-        if !is_limited {
-            return Some((Admission { address, permit: None, login: None }, Duration::ZERO));
-        }
-        self.admit_at(address, clock::now())
+    /// Counts a new connection of an address, while the node has room for `free` more.
+    /// Returns the time for which it must wait. `None` refuses the connection.
+    pub fn admit(&self, address: IpAddr, free: usize) -> Option<(Admission, Duration)> {
+        self.admit_at(address, free, clock::now())
     }
 
     /// Counts a connection that a site relays. That site has applied the limits of the address. `None` refuses the connection.
     pub fn admit_relayed(&self, address: IpAddr, site: SiteId) -> Option<Admission> {
-        let permit = self.relayed.try_acquire(ConnectionKey::Site(site))?;
-        Some(Admission { address, permit: Some(Box::new(permit)), login: None })
+        Some(Admission::limited(address, PendingPermit::Relayed { _permit: self.relayed.try_acquire(site)? }))
     }
 
-    fn admit_at(&self, address: IpAddr, now: Duration) -> Option<(Admission, Duration)> {
+    fn admit_at(&self, address: IpAddr, free: usize, now: Duration) -> Option<(Admission, Duration)> {
         let mut all = self.connects.lock();
         // The map grows only if its entries are still needed.
         if all.len() == all.capacity() {
@@ -196,7 +208,9 @@ impl RateLimits {
             all.reserve(needed);
         }
         let connects = all.entry(network(address)).or_default();
-        let Some(permit) = self.connections.try_acquire(ConnectionKey::Network(network(address))) else {
+        let address_max = self.limits.lock().connections_per_address_max;
+        let total_max = free.saturating_add(self.connections.count());
+        let Some(permit) = self.connections.try_acquire(address, address_max, total_max) else {
             if connects.logged.take(1, &LOG_RATE, now) {
                 tracing::info!(peer = %address, "an address has too many connections without a session; more are closed");
             }
@@ -204,7 +218,7 @@ impl RateLimits {
         };
         let tokens = u64::from(self.limits.lock().connections_per_address_per_second_max) * 2;
         let wait = connects.accepted.reserve(1, &Rate { tokens, period: Duration::from_secs(2) }, now);
-        Some((Admission { address, permit: Some(Box::new(permit)), login: None }, wait))
+        Some((Admission::limited(address, PendingPermit::Direct(permit)), wait))
     }
 
     fn rate(&self, attempt_key: &AttemptKey) -> Rate {
@@ -365,17 +379,16 @@ mod tests {
     #[test]
     fn the_connections_of_an_address_are_limited_and_released_once() {
         let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() });
-        let first = limits.admit(HOME, true).unwrap();
-        let _second = limits.admit(HOME, true).unwrap();
-        assert!(limits.admit(HOME, true).is_none());
-        assert!(limits.admit(HOME, false).is_some());
+        let first = limits.admit(HOME, usize::MAX).unwrap();
+        let _second = limits.admit(HOME, usize::MAX).unwrap();
+        assert!(limits.admit(HOME, usize::MAX).is_none());
         drop(first);
-        let mut third = limits.admit(HOME, true).unwrap().0;
-        assert!(limits.admit(HOME, true).is_none());
+        let mut third = limits.admit(HOME, usize::MAX).unwrap().0;
+        assert!(limits.admit(HOME, usize::MAX).is_none());
         third.release_permit();
-        let _fourth = limits.admit(HOME, true).unwrap();
+        let _fourth = limits.admit(HOME, usize::MAX).unwrap();
         drop(third);
-        assert!(limits.admit(HOME, true).is_none(), "each connection is subtracted once");
+        assert!(limits.admit(HOME, usize::MAX).is_none(), "each connection is subtracted once");
     }
 
     #[test]
@@ -394,17 +407,17 @@ mod tests {
     fn only_addresses_above_their_rate_are_delayed() {
         let limits =
             RateLimits::new(Limits { connections_per_address_per_second_max: 10, ..Limits::default() });
-        let waits: Vec<_> = (0..40).map(|_| limits.admit_at(HOME, NOW).unwrap().1).collect();
+        let waits: Vec<_> = (0..40).map(|_| limits.admit_at(HOME, usize::MAX, NOW).unwrap().1).collect();
         assert!(waits[..20].iter().all(Duration::is_zero));
         // Closing connections does not help: these were all closed at once.
         assert!(waits[39] > Duration::from_secs(1) && waits[39] <= Duration::from_secs(2), "{:?}", waits[39]);
-        assert_eq!(limits.admit(IpAddr::from([192, 0, 2, 10]), true).unwrap().1, Duration::ZERO);
+        assert_eq!(limits.admit(IpAddr::from([192, 0, 2, 10]), usize::MAX).unwrap().1, Duration::ZERO);
     }
 
     #[test]
     fn an_ipv6_network_of_64_bits_is_one_address() {
         let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() });
-        let admit = |address: &str| limits.admit(address.parse().unwrap(), true);
+        let admit = |address: &str| limits.admit(address.parse().unwrap(), usize::MAX);
         let _two = (admit("2001:db8::1").unwrap(), admit("2001:db8::2:3:4:5").unwrap());
         assert!(admit("2001:db8::ffff").is_none());
         assert!(admit("2001:db8:0:1::1").is_some());

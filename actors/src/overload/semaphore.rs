@@ -41,10 +41,6 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
         Self(Arc::new(Mutex::new(Counts { available, per_key_max, held: HashMap::new() })))
     }
 
-    pub(crate) fn set_per_key_max(&self, per_key_max: usize) {
-        self.0.lock().per_key_max = Some(per_key_max);
-    }
-
     /// Whether this key has a permit.
     pub fn is_held(&self, key: &K) -> bool {
         self.0.lock().held.contains_key(key)

@@ -281,15 +281,23 @@ impl System {
         if !self.takes_connections(listener.profile) {
             return;
         }
-        let peer = std::net::IpAddr::from([127, 0, 0, 1]);
-        let Some((admission, _)) = self.context.overload.rate_limits.admit(peer, false) else { return };
+        let admission = Admission::unlimited([127, 0, 0, 1].into());
         self.accept(AcceptedStream::Simulated(pipe), admission, listener);
     }
 
-    /// Admits a connection from this address, with the time for which it must wait. `None`: the address has too many
-    /// connections.
-    pub fn admit(&self, peer: SocketAddr, listener: &ClientListener) -> Option<(Admission, Duration)> {
-        let admitted = self.context.overload.rate_limits.admit(peer.ip(), listener.rate_limited);
+    /// Admits a connection from this address, with the time for which it must wait. The node can have `connections_max` in all.
+    /// `None`: the address has too many connections.
+    pub fn admit(
+        &self,
+        peer: SocketAddr,
+        listener: &ClientListener,
+        connections_max: usize,
+    ) -> Option<(Admission, Duration)> {
+        if !listener.rate_limited {
+            return Some((Admission::unlimited(peer.ip()), Duration::ZERO));
+        }
+        let free = connections_max.saturating_sub(self.connections() + self.admission_queue().waiting());
+        let admitted = self.context.overload.rate_limits.admit(peer.ip(), free);
         if admitted.is_none() {
             metrics::connection_refused();
         }

@@ -107,7 +107,7 @@ pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (S
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = TcpStream::connect(port.local_addr().unwrap()).unwrap();
     let (tcp, address) = port.accept().unwrap();
-    let (admission, _) = context.overload.rate_limits.admit(address.ip(), false).unwrap();
+    let admission = crate::Admission::unlimited(address.ip());
     let listener = Arc::new(listener);
     SocketRegistry::open(
         context,

@@ -7,7 +7,7 @@ use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AdmissionQueue, KeyedSemaphore, LoginPermit, PeerClass, Permit, closed_by_peer, network, network_of_turns,
+    AdmissionQueue, ConnectionLimit, ConnectionPermit, LoginPermit, PeerClass, closed_by_peer,
 };
 use tokio::net::TcpStream;
 
@@ -32,36 +32,40 @@ const NOT_ENCRYPTED: Refusal = (
 pub(super) const TOO_MANY: Refusal =
     (StatusCode::TOO_MANY_REQUESTS, "too many connections from this address");
 
+/// The response to a request that has given way to one of another client.
+pub(super) const EVICTED: Refusal = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "the request was cancelled, because its network has too many in progress",
+);
+
 /// Admits the connections and requests of one listener. Its threads share the limit.
 pub(crate) struct Clients {
     pub(super) settings: Listener,
     pub(super) budget: Budget,
     needs_proxy_tls: bool,
-    permits: KeyedSemaphore<IpAddr>,
+    permits: ConnectionLimit,
     /// The connections in the admission queue. They get half of the listener's connections at most.
-    waiting: KeyedSemaphore<u64>,
+    waiting: ConnectionLimit,
     /// The same for further connections of BOSH sessions. They get an eighth.
-    waiting_known: KeyedSemaphore<u64>,
+    waiting_known: ConnectionLimit,
 }
 
 impl Clients {
     pub(crate) fn new(settings: &Listener) -> Self {
-        let permits = KeyedSemaphore::fair(settings.connection_limit());
-        let waiting = KeyedSemaphore::fair(settings.connection_limit().div_ceil(2));
-        let budget = Budget::new(settings.rate_limited);
-        Self {
-            settings: settings.clone(),
-            budget,
-            needs_proxy_tls: settings.needs_proxy_tls(),
-            permits,
-            waiting,
-            waiting_known: KeyedSemaphore::fair(settings.connection_limit().div_ceil(8)),
-        }
+        let (permits, waiting, waiting_known) = Default::default();
+        let (budget, needs_proxy_tls) = (Budget::new(settings.rate_limited), settings.needs_proxy_tls());
+        Self { settings: settings.clone(), budget, needs_proxy_tls, permits, waiting, waiting_known }
+    }
+
+    /// A permit of a limit that is the listener's limit, divided by `divisor`. One address gets half of it at most.
+    fn acquire(&self, limit: &ConnectionLimit, divisor: usize, address: IpAddr) -> Option<ConnectionPermit> {
+        let total_max = self.settings.connection_limit().div_ceil(divisor);
+        limit.try_acquire(address, total_max.div_ceil(2), total_max)
     }
 
     /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
     /// permit, because its connections carry the requests of many clients.
-    pub(crate) async fn admit(&self, tcp: &mut TcpStream) -> Option<(SocketAddr, Option<Permit<IpAddr>>)> {
+    pub(crate) async fn admit(&self, tcp: &mut TcpStream) -> Option<(SocketAddr, Option<ConnectionPermit>)> {
         let mut peer = tcp.peer_addr().ok()?;
         if self.is_http_proxy(peer) {
             return Some((peer, None));
@@ -69,7 +73,7 @@ impl Clients {
         if self.settings.is_proxy(peer.ip()) {
             peer = proxy_protocol::client(tcp, peer).await?;
         }
-        let permit = self.permits.try_acquire(network(peer.ip()))?;
+        let permit = self.acquire(&self.permits, 1, peer.ip())?;
         self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
         Some((peer, Some(permit)))
     }
@@ -82,11 +86,13 @@ impl Clients {
         (class, peer): (PeerClass, IpAddr),
     ) -> Option<LoginPermit> {
         let leaves = async {
-            let places = if class == PeerClass::Known { &self.waiting_known } else { &self.waiting };
-            let place = places.try_acquire(network_of_turns(peer));
-            if place.is_some() || class == PeerClass::Administrator {
-                closed_by_peer(tcp).await;
-            } else {
+            if class == PeerClass::Administrator {
+                return closed_by_peer(tcp).await;
+            }
+            let (places, divisor) =
+                if class == PeerClass::Known { (&self.waiting_known, 8) } else { (&self.waiting, 2) };
+            let place = self.acquire(places, divisor, peer);
+            if place.is_none() || ConnectionPermit::run(place.as_ref(), closed_by_peer(tcp)).await.is_none() {
                 count_excess("waiting_connections");
             }
         };
@@ -94,7 +100,7 @@ impl Clients {
     }
 
     /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.
-    pub(super) fn identify(&self, head: &mut RequestHead) -> Result<Option<Permit<IpAddr>>, Refusal> {
+    pub(super) fn identify(&self, head: &mut RequestHead) -> Result<Option<ConnectionPermit>, Refusal> {
         let proxy = head.peer_addr.filter(|peer| self.is_http_proxy(*peer));
         let is_encrypted = || proxy.is_some() && is_forwarded_from_https(head);
         if self.needs_proxy_tls && !is_encrypted() && !has_no_secrets(head.uri.path()) {
@@ -105,7 +111,7 @@ impl Clients {
         let client = self.forwarded_for(head, proxy.ip()).ok_or(INVALID_ADDRESS);
         let client = client.inspect_err(|(_, why)| proxy_protocol::report(proxy, why))?;
         head.peer_addr = Some(SocketAddr::new(client, 0));
-        self.permits.try_acquire(network(client)).map(Some).ok_or(TOO_MANY)
+        self.acquire(&self.permits, 1, client).map(Some).ok_or(TOO_MANY)
     }
 
     /// Whether the connections of this peer carry the requests of many clients.

@@ -17,11 +17,11 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Bytes;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use futures_util::{StreamExt, stream};
-use muster_actors::Permit;
+use muster_actors::ConnectionPermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess};
-use super::clients::{Clients, Refusal};
+use super::clients::{Clients, EVICTED, Refusal};
 use super::connection::{Demand, Phase};
 use super::listener::header_text;
 
@@ -62,8 +62,12 @@ pub(super) async fn run(
             return Err((StatusCode::BAD_REQUEST, "the request has Content-Length and Transfer-Encoding"));
         }
         budget.charge(body.address, REQUEST_BYTES + head_bytes).await?;
-        let (head, content) = handler(request).await.into_parts();
-        body.finish().await?;
+        let handled = async {
+            let response = handler(request).await;
+            body.finish().await.map(|()| response)
+        };
+        let (head, content) =
+            ConnectionPermit::run(permit.as_ref(), handled).await.ok_or(EVICTED)??.into_parts();
         let content = content.try_into_bytes();
         // Built-in files take no memory. The response to a change is never refused, because the change has happened.
         if let Some(bytes) = content.as_ref().ok().filter(|bytes| is_get && bytes.is_unique()) {
@@ -189,7 +193,7 @@ pub(super) struct ResponseBody {
     /// actix-http would wait for the rest of a chunked body that was dropped.
     request: Rc<RequestBody>,
     next: Phase,
-    _permits: (Option<Permit<IpAddr>>, Memory),
+    _permits: (Option<ConnectionPermit>, Memory),
 }
 
 impl MessageBody for ResponseBody {

@@ -12,13 +12,13 @@ use actix_web::dev::{AppConfig, Server, ServiceResponse};
 use actix_web::web::Data;
 use actix_web::{App, Error, HttpResponse};
 use futures_util::future::LocalBoxFuture;
-use muster_actors::{PeerClass, System};
+use muster_actors::{ConnectionPermit, PeerClass, System};
 use muster_proto::options::Options;
 use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::budget::BodyKind;
+use super::budget::{BodyKind, count_excess};
 use super::clients::Clients;
 use super::connection::Connection;
 use super::exchange::{self, ResponseBody};
@@ -124,9 +124,15 @@ impl Worker {
         Ok(boxed::service(into_service(move |mut tcp: TcpStream| {
             let (http, worker) = (http.clone(), worker.clone());
             async move {
-                let Some((peer, _permit)) = worker.clients.admit(&mut tcp).await else { return Ok(()) };
-                let Some(connection) = worker.open(tcp, peer).await? else { return Ok(()) };
-                http.call((connection, Protocol::Http1, Some(peer))).await
+                let Some((peer, permit)) = worker.clients.admit(&mut tcp).await else { return Ok(()) };
+                let serve = async {
+                    let Some(connection) = worker.open(tcp, peer).await? else { return Ok(()) };
+                    http.call((connection, Protocol::Http1, Some(peer))).await
+                };
+                ConnectionPermit::run(permit.as_ref(), serve).await.unwrap_or_else(|| {
+                    count_excess("connections");
+                    Ok(())
+                })
             }
         })))
     }

@@ -50,7 +50,7 @@ pub(super) async fn upgrade(
         let place = system_with_capacity(&*backend).zip(request.peer_addr());
         let (system, peer) =
             place.ok_or((StatusCode::SERVICE_UNAVAILABLE, "this node accepts no clients now"))?;
-        let admitted = system.admit(peer, &listener.sockets).ok_or(TOO_MANY)?;
+        let admitted = system.admit(peer, &listener.sockets, listen::connections_max()).ok_or(TOO_MANY)?;
         Ok((answer, system, admitted))
     });
     match accepted {

@@ -91,6 +91,8 @@ export function cluster(main) {
     const down = seen.nodes.filter((node) => node.state === "down");
     if (!seen.store) return ["The store is unavailable", "Sessions continue. See Health for what to do."];
     if (down.length) return [`${up} of ${seen.nodes.length} nodes are up`, `The accounts and rooms of ${down.map((node) => node.name).join(" and ")} have moved to the other nodes.`];
+    const overloaded = seen.nodes.filter((node) => node.overloaded).map((node) => node.name);
+    if (overloaded.length) return [`Clients wait at ${overloaded.join(" and ")}`, "See Health for the load, and for what to do."];
     if (seen.slots_moving) return ["Accounts and rooms are moving", "Clients are not affected."];
     if (up < seen.nodes.length) return [`${up} of ${seen.nodes.length} nodes are up`, "The other nodes own no slots."];
     return [up === 1 ? "The node is up" : `All ${up} nodes are up`, up === 1 ? "Add a node for high availability." : "The cluster tolerates the failure of any one node."];

@@ -27,7 +27,7 @@ use crate::runtime::executor::Executor;
 use crate::runtime::sabotage;
 pub use permit::LoginPermit;
 use permit::SERVER_WAIT_MAX;
-pub use turns::network_of_turns;
+pub(super) use turns::network_and_address;
 use turns::{Path, Turns};
 use window::{Held, Window};
 

@@ -52,9 +52,10 @@ impl Path {
     }
 }
 
-/// A number for the network in which this address takes its turns.
-pub fn network_of_turns(address: IpAddr) -> u64 {
-    Path::new(PeerClass::Client, address).0[1]
+/// The numbers of the network and of the address by which a peer takes its turns.
+pub(in crate::overload) fn network_and_address(address: IpAddr) -> (u64, u64) {
+    let Path([_, network, address]) = Path::new(PeerClass::Client, address);
+    (network, address)
 }
 
 /// The waiting connections.

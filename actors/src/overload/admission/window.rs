@@ -39,7 +39,7 @@ const LOGINS_AVERAGED_OVER: Duration = Duration::from_millis(500);
 const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
 /// The first requests of a session cause work in its entity, its rooms, and the entities and sockets of its contacts.
 /// That work cannot be attributed, so the time of the socket counts with this factor. Both grow with the contacts and the rooms.
-const SESSION_COST_FACTOR: f64 = 64.0;
+const SESSION_COST_FACTOR: f64 = 160.0;
 /// An answer of the store or an owner is slow after the first time. The second applies while online users wait, because each hop then takes longer.
 const SLOW_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 /// The longest pause between two admissions. A session can choose costly requests, and must not stop the logins.
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn the_cost_of_a_session_counts_for_some_seconds() {
         let mut window = Window::new(1);
-        window.charge(MILLISECOND * 30, true, Duration::ZERO);
+        window.charge(MILLISECOND * 12, true, Duration::ZERO);
         let shares = [2, 4].map(|seconds| window.usage(Duration::from_secs(seconds)).share() > SHARE_MIN);
         assert_eq!(shares, [true, false]);
     }
@@ -246,7 +246,7 @@ mod tests {
     fn admissions_pause_while_users_wait_and_sessions_exceed_their_share() {
         // The delay of users, the time of sockets and whether they have sessions. Then the seconds of the pause.
         for (delay, spent, has_session, seconds) in
-            [(1_000, 30, true, 3), (1_000, 900, true, 5), (1_000, 900, false, 0), (0, 900, true, 0)]
+            [(1_000, 12, true, 3), (1_000, 900, true, 5), (1_000, 900, false, 0), (0, 900, true, 0)]
         {
             let mut window = Window::new(1);
             window.set_load(1.0, MILLISECOND * delay, Held::default());

@@ -1,22 +1,32 @@
 //! Connects to PostgreSQL: the settings, TLS, and the search for the primary.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openssl::ssl::{SslConnector, SslMethod};
 use parking_lot::{Mutex, RwLock};
 use postgres_openssl::MakeTlsConnector;
-use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
+use rand::seq::SliceRandom;
+use tokio_postgres::config::{Host, LoadBalanceHosts, SslMode, TargetSessionAttrs};
 
 use super::super::config::{Config, read_password};
 use super::super::error::StartError;
+use super::super::remote::worker::RETRY;
 use super::connection::Connection;
 use super::errors;
 use super::late::Monitor;
 
+/// The time between the attempts at two hosts.
+const NEXT_HOST_AFTER: Duration = Duration::from_millis(100);
+
 /// A server, or several of which one is the primary.
 pub(super) struct Server {
     settings: tokio_postgres::Config,
+    /// The same settings for each host.
+    hosts: Vec<tokio_postgres::Config>,
     password_file: Option<PathBuf>,
     tls: MakeTlsConnector,
     timeout: Duration,
@@ -45,7 +55,7 @@ impl Server {
             settings.ssl_mode(SslMode::Disable);
         }
         let timeout = config.timeout();
-        // A machine that is lost or hangs does not refuse connections. It must not use up each attempt to find the primary.
+        // A lost machine does not refuse connections. It must not delay the error for long.
         let hosts = u32::try_from(settings.get_hosts().len()).unwrap_or(u32::MAX).max(1);
         settings
             .load_balance_hosts(LoadBalanceHosts::Random)
@@ -53,6 +63,7 @@ impl Server {
             .tcp_user_timeout(timeout)
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
         Ok(Self {
+            hosts: each_host(&settings),
             settings,
             password_file: config.password_file.clone(),
             tls: connector(config)?,
@@ -69,9 +80,31 @@ impl Server {
         self.timeout
     }
 
-    /// Connects to the primary.
+    /// Connects to the primary. The hosts are tried side by side, because one that hangs accepts the connection and never answers.
+    /// Their order is random, so a former primary that still takes writes cannot hide its successor.
+    ///
+    /// # Errors
+    /// Each host has failed. The error is that of a server if there is one, such as a wrong password.
     pub(super) async fn connect(&self) -> Result<Connection, tokio_postgres::Error> {
-        self.connect_with(self.settings.clone()).await
+        let mut hosts = Vec::from_iter(&self.hosts);
+        hosts.shuffle(&mut rand::rng());
+        let attempt = async |index: usize, pause| {
+            tokio::time::sleep(pause).await;
+            (index, self.connect_with(hosts[index].clone()).await)
+        };
+        let first = (0..hosts.len()).zip(0..).map(|(index, turn)| attempt(index, NEXT_HOST_AFTER * turn));
+        let (mut attempts, mut errors) = (FuturesUnordered::from_iter(first), BTreeMap::new());
+        while errors.len() < hosts.len()
+            && let Some((index, outcome)) = attempts.next().await
+        {
+            match outcome {
+                Ok(connection) => return Ok(connection),
+                Err(error) => drop(errors.insert(index, error)),
+            }
+            // A standby can become the primary while another host hangs.
+            attempts.push(attempt(index, RETRY.max));
+        }
+        Err(errors.into_values().max_by_key(|error| error.code().is_some()).expect("there is a host"))
     }
 
     /// Connects to a worker of Citus, with the user, the password and the TLS settings of the coordinator.
@@ -81,18 +114,8 @@ impl Server {
         port: u16,
         database: &str,
     ) -> Result<Connection, tokio_postgres::Error> {
-        let mut settings = tokio_postgres::Config::new();
-        settings.host(host).port(port).dbname(database).tcp_user_timeout(self.timeout);
-        settings.ssl_mode(self.settings.get_ssl_mode()).channel_binding(self.settings.get_channel_binding());
-        if let Some(user) = self.settings.get_user() {
-            settings.user(user);
-        }
-        if let Some(password) = self.settings.get_password() {
-            settings.password(password);
-        }
-        if let Some(options) = self.settings.get_options() {
-            settings.options(options);
-        }
+        let mut settings = without_hosts(&self.settings);
+        settings.host(host).port(port).dbname(database);
         self.connect_with(settings).await
     }
 
@@ -104,13 +127,54 @@ impl Server {
             settings.password(password);
         }
         loop {
-            // `connect_timeout` covers only TCP. After a server that accepts and then hangs, the next attempt has a new order.
+            // `connect_timeout` covers only TCP. A server can accept a connection and then hang.
             let attempt = Connection::open(settings.clone(), self.tls.clone(), self.timeout);
             if let Ok(connected) = tokio::time::timeout(self.timeout * 2, attempt).await {
                 return connected;
             }
         }
     }
+}
+
+/// The settings for each host of a URL. Settings with one host, or with lists of different lengths, stay as they are.
+fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
+    let (hosts, addresses, ports) = (all.get_hosts(), all.get_hostaddrs(), all.get_ports());
+    if hosts.len() < 2
+        || ![0, hosts.len()].contains(&addresses.len())
+        || ![0, 1, hosts.len()].contains(&ports.len())
+    {
+        return vec![all.clone()];
+    }
+    let of = |(index, host): (usize, &Host)| {
+        let mut one = without_hosts(all);
+        one.load_balance_hosts(all.get_load_balance_hosts())
+            .target_session_attrs(all.get_target_session_attrs());
+        match host {
+            Host::Tcp(name) => one.host(name),
+            Host::Unix(path) => one.host_path(path),
+        };
+        addresses.get(index).map(|address| one.hostaddr(*address));
+        ports.get(index).or(ports.first()).map(|port| one.port(*port));
+        all.get_connect_timeout().map(|timeout| one.connect_timeout(*timeout));
+        one
+    };
+    hosts.iter().enumerate().map(of).collect()
+}
+
+/// The user, the database, and the settings of TLS and TCP. The library cannot remove a host.
+fn without_hosts(all: &tokio_postgres::Config) -> tokio_postgres::Config {
+    let mut settings = tokio_postgres::Config::new();
+    settings.ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
+    settings.channel_binding(all.get_channel_binding());
+    settings.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
+    all.get_keepalives_interval().map(|interval| settings.keepalives_interval(interval));
+    all.get_keepalives_retries().map(|retries| settings.keepalives_retries(retries));
+    all.get_tcp_user_timeout().map(|timeout| settings.tcp_user_timeout(*timeout));
+    all.get_user().map(|user| settings.user(user));
+    all.get_password().map(|password| settings.password(password));
+    all.get_dbname().map(|database| settings.dbname(database));
+    all.get_options().map(|options| settings.options(options));
+    settings
 }
 
 fn connector(config: &Config) -> Result<MakeTlsConnector, StartError> {

@@ -361,7 +361,7 @@ impl listen::AdmissionPolicy for Acceptor {
     }
 
     fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
-        self.system.admit(peer, &self.listener)
+        self.system.admit(peer, &self.listener, self.connections_max)
     }
 
     fn idle_time_max(&self) -> Duration {

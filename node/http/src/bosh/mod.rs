@@ -187,7 +187,8 @@ fn open(
     let place = websocket::system_with_capacity(backend).zip(request.peer_addr());
     let (system, peer) = place.ok_or(NOT_SERVING)?;
     // The delay of the connection rate limit is not applied here. The login is delayed instead.
-    let (mut admission, _) = system.admit(peer, &listener.sockets).ok_or("policy-violation")?;
+    let admitted = system.admit(peer, &listener.sockets, muster_runtime::listen::connections_max());
+    let (mut admission, _) = admitted.ok_or("policy-violation")?;
     admission.login = permit;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;

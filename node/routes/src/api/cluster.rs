@@ -81,6 +81,8 @@ struct Node {
     #[schema(value_type = LinkState)]
     link: LinkStatus,
     rtt_ms: Option<f64>,
+    /// Whether its users or new clients wait for a second or more.
+    overloaded: bool,
     connections: u64,
     sessions: u64,
     rooms: u64,
@@ -195,6 +197,7 @@ fn node(node: &NodeStatus, status: &Status) -> Node {
         since: member.started.unwrap_or(member.incarnation).0 / 1_000_000,
         link: node.seen.link,
         rtt_ms: node.seen.rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
+        overloaded: load.is_overloaded(),
         connections: load.connections,
         sessions: load.sessions,
         rooms: load.rooms,

@@ -94,6 +94,25 @@ fn the_proxy_protocol_names_the_clients_of_all_listeners() {
 }
 
 #[test]
+fn a_network_with_slow_requests_cannot_take_all_connections_of_a_listener() {
+    let folder = tempfile::tempdir().unwrap();
+    let listener = "proxies = [\"127.0.0.1\"]\nproxy_protocol = true\ntls = \"direct\"\nconnections_max = 16";
+    let running = node_with(folder.path(), &[("http", listener)]);
+    let web = running.addresses(Kind::Http)[0];
+    let slow = |host: u8| {
+        let mut tls = with_tls(proxied(web, &format!("198.51.100.{host}")))?;
+        tls.write_all(b"POST /http-bind HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n<")
+            .ok()
+            .map(|()| tls)
+    };
+    let mut flood = [1, 2, 3, 4, 5].map(|host| Vec::from_iter((0..8).map_while(|_| slow(host))));
+    assert_eq!(status(&mut with_tls(proxied(web, ROMEO)).unwrap(), "/nothing", ""), "404");
+    assert_eq!(flood[0][7].read(&mut [0]).unwrap_or_default(), 0, "an evicted request gets no response");
+    drop(flood);
+    running.stop().unwrap();
+}
+
+#[test]
 fn an_http_proxy_names_the_clients_of_websockets_and_bosh() {
     let folder = tempfile::tempdir().unwrap();
     let running = node_with(folder.path(), &[("http", "proxies = [\"127.0.0.0/8\"]")]);

@@ -204,10 +204,12 @@ fn a_silent_server_does_not_hide_the_primary() {
             silent.local_addr().unwrap(),
             primary.address.port()
         );
-        let store = open(&Config { url, timeout_ms: 500, ..Config::default() }).await;
-        let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
-        while store.write(put("a@x", "1")).await != Ok(()) {
-            assert!(Instant::now() < until, "the primary is not found");
+        // An attempt that waited for the silent server would take hours.
+        let config = Config { url, timeout_ms: 3_600_000, ..Config::default() };
+        let server = super::server::Server::new(&config).unwrap();
+        for _ in 0..12 {
+            let connected = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, server.connect()).await;
+            assert!(connected.expect("the primary is not found").is_ok());
         }
     });
 }

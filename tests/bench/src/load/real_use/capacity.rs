@@ -15,7 +15,9 @@ pub const USERS_PER_NODE: usize = 60;
 /// The messages in flight for each node.
 const MESSAGES_PER_NODE: usize = 90;
 /// After this time a phase begins no further unit. It ends when all units are complete.
-const PHASE_TIME: Duration = Duration::from_secs(20);
+const PHASE_TIME: Duration = Duration::from_secs(30);
+/// The rate of messages counts from this time until [`PHASE_TIME`]. Before and after, the queues fill and empty.
+const WARM_UP: Duration = Duration::from_secs(8);
 
 /// The position of the messages in [`Report::phases`].
 pub const MESSAGES: usize = 0;
@@ -49,10 +51,11 @@ impl RealUse<'_> {
         self.devices.has_capabilities = false;
         self.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::short_login)?;
         self.wait_until_quiet()?;
-        let messages = self.limited("messages", meters, nodes, Self::saturate)?;
+        let mut per_second = 0.0;
+        let messages = self.limited("messages", meters, nodes, |load| load.saturate(&mut per_second))?;
         // A login reads the same messages again from the archives.
         let (faults, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
-        let mut phases = vec![Report { latency_ms: Some(latency), ..messages }];
+        let mut phases = vec![Report { per_second, latency_ms: Some(latency), ..messages }];
         if with_logins {
             phases.push(self.limited("logins", meters, nodes, Self::log_in_again)?);
         }
@@ -65,7 +68,7 @@ impl RealUse<'_> {
         name: &str,
         meters: &Meters<'_>,
         nodes: &[u32],
-        work: fn(&mut Self) -> anyhow::Result<usize>,
+        work: impl FnOnce(&mut Self) -> anyhow::Result<usize>,
     ) -> anyhow::Result<Report> {
         let quota = |node: &u32| {
             let quota = Quota::new()?;
@@ -84,17 +87,23 @@ impl RealUse<'_> {
         Ok(Report { server_cores: used.as_secs_f64() / report.seconds, ..report })
     }
 
-    /// Keeps the same number of messages in flight. Returns the number of chat messages and room messages.
-    fn saturate(&mut self) -> anyhow::Result<usize> {
+    /// Keeps the same number of messages in flight, and sets their steady rate. Returns the number of chat messages and room messages.
+    fn saturate(&mut self, per_second: &mut f64) -> anyhow::Result<usize> {
         let Self { engine, devices, rng, sent, nodes, .. } = self;
-        let end = Instant::now() + PHASE_TIME;
+        let (began, mut completed) = (Instant::now(), [0; 2]);
         drive(engine, devices, |devices, clients, _| {
-            while devices.ledger.in_flight < MESSAGES_PER_NODE * *nodes && Instant::now() < end {
+            for (count, until) in completed.iter_mut().zip([WARM_UP, PHASE_TIME]) {
+                if began.elapsed() < until {
+                    *count = devices.ledger.messages() - devices.ledger.in_flight;
+                }
+            }
+            while devices.ledger.in_flight < MESSAGES_PER_NODE * *nodes && began.elapsed() < PHASE_TIME {
                 send_any(devices, rng, *sent, clients.now(), clients);
                 *sent += 1;
             }
             (devices.ledger.in_flight > 0).then_some(POLL_TIME_MAX)
         })?;
+        *per_second = (completed[1] - completed[0]) as f64 / (PHASE_TIME - WARM_UP).as_secs_f64();
         Ok(self.devices.ledger.messages())
     }
 
