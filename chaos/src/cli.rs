@@ -39,7 +39,7 @@ struct Run {
     /// The seed of all random decisions; random if absent
     #[arg(long)]
     seed: Option<u64>,
-    /// Nodes of the cluster: 2, 3 or 5
+    /// Nodes of the cluster
     #[arg(long, default_value_t = 3)]
     nodes: usize,
     /// Minutes of faults. Without `mix`, each named fault happens at least once

@@ -239,7 +239,7 @@ impl Health {
             self.withdrawn_for.get_or_insert(fitness);
             return Advice::Wait;
         }
-        self.serve(state, now)
+        self.serve(state, &peers, now)
     }
 
     /// The wanted state, if it has been wanted for long enough. Time as a slow node does not count towards a failover.
@@ -267,17 +267,19 @@ impl Health {
         Advice::Withdraw(next)
     }
 
-    /// Ends a withdrawal, and doubles the share of a slow start. Each step takes as long as the hold did.
-    fn serve(&mut self, state: State, now: Duration) -> Advice {
+    /// Ends a withdrawal, and doubles the share of a slow start. Each step takes as long as the hold did, unless the peers are overloaded.
+    fn serve(&mut self, state: State, peers: &Peers, now: Duration) -> Advice {
         if self.withdrawn_for.take().is_some() && !self.hold.is_zero() {
             self.last_return = (std::mem::take(&mut self.hold), now);
         }
         if self.slow_start.is_some() {
             self.last_return.1 = now;
         }
+        let is_needed = peers.suffice(|seen| seen.load().is_some_and(|it| it.is_overloaded()));
+        let step_time = if is_needed { BACKOFF_MIN } else { self.last_return.0 };
         match &mut self.slow_start {
             Some(start) if state != State::Up => start.ready_for = Duration::ZERO,
-            Some(start) if start.ready_for >= self.last_return.0 => {
+            Some(start) if start.ready_for >= step_time => {
                 let share = start.share * 2;
                 self.slow_start =
                     (share < Member::SHARE_FULL).then_some(SlowStart { share, ..SlowStart::FIRST });
@@ -350,6 +352,8 @@ impl Peers {
 
     /// Whether a node with this load may take more slots: it has much headroom, or keeps up and has no more load than its peers.
     fn permit_growth(&self, load: Load) -> bool {
+        // New clients also wait here while the users of other nodes wait. More slots would help those.
+        let load = Load { admission_wait_millis: 0, ..load };
         load.level() < LEVEL_LOW
             || ((load.has_headroom() || load.keeps_up())
                 && !self.suffice(|seen| seen.load().unwrap_or_default().level() < load.level()))

@@ -341,12 +341,12 @@ pub(crate) fn answers<const N: usize>(replies: Vec<Reply>) -> Result<[Reply; N],
     replies.try_into().map_err(|_| StoreError::Failed("the replies do not fit the queries".into()))
 }
 
-/// The error for a client when the store has failed: it should try again.
+/// The error for a client when the store has failed: it should try again. The store can still commit a write that it has received.
 pub fn store_error(error: &StoreError) -> StanzaError {
     let condition = match error {
         StoreError::Unavailable(_) | StoreError::Stale => Condition::ResourceConstraint,
         StoreError::Failed(_) | StoreError::Damaged(_) => Condition::InternalServerError,
     };
-    let text = "The server cannot read or save this now. Please try again later.";
+    let text = "The database has failed, and a change may or may not be saved. Please try again later.";
     condition.text(text).of_type(ErrorType::Wait)
 }

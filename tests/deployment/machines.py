@@ -140,14 +140,14 @@ class Machine:
         status = process.wait(120)
         assert status == 0 or service != "muster", f"{self.name} has ended with status {status}"
 
-    def kill_processes(self, name=None):
-        """Kills the processes of this machine: all of them, or those of one program."""
+    def kill_processes(self, name=None, number=signal.SIGKILL):
+        """Signals the processes of this machine: all of them, or those of one program."""
         own = os.readlink(f"/proc/{self.init.pid}/ns/net")
         for process in Path("/proc").glob("[0-9]*"):
             try:
                 is_here = os.readlink(process / "ns/net") == own and int(process.name) != self.init.pid
                 if is_here and name in (None, (process / "comm").read_text().strip()):
-                    os.kill(int(process.name), signal.SIGKILL)
+                    os.kill(int(process.name), number)
             except OSError:
                 pass  # The process has ended meanwhile.
 
@@ -161,6 +161,7 @@ class Machine:
         self.running.clear()
 
     def repair(self):
+        self.kill_processes(number=signal.SIGCONT)
         if not self.running:
             # After a restart, a machine has neither the moving address nor the files in /run.
             self.run(f"ip address flush to {SITE['PUBLIC_ADDRESS']}/32")

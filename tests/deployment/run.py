@@ -9,6 +9,7 @@ OUT/availability.md lists the seconds of service that users have lost. docs/avai
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -95,6 +96,7 @@ FAULTS = [
     ("standby-lost", "the machine of a standby is lost", lost(standby)),
     ("primary-lost", "the machine of the primary is lost", lost(primary)),
     ("primary-cut", "the machine of the primary is cut off, and returns", cut(primary, "private")),
+    ("primary-paused", "the machine of the primary hangs, and continues", lambda site: primary(site).kill_processes(number=signal.SIGSTOP)),
     ("upgrade", "planned: rolling upgrade of all five nodes", upgrade),
     ("switchover", "planned: switchover of PostgreSQL", switchover),
     ("lb-stop", "planned: the active load balancer hands over", lambda site: site.balancer().stop("keepalived")),

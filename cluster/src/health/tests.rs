@@ -231,6 +231,22 @@ fn a_slow_node_takes_slots_only_while_it_has_headroom() {
 }
 
 #[test]
+fn a_node_with_headroom_returns_quickly_if_its_peers_are_overloaded() {
+    for (peer_delay, share) in [(0, 26), (5_000, 100)] {
+        let health = Health {
+            slow_start: Some(SlowStart::FIRST),
+            last_return: (9 * BACKOFF_MIN, Duration::ZERO),
+            ..Health::default()
+        };
+        let load_in_storm = Load { admission_wait_millis: 15_000, ..load((60, 10, 120)) };
+        let mut node = Node { health, load: load_in_storm, ..Node::with_peers(&[Normal, Normal]) };
+        node.set_peer_load(load((100, peer_delay, 120)));
+        node.run(Normal, 50);
+        assert_eq!(node.shares.last(), Some(&share));
+    }
+}
+
+#[test]
 fn the_delay_and_the_age_of_the_report_determine_the_fitness() {
     for (delay, age, is_draining, fitness) in [
         (100, 500, false, Proven),
