@@ -275,7 +275,8 @@ impl Health {
         if self.slow_start.is_some() {
             self.last_return.1 = now;
         }
-        let is_needed = peers.suffice(|seen| seen.load().is_some_and(|it| it.is_overloaded()));
+        let is_needed =
+            peers.suffice(|seen| seen.load().is_some_and(|it| of_online_users(it).is_overloaded()));
         let step_time = if is_needed { BACKOFF_MIN } else { self.last_return.0 };
         match &mut self.slow_start {
             Some(start) if state != State::Up => start.ready_for = Duration::ZERO,
@@ -308,6 +309,11 @@ impl Health {
             }
         }
     }
+}
+
+/// A load without the wait of new clients. They wait at all nodes while the users of some nodes wait.
+fn of_online_users(load: Load) -> Load {
+    Load { admission_wait_millis: 0, ..load }
 }
 
 /// The fitness of a member that gossip considers alive.
@@ -352,8 +358,7 @@ impl Peers {
 
     /// Whether a node with this load may take more slots: it has much headroom, or keeps up and has no more load than its peers.
     fn permit_growth(&self, load: Load) -> bool {
-        // New clients also wait here while the users of other nodes wait. More slots would help those.
-        let load = Load { admission_wait_millis: 0, ..load };
+        let load = of_online_users(load);
         load.level() < LEVEL_LOW
             || ((load.has_headroom() || load.keeps_up())
                 && !self.suffice(|seen| seen.load().unwrap_or_default().level() < load.level()))

@@ -1,7 +1,7 @@
 //! A limit on connections that a few addresses cannot use up.
 //!
 //! Near the limit, a new connection evicts one of the network that has the most, or else of the address that has the most in its
-//! own network. So an attacker needs as many networks as the limit allows connections. A share of the free permits would not
+//! own network. So an attacker needs hundreds of networks. A share of the free permits would not
 //! suffice: if each address may take half of them, eleven addresses take 1,024.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +120,11 @@ impl ConnectionPermit {
         async move { is_evicted.wait_for(|it| *it).await.is_ok() }
     }
 
+    /// Whether [`Self::evicted`] has completed with `true`.
+    pub fn is_evicted(&self) -> bool {
+        *self.is_evicted.borrow()
+    }
+
     /// Runs the work of a connection. `None`: its permit was evicted.
     pub async fn run<T>(permit: Option<&Self>, work: impl Future<Output = T>) -> Option<T> {
         let Some(permit) = permit else { return Some(work.await) };
@@ -139,8 +144,6 @@ impl Drop for ConnectionPermit {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
 
     /// Each address in turn takes all permits that it gets. Returns the number that each has kept.
@@ -150,7 +153,7 @@ mod tests {
             Vec::from_iter(std::iter::from_fn(|| limit.try_acquire(address.into(), total_max / 2, total_max)))
         };
         let permits = Vec::from_iter(addresses.into_iter().map(all));
-        let is_kept = |permit: &&ConnectionPermit| permit.evicted().now_or_never().is_none();
+        let is_kept = |permit: &&ConnectionPermit| !permit.is_evicted();
         let kept = permits.iter().map(|own| own.iter().filter(is_kept).count()).collect();
         drop(permits);
         let state = limit.0.lock();

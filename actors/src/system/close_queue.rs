@@ -1,7 +1,7 @@
 //! The pace at which a drain closes connections: as fast as the other nodes admit the clients, and slowly while users wait. This module is pure.
 //!
 //! A window limits the clients that are absent, as in TCP. It is the number of clients that have returned in the last seconds.
-//! So that time bounds the absence of a client at any rate of admissions, and late gossip cannot cause a burst.
+//! So that time bounds the absence of a client unless the peers admit fewer than the lowest rate, and late gossip cannot cause a burst.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const FASTEST: (f64, f64) = (200.0, 300.0);
 pub(super) struct Peers {
     /// The sum of their admitted connections.
     pub(super) connections: usize,
-    /// The sum of the connections that wait for their admission.
+    /// The connections that wait for their admission, estimated from the median. So a flood at one node does not count.
     pub(super) waiting: usize,
     /// The median of their waiting times. Each node has the longer one of new clients and of online users.
     pub(super) wait: Duration,

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_cluster::{Conflict, Incarnation, Liveness, Member, Slot, State};
+use muster_cluster::{Conflict, Incarnation, Liveness, Load, Member, Slot, State};
 use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
@@ -127,10 +127,13 @@ impl System {
         let loads = others.filter_map(|it| Some(it.gossip.as_ref()?.load));
         let loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
         let connections = usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
-        let waiting = usize::try_from(loads.iter().map(|it| it.waiting_logins).sum::<u64>()).ok()?;
-        let mut waits = Vec::from_iter(loads.iter().map(|it| it.admission_wait_millis.max(it.delay_millis)));
-        waits.sort_unstable();
-        let wait = Duration::from_millis(waits.get(waits.len() / 2).copied().unwrap_or_default());
+        let median = |of: fn(&Load) -> u64| {
+            let mut values = Vec::from_iter(loads.iter().map(of));
+            values.sort_unstable();
+            values.get(values.len() / 2).copied().unwrap_or_default()
+        };
+        let waiting = usize::try_from(median(|it| it.waiting_logins)).ok()?.saturating_mul(loads.len());
+        let wait = Duration::from_millis(median(|it| it.admission_wait_millis.max(it.delay_millis)));
         (!self.is_last()).then_some(Peers { connections, waiting, wait })
     }
 

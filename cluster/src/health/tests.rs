@@ -240,7 +240,7 @@ fn a_node_with_headroom_returns_quickly_if_its_peers_are_overloaded() {
         };
         let load_in_storm = Load { admission_wait_millis: 15_000, ..load((60, 10, 120)) };
         let mut node = Node { health, load: load_in_storm, ..Node::with_peers(&[Normal, Normal]) };
-        node.set_peer_load(load((100, peer_delay, 120)));
+        node.set_peer_load(Load { admission_wait_millis: 15_000, ..load((100, peer_delay, 120)) });
         node.run(Normal, 50);
         assert_eq!(node.shares.last(), Some(&share));
     }

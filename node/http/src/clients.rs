@@ -35,7 +35,7 @@ pub(super) const TOO_MANY: Refusal =
 /// The response to a request that has given way to one of another client.
 pub(super) const EVICTED: Refusal = (
     StatusCode::SERVICE_UNAVAILABLE,
-    "the request was cancelled, because its network has too many in progress",
+    "this network has too many requests in progress; a change may still take effect",
 );
 
 /// Admits the connections and requests of one listener. Its threads share the limit.
@@ -74,7 +74,8 @@ impl Clients {
             peer = proxy_protocol::client(tcp, peer).await?;
         }
         let permit = self.acquire(&self.permits, 1, peer.ip())?;
-        self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
+        let charge = self.budget.charge(peer.ip(), CONNECTION_BYTES);
+        ConnectionPermit::run(Some(&permit), charge).await?.ok()?;
         Some((peer, Some(permit)))
     }
 

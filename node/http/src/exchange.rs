@@ -61,15 +61,15 @@ pub(super) async fn run(
             body.left.set(None);
             return Err((StatusCode::BAD_REQUEST, "the request has Content-Length and Transfer-Encoding"));
         }
-        budget.charge(body.address, REQUEST_BYTES + head_bytes).await?;
         let handled = async {
+            budget.charge(body.address, REQUEST_BYTES + head_bytes).await?;
             let response = handler(request).await;
             body.finish().await.map(|()| response)
         };
         let (head, content) =
             ConnectionPermit::run(permit.as_ref(), handled).await.ok_or(EVICTED)??.into_parts();
         let content = content.try_into_bytes();
-        // Built-in files take no memory. The response to a change is never refused, because the change has happened.
+        // Built-in files take no memory. The response to a change is not refused here, because the change has happened.
         if let Some(bytes) = content.as_ref().ok().filter(|bytes| is_get && bytes.is_unique()) {
             budget.hold(body.address, BodyKind::Buffered, bytes.len(), &mut memory)?;
         }
@@ -84,7 +84,14 @@ pub(super) async fn run(
         body.demand.permit.take();
         body.demand.set(Phase::Handler);
         let next = if is_complete { Phase::Response } else { Phase::Closing };
-        ResponseBody { content, unsent: Bytes::new(), request: body, next, _permits: (permit, memory) }
+        ResponseBody {
+            content,
+            unsent: Bytes::new(),
+            request: body,
+            next,
+            permit: permit.filter(|it| !it.is_evicted()),
+            _memory: memory,
+        }
     })
 }
 
@@ -193,7 +200,9 @@ pub(super) struct ResponseBody {
     /// actix-http would wait for the rest of a chunked body that was dropped.
     request: Rc<RequestBody>,
     next: Phase,
-    _permits: (Option<ConnectionPermit>, Memory),
+    /// Behind an HTTP proxy: the permit of the client.
+    permit: Option<ConnectionPermit>,
+    _memory: Memory,
 }
 
 impl MessageBody for ResponseBody {
@@ -204,6 +213,9 @@ impl MessageBody for ResponseBody {
     }
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        if self.permit.as_ref().is_some_and(ConnectionPermit::is_evicted) {
+            return Poll::Ready(Some(Err(EVICTED.1.into())));
+        }
         if self.unsent.is_empty() {
             match ready!(Pin::new(&mut self.content).poll_next(cx)) {
                 Some(Ok(part)) => self.unsent = part,

@@ -169,8 +169,8 @@ pub trait AdmissionPolicy: 'static {
     /// Whether a connection from this address begins with a PROXY header, which names the client.
     fn is_proxy(&self, peer: SocketAddr) -> bool;
 
-    /// A permit for a connection from this address, and its delay. `None` refuses the connection.
-    fn admit(&self, peer: SocketAddr) -> Option<(Self::Permit, Duration)>;
+    /// A permit for a connection from this address, and its delay, given the number of delayed ones. `None` refuses the connection.
+    fn admit(&self, peer: SocketAddr, waiting: usize) -> Option<(Self::Permit, Duration)>;
 
     /// The silence after which the server pings a client.
     fn idle_time_max(&self) -> Duration;
@@ -274,7 +274,7 @@ impl<A: AdmissionPolicy> Acceptor<A> {
     }
 
     fn admit(&mut self, socket: TcpStream, peer: SocketAddr) {
-        let Some((permit, wait)) = self.admission.admit(peer) else { return };
+        let Some((permit, wait)) = self.admission.admit(peer, self.delayed.len()) else { return };
         // If the connection is closed already, the next read notices it.
         let _ = keep_alive(&socket, peer, self.admission.idle_time_max());
         if wait.is_zero() {
@@ -365,7 +365,7 @@ mod tests {
             false
         }
 
-        fn admit(&self, _: SocketAddr) -> Option<((), Duration)> {
+        fn admit(&self, _: SocketAddr, _: usize) -> Option<((), Duration)> {
             Some(((), self.wait))
         }
 

@@ -40,6 +40,8 @@ const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
 /// The first requests of a session cause work in its entity, its rooms, and the entities and sockets of its contacts.
 /// That work cannot be attributed, so the time of the socket counts with this factor. Both grow with the contacts and the rooms.
 const SESSION_COST_FACTOR: f64 = 160.0;
+/// The limit of that estimate, as a part of the time. A larger one would slow the logins long after its cause.
+const SESSIONS_SHARE_MAX: f64 = 1.5;
 /// An answer of the store or an owner is slow after the first time. The second applies while online users wait, because each hop then takes longer.
 const SLOW_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 /// The longest pause between two admissions. A session can choose costly requests, and must not stop the logins.
@@ -57,6 +59,7 @@ pub(super) struct Window {
     usage: Vec<(ThreadId, Usage)>,
     is_idle: bool,
     do_users_wait: bool,
+    admitted_at: Duration,
     adapted_at: Duration,
 }
 
@@ -97,8 +100,17 @@ impl Usage {
 impl Window {
     pub(super) fn new(threads: usize) -> Self {
         let (threads, initial) = (threads.max(1), PERMITS_IDLE * threads.max(1));
-        let (usage, do_users_wait, adapted_at) = Default::default();
-        Self { permits: initial as f64, threads, initial, usage, is_idle: true, do_users_wait, adapted_at }
+        let (usage, do_users_wait, admitted_at, adapted_at) = Default::default();
+        Self {
+            permits: initial as f64,
+            threads,
+            initial,
+            usage,
+            is_idle: true,
+            do_users_wait,
+            admitted_at,
+            adapted_at,
+        }
     }
 
     pub(super) fn permits(&self) -> usize {
@@ -109,7 +121,7 @@ impl Window {
     pub(super) fn is_paused(&self, now: Duration) -> bool {
         let sessions = || self.usage.iter().map(|(_, usage)| usage.at(now).sessions).sum::<f64>();
         self.do_users_wait
-            && now < self.adapted_at + PAUSE_MAX
+            && now < self.admitted_at + PAUSE_MAX
             && sessions() > SHARE_MIN * self.threads as f64
     }
 
@@ -131,6 +143,7 @@ impl Window {
             true => usage.sessions += SESSION_COST_FACTOR * spent.div_duration_f64(SESSIONS_AVERAGED_OVER),
             false => usage.logins += spent.div_duration_f64(LOGINS_AVERAGED_OVER),
         }
+        usage.sessions = usage.sessions.min(SESSIONS_SHARE_MAX);
     }
 
     /// Adapts the window at an admission. `delay` is the queueing delay of this thread.
@@ -145,7 +158,7 @@ impl Window {
             () => self.growth(held),
         };
         self.resize(change, held);
-        self.adapted_at = now;
+        (self.admitted_at, self.adapted_at) = (now, now);
     }
 
     /// Connections wait. Adds a permit if the admitted ones neither end, nor wait for the server, nor use their share.
@@ -153,7 +166,8 @@ impl Window {
         // A session can choose a request that takes long. Such sessions must not stop the logins at an idle node.
         let awaiting = held.awaiting_server.saturating_sub(if self.is_idle { held.sessions } else { 0 });
         let await_clients = 2 * awaiting <= held.all;
-        if now >= self.adapted_at + STANDSTILL && await_clients && self.usage(now).share() < SHARE_MIN {
+        let stands_still = now >= self.adapted_at + STANDSTILL && !self.is_paused(now);
+        if stands_still && await_clients && self.usage(now).share() < SHARE_MIN {
             self.resize(1.0, held);
             self.adapted_at = now;
         }
@@ -251,7 +265,13 @@ mod tests {
             let mut window = Window::new(1);
             window.set_load(1.0, MILLISECOND * delay, Held::default());
             window.charge(MILLISECOND * spent, has_session, Duration::ZERO);
-            assert_eq!((0..20).filter(|it| window.is_paused(Duration::from_secs(*it))).count(), seconds);
+            // The timer runs on a thread without sessions.
+            let is_paused = |now: &Duration| {
+                window.note_waiting(Held::default(), *now);
+                window.is_paused(*now)
+            };
+            let count = || (0..20).map(Duration::from_secs).filter(is_paused).count();
+            assert_eq!(std::thread::scope(|scope| scope.spawn(count).join().unwrap()), seconds);
         }
     }
 

@@ -19,8 +19,8 @@ use super::connection::Connection;
 use super::errors;
 use super::late::Monitor;
 
-/// The time between the attempts at two hosts.
-const NEXT_HOST_AFTER: Duration = Duration::from_millis(100);
+/// The longest wait for a host before the next one is tried too.
+const HEAD_START_MAX: Duration = Duration::from_secs(1);
 
 /// A server, or several of which one is the primary.
 pub(super) struct Server {
@@ -80,11 +80,11 @@ impl Server {
         self.timeout
     }
 
-    /// Connects to the primary. The hosts are tried side by side, because one that hangs accepts the connection and never answers.
+    /// Connects to the primary. A host that hangs accepts the connection and never answers, so each host gets only a head start.
     /// Their order is random, so a former primary that still takes writes cannot hide its successor.
     ///
     /// # Errors
-    /// Each host has failed. The error is that of a server if there is one, such as a wrong password.
+    /// Each host has failed. A refused login is the preferred error, and then any other answer of a server.
     pub(super) async fn connect(&self) -> Result<Connection, tokio_postgres::Error> {
         let mut hosts = Vec::from_iter(&self.hosts);
         hosts.shuffle(&mut rand::rng());
@@ -92,19 +92,23 @@ impl Server {
             tokio::time::sleep(pause).await;
             (index, self.connect_with(hosts[index].clone()).await)
         };
-        let first = (0..hosts.len()).zip(0..).map(|(index, turn)| attempt(index, NEXT_HOST_AFTER * turn));
-        let (mut attempts, mut errors) = (FuturesUnordered::from_iter(first), BTreeMap::new());
-        while errors.len() < hosts.len()
-            && let Some((index, outcome)) = attempts.next().await
-        {
+        let (mut untried, mut attempts, mut failures) =
+            (0..hosts.len(), FuturesUnordered::new(), BTreeMap::new());
+        let head_start = HEAD_START_MAX.min(self.timeout / 4);
+        while failures.len() < hosts.len() {
+            attempts.extend(untried.next().map(|index| attempt(index, Duration::ZERO)));
+            let Ok(Some((index, outcome))) = tokio::time::timeout(head_start, attempts.next()).await else {
+                continue;
+            };
             match outcome {
                 Ok(connection) => return Ok(connection),
-                Err(error) => drop(errors.insert(index, error)),
+                Err(error) => drop(failures.insert(index, error)),
             }
             // A standby can become the primary while another host hangs.
             attempts.push(attempt(index, RETRY.max));
         }
-        Err(errors.into_values().max_by_key(|error| error.code().is_some()).expect("there is a host"))
+        let rank = |error: &tokio_postgres::Error| (errors::is_login_refused(error), error.code().is_some());
+        Err(failures.into_values().max_by_key(rank).expect("there is a host"))
     }
 
     /// Connects to a worker of Citus, with the user, the password and the TLS settings of the coordinator.

@@ -360,8 +360,8 @@ impl listen::AdmissionPolicy for Acceptor {
         self.settings.is_proxy(peer.ip())
     }
 
-    fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
-        self.system.admit(peer, &self.listener, self.connections_max)
+    fn admit(&self, peer: SocketAddr, waiting: usize) -> Option<(Admission, Duration)> {
+        self.system.admit(peer, &self.listener, self.connections_max.saturating_sub(waiting))
     }
 
     fn idle_time_max(&self) -> Duration {

@@ -81,7 +81,7 @@ struct Node {
     #[schema(value_type = LinkState)]
     link: LinkStatus,
     rtt_ms: Option<f64>,
-    /// Whether its users or new clients wait for a second or more.
+    /// Whether its `muster_load` is 2 or more, so clients wait.
     overloaded: bool,
     connections: u64,
     sessions: u64,

@@ -75,7 +75,8 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     };
 
     let mut node = a.serve();
-    wait_until(log_in);
+    // The port opens shortly after the node has become a member.
+    wait_until(|| std::net::TcpStream::connect(xmpp).is_ok() && log_in());
     a.await_line("INFO", "a receiver accepts events again");
     ldap.kill().unwrap();
     assert!(!log_in() && !log_in());

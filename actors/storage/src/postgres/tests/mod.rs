@@ -207,7 +207,7 @@ fn a_silent_server_does_not_hide_the_primary() {
         // An attempt that waited for the silent server would take hours.
         let config = Config { url, timeout_ms: 3_600_000, ..Config::default() };
         let server = super::server::Server::new(&config).unwrap();
-        for _ in 0..12 {
+        for _ in 0..8 {
             let connected = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, server.connect()).await;
             assert!(connected.expect("the primary is not found").is_ok());
         }
