@@ -1,6 +1,6 @@
 """Each node is restarted in turn, while a user exchanges messages with users of other servers and with a gateway.
 No message may be lost, repeated or returned. ejabberd itself drops a message that it routes while it handles a closing tag.
-Such a message has never left ejabberd, so it is only reported.
+That fails the run too, and the error says whether ejabberd has written the message.
 
 Usage: federation_restarts.py MUSTER DIR PORT [DIR PORT]...   (the binary; the folder of `muster up` and the STARTTLS port of its
 first node; the folder and the port of each other domain)
@@ -68,17 +68,12 @@ class Ledger:
         sender.write(message) if is_gateway else message.send()
 
     def missing(self):
-        return [it for it in self.sent if it and it not in self.received and it not in self.returned]
+        return [it for it in self.sent if it not in self.received and it not in self.returned]
 
-    def forget_dropped(self):
-        """Removes the messages that ejabberd has not written, although it has written later ones. Each stream may have dropped one."""
-        written = set(self.written.read_text().splitlines()) if self.written.exists() else set()
-        for domain in {it.split()[0] for it in written}:
-            own = [it for it in self.sent if it and it.startswith(f"{domain} ")]
-            dropped = [it for it in self.missing() if it in own and it not in written]
-            if len(dropped) == 1 and own[-1] in written:
-                print(f"ejabberd has dropped a message: {dropped[0]}", flush=True)
-                self.sent[self.sent.index(dropped[0])] = None
+    def unwritten(self):
+        """The missing messages that ejabberd has never written to a stream."""
+        written = self.written.read_text().splitlines() if self.written.exists() else []
+        return [it for it in self.missing() if "ejabberd" in it.split()[0] and it not in written]
 
     def exchange(self, romeo, others):
         for other in others:
@@ -94,9 +89,11 @@ class Ledger:
         """A last message in each direction follows all repetitions."""
         self.exchange(romeo, others)
         with contextlib.suppress(TimeoutError):
-            await until_async(lambda: self.forget_dropped() or not self.missing())
+            await until_async(lambda: not self.missing())
         repeated = [it for it, count in self.received.items() if count > 1]
-        assert not (self.missing() or repeated or self.returned), f"lost: {self.missing()}; repeated: {repeated}; returned: {self.returned}"
+        assert not (self.missing() or repeated or self.returned), (
+            f"lost: {self.missing()}; of those never written by ejabberd: {self.unwritten()}; repeated: {repeated}; returned: {self.returned}"
+        )
 
 
 async def scene(muster, folder, base, peers):
