@@ -1,6 +1,10 @@
 """Each node is restarted in turn, while a user exchanges messages with users of other servers and with a gateway.
-No message may be lost, repeated or returned. ejabberd itself drops a message that it routes while it handles a closing tag.
-That fails the run too, and the error says whether ejabberd has written the message.
+No message may be lost, repeated or returned.
+
+ejabberd runs with one correction, a hook in the script `federation`. Without it, ejabberd 23.01 loses messages that it has never written.
+It routes them to the process of a closed stream, until `ejabberd_s2s` has noticed the end of that process.
+No peer can prevent this: a closing tag, a stream error and the end of TLS or TCP all have that effect.
+The hook keeps such messages for the next stream. It repeats no written message, so it hides no loss in Muster.
 
 Usage: federation_restarts.py MUSTER DIR PORT [DIR PORT]...   (the binary; the folder of `muster up` and the STARTTLS port of its
 first node; the folder and the port of each other domain)
@@ -53,8 +57,8 @@ class Gateway(slixmpp.ComponentXMPP):
 class Ledger:
     """The ids of all messages."""
 
-    def __init__(self, written):
-        self.sent, self.received, self.returned, self.written = [], Counter(), {}, written
+    def __init__(self):
+        self.sent, self.received, self.returned = [], Counter(), {}
 
     def watch(self, party):
         party.add_event_handler("message", lambda it: it["type"] == "error" or self.received.update([it["id"]]))
@@ -69,11 +73,6 @@ class Ledger:
 
     def missing(self):
         return [it for it in self.sent if it not in self.received and it not in self.returned]
-
-    def unwritten(self):
-        """The missing messages that ejabberd has never written to a stream."""
-        written = self.written.read_text().splitlines() if self.written.exists() else []
-        return [it for it in self.missing() if "ejabberd" in it.split()[0] and it not in written]
 
     def exchange(self, romeo, others):
         for other in others:
@@ -91,14 +90,12 @@ class Ledger:
         with contextlib.suppress(TimeoutError):
             await until_async(lambda: not self.missing())
         repeated = [it for it, count in self.received.items() if count > 1]
-        assert not (self.missing() or repeated or self.returned), (
-            f"lost: {self.missing()}; of those never written by ejabberd: {self.unwritten()}; repeated: {repeated}; returned: {self.returned}"
-        )
+        assert not (self.missing() or repeated or self.returned), f"lost: {self.missing()}; repeated: {repeated}; returned: {self.returned}"
 
 
 async def scene(muster, folder, base, peers):
     secrets = dict(line.split()[:2] for line in (folder / "components").read_text().splitlines())
-    gateway, ledger = Gateway(secrets[GATEWAY], [base + 10 * node + 4 for node in range(3)]), Ledger(folder.parent / "written")
+    gateway, ledger = Gateway(secrets[GATEWAY], [base + 10 * node + 4 for node in range(3)]), Ledger()
     juliets = [Person(Path(peer), "juliet", int(port), "tomb") for peer, port in zip(peers[::2], peers[1::2])]
     gateway.dial()
     await asyncio.gather(until_async(lambda: gateway.is_open), *(juliet.start() for juliet in juliets))
