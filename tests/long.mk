@@ -47,7 +47,7 @@ long-store: needs ## The storage contract against your server: URL=postgres://â€
 		cargo test --locked -p muster-storage --lib -- --ignored contract::external
 
 SITE_FAULTS := site-short-cut,site-cut,site-one-way,site-pair-cut,site-flap,site-long-cut,site-cut-crash,site-cut-restart,site-death
-SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,upgrade
+SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,drain,restart-all,upgrade
 
 .PHONY: long-site-faults
 long-site-faults: test-programs next-version $(if $(filter postgres,$(STORE)),needs-postgres) ## Each fault between three sites once, and servers whose sites are broken on purpose; STORE=sqlite|postgres

@@ -82,15 +82,15 @@ pub fn raise_descriptor_limit() {
 ///
 /// # Errors The address is in use, or does not belong to this machine.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    reserve(address)?.listen(BACKLOG)
+    reserve(address, Some(SEND_BUFFER_BYTES))?.listen(BACKLOG)
 }
 
-fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
+fn reserve(address: SocketAddr, send_buffer_bytes: Option<usize>) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // A restarted node takes its port back while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit the buffer size. If it cannot be set, the kernel's default applies.
-    let _ = sockopt::set_socket_send_buffer_size(&socket, SEND_BUFFER_BYTES);
+    let _ = send_buffer_bytes.map(|bytes| sockopt::set_socket_send_buffer_size(&socket, bytes));
     socket.bind(address)?;
     Ok(socket)
 }
@@ -98,6 +98,8 @@ fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
 /// A bound address that refuses connections until [`accept_all`] opens it.
 pub struct Port {
     address: SocketAddr,
+    /// `None`: the kernel chooses the size.
+    send_buffer_bytes: Option<usize>,
     /// While the port is closed, this socket keeps the kernel from giving it to an outgoing connection.
     reserved: Option<TcpSocket>,
 }
@@ -107,8 +109,17 @@ impl Port {
     ///
     /// # Errors As [`bind`].
     pub fn reserve(address: SocketAddr) -> io::Result<Self> {
-        let socket = reserve(address)?;
-        Ok(Self { address: socket.local_addr()?, reserved: Some(socket) })
+        Self::new(address, Some(SEND_BUFFER_BYTES))
+    }
+
+    /// As [`Self::reserve`], without the small send buffer, which would limit a link with a long delay.
+    pub(crate) fn reserve_for_links(address: SocketAddr) -> io::Result<Self> {
+        Self::new(address, None)
+    }
+
+    fn new(address: SocketAddr, send_buffer_bytes: Option<usize>) -> io::Result<Self> {
+        let socket = reserve(address, send_buffer_bytes)?;
+        Ok(Self { address: socket.local_addr()?, send_buffer_bytes, reserved: Some(socket) })
     }
 
     /// The bound address.
@@ -117,7 +128,10 @@ impl Port {
     }
 
     fn listen(&mut self) -> io::Result<TcpListener> {
-        self.reserved.take().map_or_else(|| reserve(self.address), Ok)?.listen(BACKLOG)
+        self.reserved
+            .take()
+            .map_or_else(|| reserve(self.address, self.send_buffer_bytes), Ok)?
+            .listen(BACKLOG)
     }
 }
 
@@ -161,13 +175,17 @@ pub trait AdmissionPolicy: 'static {
     fn takes_connections(&self) -> bool;
 
     /// The port has followed [`Self::takes_connections`]. After `false`, [`Self::accept`] has got all its connections.
-    fn report_open(&self, is_open: bool);
+    fn report_open(&self, _is_open: bool) {}
 
     /// Whether no connection can be accepted, given the number of delayed ones. Then the port closes too.
-    fn is_full(&self, waiting: usize) -> bool;
+    fn is_full(&self, _waiting: usize) -> bool {
+        false
+    }
 
     /// Whether a connection from this address begins with a PROXY header, which names the client.
-    fn is_proxy(&self, peer: SocketAddr) -> bool;
+    fn is_proxy(&self, _peer: SocketAddr) -> bool {
+        false
+    }
 
     /// A permit for a connection from this address, and its delay, given the number of delayed ones. `None` refuses the connection.
     fn admit(&self, peer: SocketAddr, waiting: usize) -> Option<(Self::Permit, Duration)>;
@@ -197,7 +215,7 @@ pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
             Ok(listener) => {
                 outage.ends().inspect(|seconds| tracing::info!(%address, seconds, "the port is open again"));
                 acceptor.serve(listener).await;
-                port.reserved = reserve(address).ok();
+                port.reserved = reserve(address, port.send_buffer_bytes).ok();
             }
             Err(error) => {
                 if outage.begins() {
@@ -359,10 +377,6 @@ mod tests {
 
         fn is_full(&self, _: usize) -> bool {
             self.node.is_full.get()
-        }
-
-        fn is_proxy(&self, _: SocketAddr) -> bool {
-            false
         }
 
         fn admit(&self, _: SocketAddr, _: usize) -> Option<((), Duration)> {

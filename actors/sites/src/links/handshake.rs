@@ -126,7 +126,7 @@ impl Links {
     }
 
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.
-    pub(crate) fn serves_sites(&self) -> bool {
+    pub fn serves_sites(&self) -> bool {
         self.cluster.is_ready() && !self.lifecycle.draining.load(Ordering::Relaxed)
     }
 
@@ -266,10 +266,10 @@ impl Links {
     }
 
     /// Accepts a connection at the listener for sites. The socket must be non-blocking.
-    /// The node closes it if the node is not ready, or if too many handshakes are in progress.
+    /// The caller's port follows [`Self::serves_sites`]. The node closes the connection if too many handshakes are in progress.
     pub fn accept_site(self: &Arc<Self>, tcp: TcpStream, from: IpAddr) {
         let links = self.clone();
-        let Some(tls) = links.tls.load_full().filter(|_| links.serves_sites()) else { return };
+        let Some(tls) = links.tls.load_full() else { return };
         let Some(permit) = links.handshakes.of(from).try_acquire(network(from)) else {
             return muster_actors::extension::connection_refused();
         };

@@ -3,7 +3,7 @@
 pub mod credentials;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -12,9 +12,9 @@ use muster_actors::storage::{self, Kind};
 use muster_actors::tasks::{Next, Tasks};
 use muster_sites::HasSite;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpSocket};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use crate::listen::{self, AdmissionPolicy, Port};
 use credentials::SiteCredentials;
 use muster_config::Config;
 
@@ -22,12 +22,10 @@ muster_metrics::declare! {
     Gauge muster_site_standby_lag_seconds(): "The lag of the slowest PostgreSQL standby of this site.";
 }
 
-/// The pause after a failure to load the certificate, to bind or to accept.
+/// The pause after a failure to load the certificate or to bind.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval and the time limit of the query for standbys.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(10);
-/// The length of the kernel's queue of new connections.
-const BACKLOG: u32 = 1024;
 
 /// The state of these resources.
 #[derive(Default)]
@@ -79,16 +77,14 @@ impl SiteRuntime {
         if self.address.get().is_some() {
             return Ok(());
         }
-        // The listeners for clients have a small send buffer, which would limit a link with a long delay.
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        let listener = socket.listen(BACKLOG)?;
-        let address = listener.local_addr()?;
+        let mut port = Port::reserve_for_links(address)?;
+        let address = port.address();
         self.address.get_or_init(|| address);
         tracing::info!(%address, "this node listens for other sites");
         let node = system.clone();
-        system.tasks().serve("site-listener", async move || accept_all(&listener, &node).await);
+        system.tasks().serve("site-listener", async move || {
+            listen::accept_all(&mut port, SitePolicy(node.clone())).await
+        });
         Ok(())
     }
 
@@ -114,22 +110,26 @@ impl SiteRuntime {
     }
 }
 
-async fn accept_all(listener: &TcpListener, system: &System) {
-    let outage = muster_metrics::Outage::of("listener", "sites");
-    loop {
-        match listener.accept().await.and_then(|(tcp, from)| Ok((tcp.into_std()?, from))) {
-            Ok((tcp, from)) => {
-                if let Some(seconds) = outage.ends() {
-                    tracing::info!(seconds, "connections of other sites are accepted again");
-                }
-                system.site().links.accept_site(tcp, from.ip());
-            }
-            Err(error) => {
-                if outage.begins() {
-                    tracing::warn!(%error, "a connection of another site could not be accepted");
-                }
-                sleep(RETRY_INTERVAL).await;
-            }
-        }
+/// Closes the port while the node does not serve other sites. A load balancer tries another node only after a refusal.
+struct SitePolicy(System);
+
+impl AdmissionPolicy for SitePolicy {
+    type Permit = IpAddr;
+
+    fn takes_connections(&self) -> bool {
+        self.0.site().links.serves_sites()
+    }
+
+    fn admit(&self, peer: SocketAddr, _waiting: usize) -> Option<(IpAddr, Duration)> {
+        Some((peer.ip(), Duration::ZERO))
+    }
+
+    /// Links get the shortest keep-alive time.
+    fn idle_time_max(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn accept(&self, socket: TcpStream, from: IpAddr) {
+        self.0.site().links.accept_site(socket, from);
     }
 }

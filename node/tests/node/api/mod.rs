@@ -15,6 +15,7 @@ mod push;
 mod roles;
 mod rules;
 mod settings;
+mod sites;
 mod tasks;
 mod tenants;
 mod tickets;
