@@ -112,8 +112,10 @@ impl<M: EntityKind> EntityActor<M> {
         // An external domain replicates each stanza.
         let is_request = !M::SHARES_CONNECTIONS && input::stanza(&input).is_some_and(Stanza::is_request);
         let owner = is_request.then(|| self.context.membership.me());
-        if exactly_once::treat_routed(key, owner, &mut self.tracker, time, is_new_attempt) != Treatment::Skip
-        {
+        let (treatment, record) =
+            exactly_once::treat_routed(key, owner, (&self.tracker, time.now), is_new_attempt);
+        record.into_iter().for_each(|key| _ = self.tracker.record(key, time));
+        if treatment != Treatment::Skip {
             return self.feed(input, delivery, true, ctx);
         }
         crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
@@ -178,8 +180,9 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.key = Some(key);
             delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
             delivery.is_query = input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));
-            let time = || tracker_time::<M>(&self.context);
-            treatment = exactly_once::treat_event(&input, key, &mut self.tracker, time);
+            let record;
+            (treatment, record) = exactly_once::treat_event(&input, key, &self.tracker);
+            record.into_iter().for_each(|key| _ = self.tracker.record(key, tracker_time::<M>(&self.context)));
         }
         delivery.is_repeated = treatment != Treatment::Run;
         if delivery.is_repeated

@@ -42,8 +42,8 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
-use crate::delivery::input;
 use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS};
+use crate::delivery::{exactly_once, input};
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
@@ -369,7 +369,7 @@ impl<M: EntityKind> EntityActor<M> {
         {
             self.context.report_awaited_refusal(error);
         }
-        let retry_key = delivery.key.filter(|key| is_awaited && key.is_single());
+        let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);
         let Some((input, delivery)) = self.admit(input, delivery) else {
             return retry_key.into_iter().for_each(|key| self.tracker.forget(key));
         };
@@ -378,7 +378,14 @@ impl<M: EntityKind> EntityActor<M> {
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
-        let delivered = self.delivered_before(&delivery);
+        let delivered = match &self.state {
+            State::Ready(it) => {
+                exactly_once::delivered_before(delivery.key, &self.tracker, it.session_ids(), || {
+                    self.context.now()
+                })
+            }
+            _ => Vec::new(),
+        };
         reached!("input-skips-served-session", if !delivered.is_empty());
         let observation = self.observe(Some(&input));
         let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
@@ -419,7 +426,7 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             Default::default()
         };
-        let Step { env: Env { now, date, .. }, mut out } = step;
+        let Step { env: Env { now, date, random, .. }, mut out } = step;
         if !stepped {
             self.send_batch();
             self.replica.require_snapshot(&context);
@@ -438,8 +445,12 @@ impl<M: EntityKind> EntityActor<M> {
             }
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
-        forget_refused(&mut self.tracker, &mut delivery, &out.effects, &context);
-        let (lsn, pending) = self.record_step(&mut out, &delivery, updates, now, ctx);
+        let is_refusal = |it: &Effect<M>| matches!(it, Effect::Route(it) if context.is_awaited_refusal(it));
+        if let Some(key) = exactly_once::retry_key(&delivery).filter(|_| out.effects.iter().any(is_refusal)) {
+            self.tracker.forget(key);
+            delivery.key = None;
+        }
+        let (lsn, pending) = self.record_step(&mut out, &delivery, updates, (now, random), ctx);
         let commits = out.changed || out.counted;
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
@@ -492,22 +503,6 @@ impl<M: EntityKind> EntityActor<M> {
 
 fn of_kind<T: Any>(state: Box<dyn Any>) -> Box<T> {
     state.downcast().expect("a registry has entities of one kind")
-}
-
-/// After a refusal, an API client may send its message again with the same key.
-fn forget_refused<M: EntityKind>(
-    tracker: &mut DeliveryTracker,
-    delivery: &mut DeliveryContext,
-    effects: &[Effect<M>],
-    context: &Arc<NodeContext>,
-) {
-    let is_refusal =
-        |effect: &Effect<M>| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
-    if delivery.origin.is_none()
-        && let Some(key) = delivery.key.take_if(|key| key.is_single() && effects.iter().any(is_refusal))
-    {
-        tracker.forget(key);
-    }
 }
 
 /// Passes an input to the machine, unless its kind ignores such inputs.

@@ -10,10 +10,10 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
 use muster_proto::machine::{Env, Input, Order};
 use muster_proto::rules::ask::{FilterAnswer, Question};
-use muster_proto::session::SmEvent;
 
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::delivery::completion::DeliveryContext;
+use crate::delivery::exactly_once::identity;
 use crate::runtime::mailbox::Envelope;
 
 // queue: Messages of an entity that wait for a filter | {OPEN_MAX} | FIFO for each sender | none | The message is refused.
@@ -64,17 +64,6 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     }
 }
 
-/// A number that is equal for all repetitions of an input.
-fn identity(input: &Input, delivery: &DeliveryContext) -> u64 {
-    let parts = match (input, delivery.origin, delivery.key) {
-        (Input::SmEvent { sid, event: SmEvent::Stanza(number, _), .. }, ..) => [0, *sid, u64::from(*number)],
-        (_, Some((socket, number)), _) => [socket.node, socket.number, number],
-        (_, _, Some(key)) => [1, key.source, u64::from(key.number)],
-        _ => return simulation::random(),
-    };
-    hash64(parts.map(u64::to_be_bytes).as_flattened())
-}
-
 impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, unless it needs an answer or must follow a held one.
     pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
@@ -84,7 +73,8 @@ impl<M: EntityKind> EntityActor<M> {
             && (self.questions.as_ref().is_some_and(|it| it.queues.contains_key(&sender))
                 || self.question(input, delivery, &[]).is_some())
         {
-            let (answered, identity) = (input.clone(), identity(input, delivery));
+            let (answered, identity) =
+                (input.clone(), identity(input, delivery).unwrap_or_else(simulation::random));
             let mut all = self.questions.take().unwrap_or_default();
             all.last_number += 1;
             let mut held = HeldInput {

@@ -41,14 +41,16 @@ impl<M: EntityKind> EntityActor<M> {
         out: &mut Out<M>,
         delivery: &DeliveryContext,
         updates: RequestUpdates,
-        now: ClusterTime,
+        (now, random): (ClusterTime, u64),
         ctx: &mut Context<Self>,
     ) -> (Lsn, Option<u32>) {
         let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
         let (has_requests, is_only_request) = (!updates.all.is_empty(), updates.is_only_change);
         delta.pending_earlier = self.record_requests(updates, now);
         if out.changed && !self.context.membership.is_alone() {
-            exactly_once::keep_responses(self.name_hash, delivery, has_requests, &mut out.effects);
+            let keyed =
+                exactly_once::keyed_responses(self.name_hash, delivery, (has_requests, random), &out.effects);
+            keyed.into_iter().for_each(|(index, response)| out.effects[index] = response);
             delta.seen = exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
                 self.tracker

@@ -29,14 +29,10 @@ pub(super) fn finish_step<M: EntityKind>(
     step: &mut Step<'_, M>,
 ) -> RequestUpdates {
     let has_own_changes = step.out.changed;
-    if !has_own_changes && delivery.key.is_some() {
-        // An address that does not exist gets no replica, because anybody can write to many of them.
-        let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
-        if delivery.is_request && exactly_once::has_effects_beside_response(&step.out.effects)
-            || exactly_once::refuses_message(&step.out.effects) && exists()
-        {
-            machine.record_input(step);
-        }
+    // Anybody can write to many addresses that do not exist.
+    let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
+    if !has_own_changes && exactly_once::must_replicate(delivery, &step.out.effects, exists) {
+        machine.record_input(step);
     }
     let (requests, mut updates) = (std::mem::take(&mut step.out.requests), Vec::new());
     // One request can cause the change for which another one needs its record.

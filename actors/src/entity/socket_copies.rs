@@ -14,7 +14,6 @@ use super::{Call, EntityActor, EntityKind, State};
 use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 use crate::delivery::exactly_once;
 use crate::delivery::input::is_response;
-use crate::delivery::key_source::KeySource;
 use crate::delivery::tracker::CopyHolders;
 use crate::message::{NodeMessage, is_broadcast};
 use crate::replication::unsent::DEFERRED_BYTES_MAX;
@@ -181,18 +180,5 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let State::Inherited(machine, _) = &mut self.state else { return None };
         Some(machine.recover(copies, &context.features))
-    }
-
-    /// The sessions that have got this input from a dead owner.
-    pub(super) fn delivered_before(&self, delivery: &DeliveryContext) -> Vec<u64> {
-        let (State::Ready(machine), Some(key), 1..) = (&self.state, delivery.key, self.tracker.failovers())
-        else {
-            return Vec::new();
-        };
-        let now = self.context.now();
-        machine
-            .session_ids()
-            .filter(|sid| self.tracker.contains_at(key.derive(KeySource::Delivered { sid: *sid }), now))
-            .collect()
     }
 }

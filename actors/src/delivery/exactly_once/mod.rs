@@ -1,4 +1,5 @@
 //! The decisions that give each input one effect, and each request one response (RFC 6120 §8.2.3). The entity actor only obeys them.
+//! They change no tracker and no effect, and get the time and random bits as arguments. A closure is a fact that few cases need.
 //!
 //! The sender of a request repeats it until a step of the request is replicated. From then on the replica has the response, or it
 //! has the [open request](muster_proto::machine::OpenRequest), which the next owner runs again.
@@ -6,13 +7,14 @@
 use std::collections::BTreeMap;
 
 use muster_cluster::hash64;
-use muster_proto::machine::{Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
+use muster_proto::machine::{ClusterTime, Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
+use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
 use super::completion::{DeliveryContext, IdempotencyKey};
 use super::input::{self, ClientInput, is_response};
 use super::key_source::KeySource;
-use super::tracker::{DeliveryTracker, Item, TrackerTime};
+use super::tracker::{DeliveryTracker, Item};
 
 /// The number of names that [`EffectNumbering`] searches linearly.
 const LINEAR_NAMES_MAX: usize = 256;
@@ -88,57 +90,77 @@ pub fn event_key(entity: u64, input: ClientInput, event: u64) -> Option<Idempote
     })
 }
 
-/// Decides about an event of a socket, and records an event without a number of stream management.
+/// Decides about an event of a socket. Returns also the key that the tracker must record.
 pub fn treat_event(
     input: &Input,
     key: IdempotencyKey,
-    tracker: &mut DeliveryTracker,
-    time: impl FnOnce() -> TrackerTime,
-) -> Treatment {
+    tracker: &DeliveryTracker,
+) -> (Treatment, Option<IdempotencyKey>) {
     // The socket repeats an answered request without its stanza.
     let is_request = input::stanza(input).map(Stanza::is_request);
     if is_request != Some(false) && tracker.contains(key.derive(KeySource::Settled)) {
-        return Treatment::Skip;
+        return (Treatment::Skip, None);
     }
-    let runs_again = match tracker.is_below_window(key) {
+    let runs_again = || match tracker.is_below_window(key) {
         // After an outage of the store, inputs can be older than the tracker's records. The room knows whether it has got such a message.
         true => input::is_groupchat(input),
         false => is_request == Some(true),
     };
-    let is_known = match input {
-        Input::Client { .. } => tracker.record(key, time()),
-        // The machine knows the stanzas that it has counted. The tracker knows the inputs that a previous owner has handled.
-        _ => tracker.contains(key),
-    };
-    match (is_known, runs_again) {
-        (false, _) => Treatment::Run,
-        (true, true) => Treatment::RunAgain,
-        (true, false) => Treatment::Skip,
-    }
+    // The machine knows the stanzas that it has counted. For those, the tracker has only the replicated steps.
+    (treatment(tracker.contains(key), runs_again), matches!(input, Input::Client { .. }).then_some(key))
 }
 
-/// Decides about an input from another entity, node or site, and records it. The machine can ask for a new attempt.
+/// As [`treat_event`], for an input from another entity, node or site. The machine can ask for a new attempt.
 ///
 /// `owner` is this node, if the input is a request. A snapshot can bring the record to a successor while the response is only here.
 pub fn treat_routed(
     key: IdempotencyKey,
     owner: Option<u64>,
-    tracker: &mut DeliveryTracker,
-    time: TrackerTime,
+    (tracker, now): (&DeliveryTracker, ClusterTime),
     is_new_attempt: impl FnOnce() -> bool,
-) -> Treatment {
-    let is_known = match owner {
-        Some(owner) => {
-            tracker.contains_at(key, time.now)
-                || tracker.record(key.derive(KeySource::Received { owner }), time)
-        }
-        None => tracker.record(key, time),
+) -> (Treatment, Option<IdempotencyKey>) {
+    let record = match owner {
+        Some(_) if tracker.contains_at(key, now) => None,
+        Some(owner) => Some(key.derive(KeySource::Received { owner })),
+        None => Some(key),
     };
+    (treatment(record.is_none_or(|key| tracker.contains_at(key, now)), is_new_attempt), record)
+}
+
+fn treatment(is_known: bool, runs_again: impl FnOnce() -> bool) -> Treatment {
     match is_known {
         false => Treatment::Run,
-        true if is_new_attempt() => Treatment::RunAgain,
+        true if runs_again() => Treatment::RunAgain,
         true => Treatment::Skip,
     }
+}
+
+/// The sessions that have got the input with this key from a dead owner: see [`copy_key`].
+pub fn delivered_before(
+    key: Option<IdempotencyKey>,
+    tracker: &DeliveryTracker,
+    sids: impl Iterator<Item = u64>,
+    now: impl FnOnce() -> ClusterTime,
+) -> Vec<u64> {
+    let Some((key, now)) = key.filter(|_| tracker.failovers() > 0).map(|key| (key, now())) else {
+        return Vec::new();
+    };
+    sids.filter(|&sid| tracker.contains_at(key.derive(KeySource::Delivered { sid }), now)).collect()
+}
+
+/// The key that the tracker forgets after a refusal, so that a client of the API can send its message again.
+pub fn retry_key(delivery: &DeliveryContext) -> Option<IdempotencyKey> {
+    delivery.key.filter(|key| key.is_single() && delivery.origin.is_none())
+}
+
+/// A number that is equal for all repetitions of an input. `None`: nobody repeats the input.
+pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
+    let parts = match (input, delivery.origin) {
+        (Input::SmEvent { sid, event: SmEvent::Stanza(number, _), .. }, _) => [0, *sid, u64::from(*number)],
+        (_, Some((socket, number))) => [socket.node, socket.number, number],
+        _ => delivery.key.map(|key| [1, key.source, u64::from(key.number)])?,
+    };
+    Some(hash64(parts.map(u64::to_be_bytes).as_flattened()))
 }
 
 /// Whether a step with these effects answers a connection. If so, whether that response has a second copy.
@@ -152,30 +174,30 @@ fn response_is_kept<M: Machine>(effects: &[Effect<M>]) -> Option<bool> {
     })
 }
 
-/// Gives each response for a client without stream management a key, which makes it a pending effect of a replicated step.
+/// The responses for clients without stream management, each with its index and with a key. The key makes a response a pending effect.
 /// `has_open_request`: the step opens or closes a request. Without one, a query needs no copy, because its socket repeats it.
-pub fn keep_responses<M: Machine>(
+pub fn keyed_responses<M: Machine>(
     entity: u64,
     delivery: &DeliveryContext,
-    has_open_request: bool,
-    effects: &mut [Effect<M>],
-) {
+    (has_open_request, random): (bool, u64),
+    effects: &[Effect<M>],
+) -> Vec<(usize, Effect<M>)> {
     if delivery.is_query && !has_open_request {
-        return;
+        return Vec::new();
     }
     let mut names = EffectNumbering::default();
-    for effect in effects {
-        let Effect::Socket(socket, message) = effect else { continue };
-        let ToSocket::Stanza(stanza) = &*message else { continue };
-        if is_response(stanza) {
+    let keyed = |(index, effect): (usize, &Effect<M>)| match effect {
+        Effect::Socket(socket, ToSocket::Stanza(stanza)) if is_response(stanza) => {
             let key = names.stanza_key(entity, delivery, (*socket, stanza), StanzaKey::REPEATED);
             let key = key.filter(|_| !has_open_request).unwrap_or_else(|| {
-                let IdempotencyKey { source, number } = IdempotencyKey::volatile();
+                let IdempotencyKey { source, number } = IdempotencyKey::single(random ^ index as u64);
                 StanzaKey { source, number, failovers: StanzaKey::REPEATED }
             });
-            *message = ToSocket::KeyedStanza(key, stanza.clone());
+            Some((index, Effect::Socket(*socket, ToSocket::KeyedStanza(key, stanza.clone()))))
         }
-    }
+        _ => None,
+    };
+    effects.iter().enumerate().filter_map(keyed).collect()
 }
 
 /// Whether an entity continues after the effect, in a closure that no replica has.
@@ -196,24 +218,27 @@ pub fn step_key<M: Machine>(
     Some(if is_settled { key.derive(KeySource::Settled) } else { key })
 }
 
-/// Whether a step of a socket's request must be replicated even without changes. The socket does not repeat an answered request,
-/// so only the replica can repeat the effects beside the response.
-pub fn has_effects_beside_response<M: Machine>(effects: &[Effect<M>]) -> bool {
+/// Whether a step without changes must be replicated. `exists`: the address exists. Others get no replica for a refusal.
+///
+/// A socket does not repeat an answered request, so only the replica can repeat the effects beside the response.
+/// The next owner could deliver a refused message after all, for example when its sender is no longer blocked.
+pub fn must_replicate<M: Machine>(
+    delivery: &DeliveryContext,
+    effects: &[Effect<M>],
+    exists: impl FnOnce() -> bool,
+) -> bool {
     let must_survive = |effect: &Effect<M>| {
         Item::receiver_of(effect).is_some() || matches!(effect, Effect::Store(..) | Effect::Persist(..))
     };
-    response_is_kept(effects).is_some() && effects.iter().any(must_survive)
-}
-
-/// Whether a step refuses a message. Such a step must be replicated. Otherwise the next owner could deliver the message after all,
-/// for example when its sender is no longer blocked.
-pub fn refuses_message<M: Machine>(effects: &[Effect<M>]) -> bool {
-    effects.iter().any(|effect| match effect {
+    let is_refusal = |effect: &Effect<M>| match effect {
         Effect::Route(it) | Effect::Socket(_, ToSocket::Stanza(it)) => {
             it.kind == Kind::Message(MessageType::Error)
         }
         _ => false,
-    })
+    };
+    delivery.key.is_some()
+        && (delivery.is_request && response_is_kept(effects).is_some() && effects.iter().any(must_survive)
+            || effects.iter().any(is_refusal) && exists())
 }
 
 /// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the backup node.

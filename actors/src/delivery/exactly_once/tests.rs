@@ -1,13 +1,16 @@
 //! One table of cases for each decision.
 
-use muster_proto::machine::ClusterTime;
-use muster_proto::session::{Session, SmEvent};
+use std::collections::BTreeSet;
+
+use muster_proto::session::Session;
 
 use super::*;
 use crate::delivery::completion::Completion;
 
 const SOCKET: SocketId = SocketId { node: 1, number: 1 };
 const KEY: IdempotencyKey = IdempotencyKey { source: 7, number: 100 };
+const NOW: ClusterTime = ClusterTime::from_millis(1);
+const WEEKS_LATER: ClusterTime = ClusterTime::from_millis(14 * 86_400_000);
 const GET: &str = "<iq type='get' id='1'><ping xmlns='urn:xmpp:ping'/></iq>";
 const SET: &str = "<iq type='set' id='1'><query xmlns='jabber:iq:roster'/></iq>";
 const RESULT: &str = "<iq type='result' id='1' to='juliet@capulet.lit/balcony'/>";
@@ -18,13 +21,9 @@ fn stanza(xml: &str) -> Stanza {
     Stanza::parse(xml.as_bytes()).unwrap()
 }
 
-fn time() -> TrackerTime {
-    ClusterTime::from_millis(1).into()
-}
-
 fn tracker(keys: &[IdempotencyKey]) -> DeliveryTracker {
     let mut tracker = DeliveryTracker::default();
-    keys.iter().for_each(|key| assert!(!tracker.record(*key, time())));
+    keys.iter().for_each(|key| assert!(!tracker.record(*key, NOW)));
     tracker
 }
 
@@ -107,27 +106,97 @@ fn an_event_of_a_socket_has_one_effect() {
         ("a query whose response may be lost", plain(GET), vec![KEY], RunAgain),
     ];
     for (name, input, keys, expected) in cases {
-        assert_eq!(treat_event(&input, KEY, &mut tracker(&keys), time), expected, "{name}");
+        assert_eq!(treat_event(&input, KEY, &tracker(&keys)).0, expected, "{name}");
     }
-    for (input, second) in [(plain(CHAT), Skip), (counted(CHAT), Run)] {
-        let mut tracker = tracker(&[]);
-        assert_eq!([(); 2].map(|()| treat_event(&input, KEY, &mut tracker, time)), [Run, second]);
+    for (input, keys, record) in [
+        (plain(CHAT), vec![], Some(KEY)),
+        (plain(CHAT), vec![KEY], Some(KEY)),
+        (plain(SET), vec![settled()], None),
+        (counted(CHAT), vec![], None),
+    ] {
+        assert_eq!(treat_event(&input, KEY, &tracker(&keys)).1, record, "{keys:?}");
     }
 }
 
 #[test]
 fn a_routed_input_has_one_effect() {
     use Treatment::{Run, RunAgain, Skip};
-    let mut known = tracker(&[]);
-    let treatments =
-        [false, false, true].map(|is_new| treat_routed(KEY, None, &mut known, time(), || is_new));
-    assert_eq!(treatments, [Run, Skip, RunAgain]);
-    for (replicated, expected) in [(vec![], [Run, Skip, Run]), (vec![KEY], [Skip; 3])] {
-        let mut known = tracker(&replicated);
-        assert_eq!(
-            [1, 1, 2].map(|owner| treat_routed(KEY, Some(owner), &mut known, time(), || false)),
-            expected
-        );
+    let received = |owner| KEY.derive(KeySource::Received { owner });
+    for (name, owner, keys, now, is_new_attempt, expected) in [
+        ("a new message", None, vec![], NOW, true, (Run, Some(KEY))),
+        ("a repeated message", None, vec![KEY], NOW, false, (Skip, Some(KEY))),
+        ("a new attempt", None, vec![KEY], NOW, true, (RunAgain, Some(KEY))),
+        ("a number that has become void", None, vec![KEY], WEEKS_LATER, false, (Run, Some(KEY))),
+        ("a new request", Some(1), vec![], NOW, false, (Run, Some(received(1)))),
+        ("a request of this owner", Some(1), vec![received(1)], NOW, false, (Skip, Some(received(1)))),
+        ("a request of a former owner", Some(2), vec![received(1)], NOW, false, (Run, Some(received(2)))),
+        ("a replicated request", Some(2), vec![KEY], NOW, false, (Skip, None)),
+    ] {
+        assert_eq!(treat_routed(KEY, owner, (&tracker(&keys), now), || is_new_attempt), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_new_owner_skips_the_sessions_that_have_the_input() {
+    for (key, deaths, now, expected) in [
+        (Some(KEY), 1, NOW, vec![2]),
+        (Some(KEY), 0, NOW, vec![]),
+        (Some(KEY), 1, WEEKS_LATER, vec![]),
+        (Some(IdempotencyKey { number: 101, ..KEY }), 1, NOW, vec![]),
+        (None, 1, NOW, vec![]),
+    ] {
+        let mut tracker = tracker(&Vec::from_iter(copy_key(&routed(0), Some(KEY), 2, || false)));
+        (0..deaths).for_each(|_| tracker.count_death());
+        assert_eq!(delivered_before(key, &tracker, 1..=3, || now), expected, "{key:?} {deaths}");
+    }
+}
+
+#[test]
+fn a_refusal_frees_only_the_key_of_an_api_client() {
+    let single = Some(IdempotencyKey::single(7));
+    for (key, origin, expected) in
+        [(single, None, single), (single, Some((SOCKET, 1)), None), (Some(KEY), None, None)]
+    {
+        assert_eq!(retry_key(&DeliveryContext { key, origin, ..routed(0) }), expected, "{key:?} {origin:?}");
+    }
+}
+
+#[test]
+fn a_repeated_input_keeps_its_identity() {
+    let counted =
+        |number| Input::SmEvent { sid: 1, socket: SOCKET, event: SmEvent::Stanza(number, stanza(CHAT)) };
+    let (plain, event) = (Input::Stanza(stanza(CHAT)), |number| DeliveryContext::of_socket(SOCKET, number));
+    for (one, other, is_same) in [
+        (identity(&counted(1), &event(1)), identity(&counted(1), &event(2)), true),
+        (identity(&counted(1), &event(1)), identity(&counted(2), &event(1)), false),
+        (identity(&plain, &event(1)), identity(&plain, &event(2)), false),
+        (identity(&plain, &routed(0)), identity(&plain, &routed(1)), true),
+        (identity(&plain, &routed(0)), None, false),
+        (identity(&plain, &DeliveryContext::default()), None, true),
+    ] {
+        assert_eq!(one == other, is_same, "{one:?} {other:?}");
+    }
+}
+
+#[test]
+fn a_response_has_the_key_of_its_input_unless_a_request_is_open() {
+    for (delivery, has_open_request, indexes, is_random) in [
+        (request(0), false, vec![1, 3], false),
+        (request(0), true, vec![1, 3], true),
+        (DeliveryContext::default(), false, vec![1, 3], true),
+        (DeliveryContext { is_query: true, ..request(0) }, false, vec![], false),
+        (DeliveryContext { is_query: true, ..request(0) }, true, vec![1, 3], true),
+    ] {
+        let effects = effects("message response counted-response response");
+        let keys = |random| {
+            let keyed = keyed_responses(1, &delivery, (has_open_request, random), &effects);
+            BTreeMap::from_iter(keyed.into_iter().map(|(index, effect)| match effect {
+                Effect::Socket(SOCKET, ToSocket::KeyedStanza(key, _)) => (key.source, index),
+                _ => panic!("a response lacks its key"),
+            }))
+        };
+        assert_eq!(BTreeSet::from_iter(keys(8).into_values()), BTreeSet::from_iter(indexes), "{delivery:?}");
+        assert_eq!(keys(8) != keys(16), is_random, "{delivery:?}");
     }
 }
 
@@ -146,31 +215,34 @@ fn a_request_is_settled_when_the_replica_has_it_or_its_response() {
         (query(0), "response", false, Some(KEY)),
     ] {
         let mut effects = effects(names);
-        keep_responses(1, &delivery, is_open, &mut effects);
+        keyed_responses(1, &delivery, (is_open, 0), &effects)
+            .into_iter()
+            .for_each(|(at, it)| effects[at] = it);
         assert_eq!(step_key(&delivery, &effects, is_open), expected, "{names} {delivery:?}");
     }
 }
 
 #[test]
 fn effects_for_others_need_the_backup_node() {
-    for (names, is_beside_response, is_deferrable) in [
-        ("response", false, true),
-        ("message", false, false),
-        ("response message", true, false),
-        ("counted-response persist", true, false),
-    ] {
-        let effects = effects(names);
-        assert_eq!(has_effects_beside_response(&effects), is_beside_response, "{names}");
-        assert_eq!([may_defer(true, &effects), may_defer(false, &effects)], [is_deferrable, true], "{names}");
+    for (names, is_deferrable) in [("response", true), ("response message", false), ("persist", false)] {
+        assert_eq!([true, false].map(|it| may_defer(it, &effects(names))), [is_deferrable, true], "{names}");
     }
 }
 
 #[test]
-fn only_an_error_for_a_message_is_a_refusal() {
-    assert_eq!(
-        ["message response", "message refusal"].map(|it| refuses_message(&effects(it))),
-        [false, true]
-    );
+fn a_step_without_changes_is_replicated_if_no_repetition_has_its_effects() {
+    for (delivery, names, exists, expected) in [
+        (request(0), "response", true, false),
+        (request(0), "message", true, false),
+        (request(0), "response message", false, true),
+        (request(0), "counted-response persist", true, true),
+        (routed(0), "response message", true, false),
+        (routed(0), "message refusal", true, true),
+        (routed(0), "refusal", false, false),
+        (DeliveryContext::default(), "refusal", true, false),
+    ] {
+        assert_eq!(must_replicate(&delivery, &effects(names), || exists), expected, "{names} {delivery:?}");
+    }
 }
 
 #[test]
@@ -209,5 +281,28 @@ fn a_repeated_step_gives_a_stanza_the_same_key() {
         (again(routed(0)), CHAT, 2),
     ] {
         assert_eq!(last_key(&delivery, &[xml]).failovers, failovers, "{delivery:?} {xml}");
+    }
+}
+
+#[test]
+fn an_effect_is_numbered_among_those_for_its_receiver() {
+    let name = |receiver: &str, uses: u64| hash64(receiver.as_bytes()).wrapping_add(uses);
+    // So many effects for other receivers precede each of the two earlier effects for "a".
+    for others in [0, LINEAR_NAMES_MAX / 2 - 1, LINEAR_NAMES_MAX - 1, LINEAR_NAMES_MAX, 1_000] {
+        for (delivery, receiver, name) in [
+            (routed(0), Some("a"), name("a", 2)),
+            (routed(0), Some("b"), name("b", 0)),
+            (routed(0), None, 0),
+            (DeliveryContext::default(), Some("a"), 0),
+        ] {
+            let mut names = EffectNumbering::default();
+            let earlier = (0..others).map(|it| it.to_string()).chain(["a".into()]);
+            earlier.clone().chain(earlier).for_each(|it| _ = names.next(7, &delivery, Some(&it)));
+            assert_eq!(
+                names.next(7, &delivery, receiver),
+                KeySource::Effect { actor: 7, name },
+                "{others} {receiver:?}"
+            );
+        }
     }
 }

@@ -410,7 +410,8 @@ impl DeliveryTracker {
 
     /// As [`Self::contains`], for a source whose numbers follow the clock.
     pub fn contains_at(&self, key: IdempotencyKey, now: ClusterTime) -> bool {
-        self.source(key.source).is_some_and(|source| source.is_valid(now)) && self.contains(key)
+        let known = self.source(key.source).is_some_and(|mut it| it.is_valid(now) && it.record(key.number));
+        known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Whether the input is so old that the tracker has no record of it. Such an input counts as handled.
