@@ -320,18 +320,19 @@ impl<'a, M: Machine> Step<'a, M> {
         self.out.effects.push(Effect::Persist(writes, Some(then)));
     }
 
-    /// Writes the data of a request that is not answered yet. The write can fail, and `then` must report the failure to
-    /// the requester. All other writes use [`Step::persist`].
+    /// Writes the data of a request that is not answered yet. The write can fail, and `then` must give the requester that
+    /// error, an [`unknown_outcome`]. All other writes use [`Step::persist`].
     pub fn store<F>(&mut self, writes: Vec<Write>, then: F)
     where
-        F: FnOnce(&mut M, Result<(), StoreError>, &mut Step<'_, M>) + Send + 'static,
+        F: FnOnce(&mut M, Result<(), StanzaError>, &mut Step<'_, M>) + Send + 'static,
     {
         // The store may have the write of a former owner, so an error could be false.
         if self.begin_write() {
             return self.persist_then(writes, |machine, step| then(machine, Ok(()), step));
         }
-        let then =
-            self.continuation(|machine, reply: Result<Reply, _>, step| then(machine, reply.map(drop), step));
+        let then = self.continuation(|machine, reply: Result<Reply, _>, step| {
+            then(machine, reply.map(drop).map_err(|_| unknown_outcome()), step)
+        });
         self.out.effects.push(Effect::Store(writes, then));
     }
 }
@@ -341,12 +342,18 @@ pub(crate) fn answers<const N: usize>(replies: Vec<Reply>) -> Result<[Reply; N],
     replies.try_into().map_err(|_| StoreError::Failed("the replies do not fit the queries".into()))
 }
 
-/// The error for a client when the store has failed: it should try again. The store can still commit a write that it has received.
+/// The error for a client when a query of the store has failed: it should try again.
 pub fn store_error(error: &StoreError) -> StanzaError {
     let condition = match error {
         StoreError::Unavailable(_) | StoreError::Stale => Condition::ResourceConstraint,
         StoreError::Failed(_) | StoreError::Damaged(_) => Condition::InternalServerError,
     };
-    let text = "The database has failed, and a change may or may not be saved. Please try again later.";
-    condition.text(text).of_type(ErrorType::Wait)
+    condition.text("The database has failed. Please try again later.").of_type(ErrorType::Wait)
+}
+
+/// The error for a change that the store may have, or may still commit.
+///
+/// Only the condition of RFC 6120 §8.3.3.17 does not say that the request was refused. XEP-0086 equates it with HTTP status 504.
+pub fn unknown_outcome() -> StanzaError {
+    Condition::RemoteServerTimeout.text("This change may or may not be saved. Please try again later.")
 }

@@ -425,7 +425,8 @@ fn arguments(text: &str) -> &str {
 
 /// The lines with writes that can fail and whose errors reach nobody.
 fn ignored_writes(text: &str) -> Vec<usize> {
-    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", ".store_failed("];
+    const REPORTS: [&str; 5] =
+        ["refuse(", "answer(", "then(session, Err(", ".or(reply.err())", ".resume(reply"];
     let of_machines = ["step.store(", ".save(", ".save::<", ".save_with::<"]
         .into_iter()
         .flat_map(|call| text.match_indices(call))

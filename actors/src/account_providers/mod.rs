@@ -80,7 +80,7 @@ pub trait Accounts: Send + Sync + 'static {
         Ok(self.list(domain, selection, all).await?.len() as u64)
     }
 
-    /// Creates an account. Of simultaneous attempts, all but one fail with [`AccountError::Exists`].
+    /// Creates an account. Of simultaneous attempts, all but one fail with [`AccountError::Exists`] or [`AccountError::Busy`].
     async fn create(&self, _address: &BareJid, _new: &Credentials, _related: &mut Vec<Write>) -> Outcome {
         Err(AccountError::ReadOnly)
     }

@@ -39,7 +39,7 @@ pub use self::removal::{
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
-use crate::machine::{Clocks, Order, Timestamp, store_error};
+use crate::machine::{Clocks, Order, Timestamp, store_error, unknown_outcome};
 use crate::options::Options;
 use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Credentials;
@@ -229,7 +229,8 @@ impl AccountError {
 impl From<AccountError> for StanzaError {
     fn from(error: AccountError) -> Self {
         let condition = match &error {
-            AccountError::Store(error) => return store_error(error),
+            AccountError::Store(error @ StoreError::Damaged(_)) => return store_error(error),
+            AccountError::Store(_) => return unknown_outcome(),
             AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Domain(_) | AccountError::Held => Condition::NotAllowed,
             AccountError::Exists | AccountError::Elsewhere(_) => Condition::Conflict,
@@ -240,10 +241,11 @@ impl From<AccountError> for StanzaError {
             | AccountError::HasRole
             | AccountError::ReadOnly
             | AccountError::DisabledBySource => Condition::NotAllowed,
-            AccountError::Busy
-            | AccountError::NotPurged
-            | AccountError::Unconfirmed
-            | AccountError::Site(_) => Condition::ResourceConstraint,
+            AccountError::NotPurged => Condition::ResourceConstraint,
+            // These errors can follow a write of the operation.
+            AccountError::Busy | AccountError::Unconfirmed | AccountError::Site(_) => {
+                unknown_outcome().condition
+            }
         };
         condition.text(error.to_string())
     }

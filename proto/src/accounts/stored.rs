@@ -50,7 +50,7 @@ pub fn decode(address: &BareJid, json: &[u8]) -> Credentials {
 /// Makes a change by compare-and-set, in one batch with the `related` writes.
 ///
 /// # Errors
-/// The account exists or does not exist, another change came between ([`AccountError::Busy`]), or the store failed.
+/// The account exists or does not exist, or the store failed. [`AccountError::Busy`]: another change came before or after this one.
 pub async fn apply(
     store: &(impl Store + ?Sized),
     address: &BareJid,
@@ -79,9 +79,8 @@ pub async fn apply(
         }
         (Change::Disable(disabled), Some(after)) if after.disabled == disabled => Ok(()),
         (Change::Mirror(new, _), Some(after)) if after == *new => Ok(()),
-        (Change::Create(_), _) => Err(AccountError::Exists),
-        (_, None) => Err(AccountError::Unknown),
-        (_, Some(_)) => Err(AccountError::Busy),
+        // Another change has preceded this write, or has followed it.
+        _ => Err(AccountError::Busy),
     }
 }
 

@@ -11,7 +11,7 @@ mod transient;
 
 use minidom::Element;
 
-use crate::machine::{Machine, Step, Undo, store_error};
+use crate::machine::{Machine, Step, Undo};
 use crate::options::HostKind;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -193,9 +193,7 @@ impl Cx<'_, '_> {
         then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
     ) {
         if self.step.is_superseded() {
-            return self.step.store(vec![], move |session, reply, step| {
-                then(session, reply.map_err(|error| store_error(&error)), step);
-            });
+            return self.step.store(vec![], then);
         }
         let old = self.session.features.json(S::NAME);
         let Some((write, new)) = self.change_stored::<S>(change) else {
@@ -210,7 +208,7 @@ impl Cx<'_, '_> {
             if session.features.json(S::NAME) == new {
                 session.commit(Change::Feature(FeatureChange::replace::<S>(old)), step);
             }
-            then(session, Err(store_error(&error)), step);
+            then(session, Err(error), step);
         });
     }
 

@@ -128,6 +128,12 @@ impl FeatureChange {
         Self { name: S::NAME.into(), what: StateUpdate::Stanza(stanza), decoded: Decoded::default() }
     }
 
+    /// The change that [`FeatureChange::new`] has encoded.
+    pub(crate) fn decode<S: State>(&self) -> Option<S::Change> {
+        let StateUpdate::Change(json) = &self.what else { return None };
+        serde_json::from_str(json).ok()
+    }
+
     /// The name of the state.
     pub(crate) fn name(&self) -> &str {
         &self.name

@@ -6,6 +6,7 @@
 //! A new owner reverts the changes of all open requests, and runs these requests again. So each one meets the same state, repeats
 //! its write, and has the same outcome. A request is *superseded* if a later change has replaced its change. Such a request
 //! changes nothing again, and responds when the new owner has replayed its write.
+//! If a repeated change is refused before it reaches that write, its response is an [`unknown_outcome`].
 
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use jid::BareJid;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Effect, Machine, Step, Then, ToSocket};
+use super::{Effect, Machine, Step, Then, ToSocket, unknown_outcome};
 use crate::hooks::FeatureChange;
 use crate::session::Item;
 use crate::stanza::{IqType, Kind, Stanza};
@@ -33,7 +34,7 @@ pub struct OpenRequest {
 /// Reverts a change of an open request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Undo {
-    /// The inverse of a change of publish-subscribe nodes.
+    /// The inverse of a change of a publish-subscribe node. It applies only while the changed entries have the digest in it.
     Nodes(FeatureChange),
     /// The former state of a feature. It applies only while the state has this digest.
     State(FeatureChange, Vec<u8>),
@@ -51,7 +52,8 @@ struct Progress {
     /// The number of continuations that have not run.
     waits: usize,
     is_answered: bool,
-    is_superseded: bool,
+    /// So many of the first changes in the record are superseded.
+    superseded: usize,
     /// The replica needs the present record, even if the machine has no changes.
     is_due: bool,
     entry: Option<ReplicaEntry>,
@@ -102,9 +104,9 @@ pub struct CurrentRequest {
 impl RunningRequest {
     /// The record has only the changes that a new owner could not revert.
     fn new(record: OpenRequest, run: Run) -> Self {
-        let is_superseded = !record.undo.is_empty();
+        let superseded = record.undo.len();
         let progress =
-            Progress { record, run, waits: 0, is_answered: false, is_superseded, is_due: false, entry: None };
+            Progress { record, run, waits: 0, is_answered: false, superseded, is_due: false, entry: None };
         Self(Arc::new(Mutex::new(progress)))
     }
 
@@ -154,6 +156,20 @@ impl Progress {
             _ => return false,
         };
         response.is_answer() && response.id == request.id
+    }
+
+    /// A former owner has accepted this change and has begun its write, so a refusal could be false.
+    fn replace_refusal<M: Machine>(&self, effect: &mut Effect<M>) {
+        if self.record.stanza.kind == Kind::Iq(IqType::Set)
+            && self.is_response(effect)
+            && let Effect::Route(response) = effect
+            && response.kind == Kind::Iq(IqType::Error)
+        {
+            // The request can contain a password.
+            let mut request = self.record.stanza.clone();
+            request.set_children([]);
+            request.error(unknown_outcome()).into_iter().for_each(|error| *response = error);
+        }
     }
 }
 
@@ -236,6 +252,9 @@ impl<M: Machine> Step<'_, M> {
             };
             self.out.effects.extract_if(outer.first_effect.., is_sent).for_each(drop);
         }
+        if progress.run == Run::Repeating {
+            self.out.effects.iter_mut().skip(outer.first_effect).for_each(|it| progress.replace_refusal(it));
+        }
         let mut effects = self.out.effects.iter().skip(outer.first_effect);
         progress.is_answered = progress.is_answered || effects.any(|effect| progress.is_response(effect));
         // Another entity will answer this change. A repetition could choose another one, as for an instant node.
@@ -286,7 +305,13 @@ impl<M: Machine> Step<'_, M> {
 
     /// Whether a later change has replaced the change that a former owner has made for the current request.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.is_repeating() && self.request().is_some_and(|request| request.0.lock().is_superseded)
+        self.is_repeating() && self.request().is_some_and(|request| request.0.lock().superseded > 0)
+    }
+
+    /// The superseded changes of the current request. A request can change several nodes, and repeats the other changes.
+    pub(crate) fn superseded(&self) -> Vec<Undo> {
+        let progress = self.request().map(|request| request.0.lock()).filter(|it| !it.is_answered);
+        progress.map(|it| it.record.undo[..it.superseded].to_vec()).unwrap_or_default()
     }
 
     /// Runs the open requests of a former owner again, in their order. The result of `guard` lives while its request runs.

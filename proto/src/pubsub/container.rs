@@ -28,6 +28,12 @@ pub trait NodeContainer: AccountOrService {
         self.nodes()?.get(name)
     }
 
+    /// Whether no later change has replaced the entries that this inverse of an open request's change would restore.
+    fn can_undo(&self, undo: &FeatureChange) -> bool {
+        let none = Nodes::default();
+        undo.decode::<Nodes>().is_some_and(|undo| self.nodes().unwrap_or(&none).digest(&undo) == undo.digest)
+    }
+
     /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
     fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write>;
 

@@ -13,7 +13,7 @@ use super::rights::error;
 use super::{PUBSUB, content_field, last, removal, watch};
 use crate::codecs::to_xml;
 use crate::hooks::{Cx, FeatureChange, NodeChange, NodeHooks};
-use crate::machine::{SKEW_MILLIS_MAX, Step, Timestamp, Undo, store_error};
+use crate::machine::{SKEW_MILLIS_MAX, Step, Timestamp, Undo};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 
@@ -194,10 +194,16 @@ fn events(edit: &Edit, evicted: &[String], config: &Config, address: &BareJid) -
     evicted.chain(published).chain(edit.retracted.iter().filter_map(retract)).collect()
 }
 
+/// Whether a former owner has changed this node for the current request, and a later change has replaced that change.
+fn is_superseded<C: NodeContainer>(node: &str, step: &Step<'_, C>) -> bool {
+    let is_of_node = |undo: &FeatureChange| undo.decode::<Nodes>().is_some_and(|undo| undo.node == node);
+    step.superseded().iter().any(|undo| matches!(undo, Undo::Nodes(undo) if is_of_node(undo)))
+}
+
 /// Makes a change, and continues when it is durable. If the change cannot be stored, it is undone.
 pub(super) fn save<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
-    change: Change,
+    mut change: Change,
     mut writes: Vec<Write>,
     then: impl FnOnce(&mut C, Result<(), StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
@@ -205,17 +211,23 @@ pub(super) fn save<C: NodeContainer>(
     if change.is_empty() {
         return then(cx.session, Ok(()), cx.step);
     }
+    let hooks = hooks_of(cx, &change.node);
+    let changed = hooks.changed.zip(kind_of(&change));
+    if is_superseded(&change.node, cx.step) {
+        (change, writes) = (Change { node: change.node, ..Change::default() }, vec![]);
+    }
     // The content is written first, because an index entry without content would be an unreadable item.
     writes.extend(change.writes(cx.session.key_owner()));
-    let hooks = hooks_of(cx, &change.node);
     writes.extend(hooks.deleted.filter(|_| change.is_deleted).map(|write| write(cx.session.address())));
-    let changed = hooks.changed.zip(kind_of(&change));
     let none = Nodes::default();
     let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
-    cx.step.on_repetition(|| Undo::Nodes(FeatureChange::new::<Nodes>(&undo)));
     let creator = |change: &Change| change.config.as_ref().and_then(|config| config.creator.clone());
     let new_creator = creator(&change).filter(|new| creator(&undo).as_ref() != Some(new));
     let indexes = cx.session.change_node(&change, cx.step);
+    cx.step.on_repetition(|| {
+        let digest = cx.session.nodes().unwrap_or(&none).digest(&undo);
+        Undo::Nodes(FeatureChange::new::<Nodes>(&Change { digest, ..undo.clone() }))
+    });
     let entries: Vec<_> = indexes.iter().map(|write| write.key().clone()).collect();
     writes.extend(indexes);
     let version = |session: &C, name: &str| session.node(name).map(|node| node.version);
@@ -246,6 +258,6 @@ pub(super) fn save<C: NodeContainer>(
         if !is_complete {
             step.persist([rights.writes(session.key_owner()), indexes].concat());
         }
-        then(session, Err(store_error(&error)), step);
+        then(session, Err(error), step);
     });
 }

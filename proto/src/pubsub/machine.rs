@@ -217,7 +217,7 @@ impl PubsubNode {
                 node.transient.is_damaged = false;
                 step.route(iq.result(None));
             }
-            Err(error) => step.refuse(&iq, store_error(&error)),
+            Err(error) => step.refuse(&iq, error),
         });
     }
 
@@ -327,8 +327,9 @@ impl Machine for PubsubNode {
     }
 
     fn undo(&mut self, undo: Undo, step: &mut Step<'_, Self>) -> bool {
-        if let Undo::Nodes(change) = undo {
-            self.commit(change, step);
+        match undo {
+            Undo::Nodes(change) if self.can_undo(&change) => self.commit(change, step),
+            _ => return false,
         }
         true
     }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::config::{Config, SendLast};
 use super::removal::{named_users, reason};
 use crate::hooks::{FEATURES, State};
+use crate::sasl::Hash;
 use crate::sorted_map::SortedMap;
 use crate::store::Write;
 use crate::{codecs, ns};
@@ -178,6 +179,9 @@ pub struct Change {
     pub last: Option<String>,
     /// The node is deleted.
     pub is_deleted: bool,
+    /// Only for the [`Undo`](crate::machine::Undo) of an open request: the [`Nodes::digest`] after the change that it reverts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub digest: Vec<u8>,
 }
 
 impl State for Nodes {
@@ -297,8 +301,19 @@ impl Nodes {
             removed: change.added.iter().map(|item| item.id.clone()).collect(),
             added: old.items.iter().filter(is_touched).cloned().collect(),
             last: old.last.clone(),
-            is_deleted: false,
+            ..Change::default()
         }
+    }
+
+    /// The digest of the entries that a change would replace.
+    pub fn digest(&self, change: &Change) -> Vec<u8> {
+        let node = self.get(&change.node);
+        let all = node.filter(|_| change.is_deleted).map(|node| Change::deletion(&change.node, node));
+        let change = all.as_ref().unwrap_or(change);
+        let has_items = !change.added.is_empty() || !change.removed.is_empty();
+        let newest = node.filter(|_| has_items).map(|node| node.items.last());
+        let entries = (Change { last: None, ..self.undo(change) }, newest);
+        Hash::Sha256.digest(&serde_json::to_vec(&entries).expect("entries are plain data")).to_vec()
     }
 }
 

@@ -215,13 +215,13 @@ impl Room {
         self.writing.busy = true;
         self.writing.pending += 1;
         let running = step.running(&request);
-        let written = move |room: &mut Self, reply: Result<(), StoreError>, step: &mut Step<'_, Self>| {
+        let written = move |room: &mut Self, reply: Result<(), StanzaError>, step: &mut Step<'_, Self>| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
             let before = step.out.effects.len();
             match reply {
                 Ok(_) => then(room, &request, step),
-                Err(error) => step.refuse(&request, refusal(&error)),
+                Err(error) => step.refuse(&request, error),
             }
             traced(request.trace, &mut step.out.effects[before..]);
             room.write_stale(step);
@@ -425,16 +425,6 @@ impl Room {
     pub(super) fn unlist_lost_room(&mut self, step: &mut Step<'_, Self>) {
         if std::mem::take(&mut self.writing.has_stale_listing) {
             step.persist(vec![self.unlisting()]);
-        }
-    }
-}
-
-/// The answer to a request that failed because of the store.
-pub(super) fn refusal(error: &StoreError) -> StanzaError {
-    match error {
-        StoreError::Unavailable(_) => Condition::ResourceConstraint.into(),
-        StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_) => {
-            Condition::InternalServerError.text("The server could not store this change.")
         }
     }
 }

@@ -7,10 +7,10 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::Affiliation;
-use super::{ROOMS, Room, persist};
+use super::{ROOMS, Room};
 use crate::authorization::Requester;
 use crate::hooks::State;
-use crate::machine::{Env, Step};
+use crate::machine::{Env, Step, store_error};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
 
@@ -69,7 +69,7 @@ impl Room {
                 step.refuse(&request, Condition::NotAllowed.text(text));
             }
             Ok(_) => then(room, request, step),
-            Err(error) => step.refuse(&request, persist::refusal(&error)),
+            Err(error) => step.refuse(&request, store_error(&error)),
         });
     }
 
@@ -96,7 +96,7 @@ impl Room {
                     then(room, request, step);
                 }
                 Ok(true) => step.refuse(&request, too_many(step)),
-                Err(error) => step.refuse(&request, persist::refusal(&error)),
+                Err(error) => step.refuse(&request, store_error(&error)),
             },
         );
     }

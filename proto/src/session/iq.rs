@@ -7,6 +7,7 @@ use crate::hooks::{self, AccountOrService, AddressKind, Cx, Event, Requests, Res
 use crate::machine::{Machine, Step, Undo};
 use crate::ns;
 use crate::options::HostKind;
+use crate::pubsub::NodeContainer;
 use crate::stanza::{Condition, Stanza};
 
 impl Session {
@@ -33,6 +34,7 @@ impl Session {
         match undo {
             _ if !self.exists => {}
             Undo::State(old, digest) if self.features.digest(old.name()) != digest => return false,
+            Undo::Nodes(change) if !self.can_undo(&change) => return false,
             Undo::Contact(contact, states) if self.contact(&contact) != states[1] => return false,
             Undo::State(change, _) | Undo::Nodes(change) => self.commit(Change::Feature(change), step),
             Undo::Contact(contact, states) => _ = self.revert_contact(&contact, *states, step),

@@ -319,7 +319,7 @@ impl World {
         self.rooms.get(&BareJid::new(address).ok()?).map(Replicated::machine)
     }
 
-    /// From now on the store's answers wait until [`World::store_answers`].
+    /// From now on the store's answers, and the node's answers to sessions, wait until [`World::store_answers`].
     pub fn store_waits(&mut self) {
         self.answers = Some(VecDeque::new());
     }

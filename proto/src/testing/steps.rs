@@ -81,7 +81,7 @@ impl World {
                     let answer = self.ask(*ask);
                     let run: services::Continuation<Session> =
                         Box::new(|session, step| then(session, answer, step));
-                    self.events.push_back(Event::SessionStep(address.clone(), run));
+                    self.answer(Event::SessionStep(address.clone(), run));
                 }
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),

@@ -20,7 +20,7 @@ pub(super) const ERRORS: [(u16, &str, &str); 8] = [
     (404, "not_found", "The object does not exist."),
     (409, "conflict", "The state of the object does not permit this."),
     (429, "rate_limited", "Repeat the request later."),
-    (503, "unavailable", "Repeat the request at any node."),
+    (503, "unavailable", "A change may still be saved. Repeat the request at any node."),
     (504, "timeout", "The outcome is unknown. Repeat the request."),
 ];
 

@@ -174,7 +174,7 @@ pub(super) fn save(
     }
     cx.session.transient().value::<DocumentWrites>().0 += 1;
     cx.step.store(writes, move |session, reply, step| {
-        let failure = failure.get().cloned().or(reply.err().map(|error| store_error(&error)));
+        let failure = failure.get().cloned().or(reply.err());
         then(&mut Cx::of_account(session, step), failure.map_or(Ok(()), Err));
     });
 }

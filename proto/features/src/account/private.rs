@@ -112,7 +112,7 @@ fn store(writes: Vec<Write>, storage: Option<Element>, iq: Stanza, step: &mut St
         (Ok(_), Some(storage)) => {
             bookmarks::write(&mut Cx::of_account(session, step), &iq, storage, None);
         }
-        (Err(error), _) => step.refuse(&iq, store_error(&error)),
+        (Err(error), _) => step.refuse(&iq, error),
     });
 }
 

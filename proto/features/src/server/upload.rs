@@ -157,7 +157,7 @@ fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, Sta
         usage.apply(given);
         step.store(vec![table.set(&host.address, &field, usage)], move |_, reply, step| match reply {
             Ok(_) => step.route(iq.result(Some(&element(&slot)))),
-            Err(error) => step.refuse(&iq, store_error(&error)),
+            Err(error) => step.refuse(&iq, error),
         });
     });
     Ok(IqAnswer::Deferred)

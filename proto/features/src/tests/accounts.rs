@@ -102,6 +102,19 @@ fn one_of_two_simultaneous_creations_succeeds() {
 }
 
 #[test]
+fn a_creation_that_a_new_password_follows_at_once_is_not_refused() {
+    let mut world = crate::testing::new_world();
+    let (host, juliet) = (world.host(), jid(JULIET));
+    let mut creation = pin!(Operation::Create(keys("one")).run(&host, &juliet));
+    while finish(host.exists(&juliet)).unwrap().is_none() {
+        assert!(creation.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+    finish(Operation::SetPassword(keys("two"), None).run(&host, &juliet)).unwrap();
+    let error = muster_proto::stanza::StanzaError::from(finish(creation).unwrap_err());
+    assert_eq!(error.condition, muster_proto::machine::unknown_outcome().condition);
+}
+
+#[test]
 fn an_invitation_creates_one_account() {
     for delay in 0..16 {
         let mut world = crate::testing::new_world();

@@ -9,7 +9,7 @@ use jid::BareJid;
 use super::{Item, REQUESTS, ROSTER, Roster};
 use crate::accounts::references;
 use crate::hooks::Event;
-use crate::machine::{Machine, Step, Undo, store_error};
+use crate::machine::{Machine, Step, Undo};
 use crate::session::{Change, Session};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::Write;
@@ -47,7 +47,7 @@ impl Session {
             if session.revert_contact(&contact, [old, new], step) {
                 session.push_roster_item(&contact, step);
             }
-            then(session, Err(store_error(&error)), step);
+            then(session, Err(error), step);
         });
     }
 

@@ -11,7 +11,6 @@ use jid::{BareJid, Jid};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::codecs;
 use muster_proto::hooks::Cx;
-use muster_proto::machine::store_error;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Page, Select, Write, table};
 use parking_lot::Mutex;
@@ -288,7 +287,6 @@ impl Refresh {
         self.batches_left -= 1;
         writes.push(TOTALS.put(&cx.session.address, &self.snapshot.totals));
         cx.step.store(writes, move |session, reply, step| {
-            let reply = reply.map_err(|error| store_error(&error));
             self.resume(reply, &mut Cx::of_account(session, step), |refresh, (), cx| next(refresh, cx));
         });
     }

@@ -174,7 +174,12 @@ impl Call {
         self.answer("completed", [note("error", text)], step);
     }
 
-    /// Refuses the request because the store has failed.
+    /// Answers the request with an error.
+    pub(super) fn refuse(&self, error: impl Into<StanzaError>, step: &mut Step<'_, impl Machine>) {
+        step.refuse(&self.iq, error);
+    }
+
+    /// Refuses the request because a query of the store has failed.
     pub(super) fn store_failed(&self, error: &StoreError, step: &mut Step<'_, impl Machine>) {
         step.refuse(&self.iq, store_error(error));
     }

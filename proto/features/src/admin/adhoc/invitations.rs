@@ -152,7 +152,7 @@ fn store(
 ) {
     step.store(writes, move |_, reply, step| {
         if let Err(error) = reply {
-            return call.store_failed(&error, step);
+            return call.refuse(error, step);
         }
         let page = step.options.domain(call.domain()).and_then(|domain| token.web_page(&domain));
         let field = |var, label, value: String| Field::text(var).label(label).value(value);

@@ -74,8 +74,7 @@ pub(super) fn change(
             "The change is stored, but not all nodes have confirmed it. They apply it within a minute after they can be reached.",
             step,
         ),
-        (Err(AccountError::Store(error)), _) => call.store_failed(&error, step),
-        (Err(error), _) => call.fail(&error.to_string(), step),
+        (Err(error), _) => call.refuse(error, step),
     });
 }
 

@@ -88,7 +88,7 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
             host.transient.value::<Unwritten>().1 -= 1;
             match reply {
                 Ok(_) => step.route(iq.result(None)),
-                Err(error) => step.refuse(&iq, store_error(&error)),
+                Err(error) => step.refuse(&iq, error),
             }
         });
     });

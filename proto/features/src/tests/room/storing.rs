@@ -171,10 +171,10 @@ fn writes_are_not_confirmed_during_an_outage() {
     scene.enter(HAG, "third");
     scene.world.store.is_unavailable = true;
     let owner = "<item affiliation='owner' jid='hag66@shakespeare.lit'/>";
-    assert_eq!(scene.sets(CRONE, owner), "iq error resource-constraint");
+    assert_eq!(scene.sets(CRONE, owner), "iq error remote-server-timeout");
     assert_eq!(
         scene.configures(CRONE, &[("muc#roomconfig_roomname", "Cave")]),
-        "iq error resource-constraint"
+        "iq error remote-server-timeout"
     );
     assert_eq!(scene.hears(HAG), [""; 0], "and nothing has changed");
     assert_eq!(scene.sets(CRONE, "<item nick='third' role='visitor'/>"), "result q", "roles need no store");

@@ -67,3 +67,53 @@ fn a_repeated_unblock_keeps_a_later_block() {
         assert!(list.contains("tybalt@capulet.lit"), "{list}");
     }
 }
+
+fn pubsub(request: &str) -> String {
+    format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{request}</pubsub>")
+}
+
+fn publication(text: &str) -> String {
+    pubsub(&format!("<publish node='n'><item id='i'><a xmlns='urn:a'>{text}</a></item></publish>"))
+}
+
+/// A request of Romeo waits for the store. Then his phone publishes an item and leaves, so nobody repeats that request.
+fn overtaken(world: &mut World, romeo: Client, request: &str) {
+    let phone = world.bind("romeo@montague.lit/phone");
+    world.hears(romeo);
+    world.store_is_full();
+    set(world, romeo, request);
+    set(world, phone, &publication("later"));
+    world.closes(phone);
+}
+
+fn has_later_item(world: &mut World, romeo: Client) {
+    for items in read(world, romeo, &pubsub("<items node='n'/>")) {
+        assert!(items.contains(">later<"), "{items}");
+    }
+}
+
+#[test]
+fn a_repeated_publication_keeps_a_later_item() {
+    for has_node in [false, true] {
+        let mut world = crate::testing::new_world();
+        let romeo = world.bind(ROMEO);
+        if has_node {
+            set(&mut world, romeo, &publication("first"));
+        }
+        overtaken(&mut world, romeo, &publication("repeated"));
+        fail_over_twice(&mut world, romeo);
+        has_later_item(&mut world, romeo);
+    }
+}
+
+#[test]
+fn a_repeated_creation_keeps_a_later_item_and_reports_no_conflict() {
+    let mut world = crate::testing::new_world();
+    let romeo = world.bind(ROMEO);
+    overtaken(&mut world, romeo, &pubsub("<create node='n'/>"));
+    world.fail_over(ACCOUNT);
+    world.store_writes();
+    let responses = Vec::from_iter(world.hears(romeo).iter().filter(|it| it.is_answer()).map(condition));
+    assert_eq!(responses, [Condition::RemoteServerTimeout]);
+    has_later_item(&mut world, romeo);
+}

@@ -145,7 +145,7 @@ fn changes_that_cannot_be_stored_are_reverted_with_an_error() {
         (items(&heard[0]), items(&heard[1])),
         (vec!["a@b.lit - none ".into()], vec!["a@b.lit - remove ".into()])
     );
-    assert_eq!((condition(&heard[2]), heard.len()), (Condition::ResourceConstraint, 3));
+    assert_eq!((condition(&heard[2]), heard.len()), (Condition::RemoteServerTimeout, 3));
     assert_eq!(version(&get(&mut world, romeo, "")), before);
 }
 

@@ -151,18 +151,45 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
     assert_eq!((kind.as_str(), text.as_str()), ("error", "tybalt@capulet.lit does not exist."));
 }
 
+/// A new owner runs a request of the client to the domain again.
+fn repeats(world: &mut World, client: Client, payload: &str) {
+    let from = world.jid(client);
+    let stanza = muster_proto::testing::stanza(&format!("<iq id='a' type='set' from='{from}' to='capulet.lit'>{payload}</iq>"));
+    world.repeat_requests(from.to_bare().as_str(), vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }]);
+}
+
+fn submission(node: &str, fields: &[(&str, &[&str])]) -> String {
+    format!("<command xmlns='{}' node='{node}' sessionid='s'>{}</command>", ns::COMMANDS, submit(fields))
+}
+
+#[test]
+fn a_repeated_change_of_the_own_password_keeps_the_password_from_an_administrator() {
+    let AdminFixture { mut world, admin } = AdminFixture::new();
+    let thief = world.enter("tybalt@capulet.lit/street");
+    world.store_waits();
+    repeats(&mut world, admin, &submission(PASSWORD, &[("accountjid", &[TYBALT]), ("password", &["reset"])]));
+    let own = "<query xmlns='jabber:iq:register'><username>tybalt</username><password>stolen</password></query>";
+    repeats(&mut world, thief, own);
+    world.store_answers();
+    assert_eq!(note(&world.hears(admin).pop().expect("an answer")).0, "info");
+    assert!(muster_proto::sasl::is_password("reset", world.store.select(CREDENTIALS.get(TYBALT)).as_ref(), 1));
+}
+
+#[test]
+fn a_deletion_that_meets_a_lock_has_an_unknown_outcome() {
+    let mut office = AdminFixture::new();
+    office.world.account(TYBALT);
+    let clocks = office.world.clocks();
+    let lock = muster_proto::accounts::LOCK.put(TYBALT, &(clocks.date, clocks.now.after_millis(1_000), 1));
+    office.world.store.write(&[lock]).unwrap();
+    assert_eq!(conditions(&office.runs(DELETE, &[("accountjids", &[TYBALT])])), ["remote-server-timeout"]);
+}
+
 #[test]
 fn a_repeated_deletion_names_the_unknown_accounts() {
     let AdminFixture { mut world, admin } = AdminFixture::new();
     world.account(TYBALT);
-    let (ns, form) = (ns::COMMANDS, submit(&[("accountjids", &[TYBALT, "mistyped@capulet.lit"])]));
-    let command = format!("<command xmlns='{ns}' node='{DELETE}' sessionid='s'>{form}</command>");
-    let iq = format!("<iq id='a' type='set' from='{}' to='capulet.lit'>{command}</iq>", world.jid(admin));
-    let stanza = muster_proto::testing::stanza(&iq);
-    world.repeat_requests(
-        "admin@capulet.lit",
-        vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }],
-    );
+    repeats(&mut world, admin, &submission(DELETE, &[("accountjids", &[TYBALT, "mistyped@capulet.lit"])]));
     let warning = "mistyped@capulet.lit was deleted before a failover, or did not exist.";
     assert_eq!(note(&world.hears(admin).pop().expect("an answer")), ("warn".into(), warning.into()));
     assert!(credentials(&world, TYBALT).is_none());
