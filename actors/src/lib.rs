@@ -46,7 +46,9 @@ pub use overload::admission::{AdmissionQueue, LoginPermit, NotAdmitted, PeerClas
 pub use overload::json;
 pub use overload::planned::pause_after;
 pub use overload::rate_limits::{Admission, LoginSource, network};
-pub use overload::{ConnectionLimit, ConnectionPermit, FairPermit, FairSemaphore, KeyedSemaphore, Permit};
+pub use overload::{
+    FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder,
+};
 pub use runtime::clock::{local_clocks, now};
 pub use runtime::sabotage;
 pub use services::accounts::AccountService;

@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 5bc911341e9da7c40baed443d196044c
+# k8s/generate has written this file and muster.toml. Checksum: b706edc53a9f99d8224db06be7378215
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -32,7 +32,7 @@ spec:
               app.kubernetes.io/instance: "muster"
     - ports:
         - port: metrics
-      from: [{"namespaceSelector":{}}]
+      from: [{"namespaceSelector":{}},{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"muster","app.kubernetes.io/name":"muster-job"}}}]
 ---
 # One pod at a time: its sessions and rooms move to the others before the next pod stops.
 apiVersion: policy/v1

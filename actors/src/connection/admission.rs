@@ -20,7 +20,6 @@ use super::registry::SocketRegistry;
 use super::{AcceptedStream, Connection, Socket, State, new_stream};
 use crate::context::NodeContext;
 use crate::delivery::input::is_response;
-use crate::overload::ConnectionPermit;
 use crate::overload::admission::{LoginPermit, NotAdmitted, PeerClass};
 
 /// The interval at which a waiting connection without a TCP socket is checked.
@@ -36,13 +35,17 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     let admitted = async move {
         let (class, address) = (class_of(&connection), connection.admission.address);
         let turn = context.overload.admission.acquire(class, address, closed(&mut connection.transport));
-        match ConnectionPermit::run(connection.admission.evictable(), turn).await {
-            Some(Ok(permit)) => {
+        let outcome = match connection.admission.evictable() {
+            Some(holder) => holder.run(turn).await,
+            None => Ok(turn.await),
+        };
+        match outcome {
+            Ok(Ok(permit)) => {
                 connection.admission.login = Some(Box::new(permit));
                 SocketRegistry::open(&context, connection);
             }
-            Some(Err(NotAdmitted::Left)) => {}
-            Some(Err(NotAdmitted::TimedOut)) | None => refuse(&context, connection),
+            Ok(Err(NotAdmitted::Left)) => {}
+            Ok(Err(NotAdmitted::TimedOut)) | Err(_) => refuse(&context, connection),
         }
         drop(guard);
     };
@@ -108,9 +111,9 @@ fn too_many_logins() -> StreamError {
 impl Socket {
     /// Closes the connection if another one evicts it before it has a session.
     pub(super) fn watch_eviction(&mut self, ctx: &mut Context<Self>) {
-        let Some(permit) = self.admission.evictable() else { return };
-        ctx.spawn(permit.evicted().into_actor(self).map(|is_evicted, socket, ctx| match socket.state {
-            _ if !is_evicted || socket.admission.evictable().is_none() => {}
+        let Some(holder) = self.admission.evictable() else { return };
+        ctx.spawn(holder.evicted().into_actor(self).map(|eviction, socket, ctx| match socket.state {
+            _ if eviction.is_none() || socket.admission.evictable().is_none() => {}
             State::Open => {
                 socket.end(too_many_logins(), ctx);
                 socket.wake();

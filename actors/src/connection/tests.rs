@@ -343,7 +343,7 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let _all = waits.then(|| crate::overload::admission::tests::fill(&context.overload.admission));
         let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
-        let (_older, (admission, _)) = (admit(1, 2).unwrap(), admit(1, 1).unwrap());
+        let (_older, (admission, _)) = ([(); 7].map(|()| admit(1, 9).unwrap()), admit(1, 2).unwrap());
         let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
         let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, true, None));
         let transport = port.accept().unwrap().0.into();
@@ -355,7 +355,7 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
             client.write_all(words().split_inclusive('>').next().unwrap().as_bytes()).await.unwrap();
             hears(&mut client, "</stream:features>").await;
         }
-        assert!(admit(1, 0).is_none() && admit(2, 0).is_some());
+        assert!(admit(1, 1).is_none() && admit(2, 1).is_some());
         assert!(hears(&mut client, "</stream:stream>").await.contains("too many logins"));
     }
 }

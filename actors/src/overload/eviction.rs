@@ -1,21 +1,47 @@
-//! Chooses the account that a full table forgets: the oldest one of the domain that takes the most space.
-//!
-//! So a domain cannot displace the entries of a smaller one.
+//! Chooses what a full table gives up: an entry of the holder that takes the most space. So no holder can displace a smaller one.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_cluster::hash64;
+
+/// The parent of the holders at the top of a [`Ranking`].
+pub(super) const ROOT: u64 = u64::MAX;
+
+/// The sizes of holders, such as domains or networks. A holder is ranked among those with the same parent.
+#[derive(Default)]
+pub(super) struct Ranking {
+    /// By parent and holder. No size is zero.
+    sizes: BTreeMap<(u64, u64), usize>,
+    /// The parent, the size and the holder.
+    by_size: BTreeSet<(u64, usize, u64)>,
+}
+
+impl Ranking {
+    pub(super) fn size(&self, parent: u64, holder: u64) -> usize {
+        self.sizes.get(&(parent, holder)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn largest(&self, parent: u64) -> Option<u64> {
+        self.by_size.range((parent, 0, 0)..=(parent, usize::MAX, u64::MAX)).next_back().map(|it| it.2)
+    }
+
+    pub(super) fn resize(&mut self, parent: u64, holder: u64, change: impl FnOnce(usize) -> usize) {
+        let old = self.sizes.remove(&(parent, holder)).unwrap_or_default();
+        self.by_size.remove(&(parent, old, holder));
+        if let new @ 1.. = change(old) {
+            self.sizes.insert((parent, holder), new);
+            self.by_size.insert((parent, new, holder));
+        }
+    }
+}
 
 /// The accounts of a table with their ages and sizes. A domain is identified by a hash.
 #[derive(Default)]
 pub struct EvictionOrder {
     /// The domain, the time of the last use, and the account.
     by_age: BTreeSet<(u64, u64, Arc<str>)>,
-    /// Has no entry for a domain without accounts.
-    sizes: HashMap<u64, usize>,
-    /// The size and the domain.
-    by_size: BTreeSet<(usize, u64)>,
+    domains: Ranking,
 }
 
 fn domain_of(account: &str) -> u64 {
@@ -27,28 +53,19 @@ impl EvictionOrder {
     pub fn insert(&mut self, account: Arc<str>, used: u64, size: usize) {
         let domain = domain_of(&account);
         self.by_age.insert((domain, used, account));
-        self.resize(domain, |total| total + size);
+        self.domains.resize(ROOT, domain, |total| total + size);
     }
 
     /// Removes an account that was added with these values.
     pub fn remove(&mut self, account: Arc<str>, used: u64, size: usize) {
         let domain = domain_of(&account);
         self.by_age.remove(&(domain, used, account));
-        self.resize(domain, |total| total - size);
+        self.domains.resize(ROOT, domain, |total| total - size);
     }
 
-    /// The account that goes first.
+    /// The account that goes first: the oldest one of the largest domain.
     pub fn first(&self) -> Option<Arc<str>> {
-        let (_, largest) = self.by_size.last()?;
-        self.by_age.range((*largest, 0, Arc::default())..).next().map(|(.., account)| account.clone())
-    }
-
-    fn resize(&mut self, domain: u64, change: impl FnOnce(usize) -> usize) {
-        let old = self.sizes.remove(&domain).unwrap_or_default();
-        self.by_size.remove(&(old, domain));
-        if let new @ 1.. = change(old) {
-            self.sizes.insert(domain, new);
-            self.by_size.insert((new, domain));
-        }
+        let largest = self.domains.largest(ROOT)?;
+        self.by_age.range((largest, 0, Arc::default())..).next().map(|(.., account)| account.clone())
     }
 }

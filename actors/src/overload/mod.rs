@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`TokenBucket`] | a fixed rate |
 //! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
-//! | [`ConnectionLimit`] | connections, of which the largest network loses one near the limit |
+//! | [`NetworkLimit`] | connections or memory, of which the largest network loses some near the limit |
 //! | [`FairSemaphore`] | concurrent use with a queue, in which domains take turns |
 //! | [`EvictionOrder`](eviction::EvictionOrder) | the share of a domain in a full table |
 //! | [`Pacer`] | work to the rate at which queues stay short |
@@ -14,12 +14,12 @@
 
 pub mod admission;
 pub mod backpressure;
-mod connection_limit;
 mod cpu_quota;
 pub mod eviction;
 pub(crate) mod fair_queue;
 pub mod json;
 pub mod load;
+mod network_limit;
 pub mod pacer;
 pub mod planned;
 pub mod rate_limits;
@@ -39,8 +39,8 @@ use crate::requests::Requests;
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
 use admission::AdmissionQueue;
-pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 use load::LoadMeter;
+pub use network_limit::{NetworkLimit, NetworkPermit, PermitHolder};
 use pacer::Pacer;
 use rate_limits::RateLimits;
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
@@ -92,6 +92,11 @@ impl Overload {
         self.load.set_admission_wait(self.admission.longest_wait());
         self.load.set_peer_delay(peer_delay);
         self.admission.set_load(self.load.utilization(), self.load.cluster_delay());
+    }
+
+    /// How long the work of users waits at this node, at its busier peers, or for the store. Planned work follows this delay.
+    pub(crate) fn users_delay(&self, storage: &dyn muster_storage::Storage) -> Duration {
+        self.load.cluster_delay().max(storage.write_delay())
     }
 
     /// The counter of the bytes that the entities of a domain use at this node.

@@ -6,10 +6,12 @@ use std::time::Duration;
 const DELAY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause, as a multiple of the work before it. So the work keeps a tenth of its speed, and always ends.
 const FACTOR_MAX: f64 = 9.0;
+/// The longest pause. A step is long if the store is slow, and one measurement must not stop the work for an hour.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The pause after a step of planned work that took `work`. `delay` is the delay of users' work in the cluster.
 pub fn pause_after(work: Duration, delay: Duration) -> Duration {
-    work.mul_f64((delay.div_duration_f64(DELAY_MIN) - 1.0).clamp(0.0, FACTOR_MAX))
+    work.mul_f64((delay.div_duration_f64(DELAY_MIN) - 1.0).clamp(0.0, FACTOR_MAX)).min(PAUSE_MAX)
 }
 
 #[cfg(test)]

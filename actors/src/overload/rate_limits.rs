@@ -17,7 +17,8 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
 use super::admission::LoginPermit;
-use super::{ConnectionLimit, ConnectionPermit, KeyedSemaphore, Permit};
+use super::{KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder};
+use crate::runtime::metrics;
 
 /// The time for which a failure counts.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -56,7 +57,7 @@ impl From<IpAddr> for LoginSource {
 
 /// The permit of a connection without a session.
 enum PendingPermit {
-    Direct(ConnectionPermit),
+    Direct { _permit: NetworkPermit, holder: PermitHolder },
     Relayed { _permit: Permit<SiteId> },
 }
 
@@ -64,7 +65,7 @@ enum PendingPermit {
 pub struct RateLimits {
     limits: Mutex<Limits>,
     /// Connections without a session, by network.
-    connections: ConnectionLimit,
+    connections: NetworkLimit,
     /// Relayed connections without a session, by site.
     relayed: KeyedSemaphore<SiteId>,
     connects: Mutex<HashMap<IpAddr, AddressConnections>>,
@@ -135,10 +136,10 @@ impl Admission {
         Self { address, permit: Some(Box::new(permit)), login: None }
     }
 
-    /// The permit of a connection that another one can evict until it has a session.
-    pub(crate) fn evictable(&self) -> Option<&ConnectionPermit> {
+    /// Set while another connection can evict this one, which is until it has a session.
+    pub(crate) fn evictable(&self) -> Option<&PermitHolder> {
         match self.permit.as_deref()? {
-            PendingPermit::Direct(permit) => Some(permit),
+            PendingPermit::Direct { holder, .. } => Some(holder),
             PendingPermit::Relayed { .. } => None,
         }
     }
@@ -174,7 +175,7 @@ impl RateLimits {
     /// Empty counters.
     pub fn new(limits: Limits) -> Self {
         Self {
-            connections: ConnectionLimit::default(),
+            connections: NetworkLimit::new(Duration::ZERO, metrics::connection_evicted),
             relayed: KeyedSemaphore::new(usize::MAX, RELAYED_CONNECTIONS_MAX),
             connects: Mutex::default(),
             attempts: Mutex::default(),
@@ -209,8 +210,8 @@ impl RateLimits {
         }
         let connects = all.entry(network(address)).or_default();
         let address_max = self.limits.lock().connections_per_address_max;
-        let total_max = free.saturating_add(self.connections.count());
-        let Some(permit) = self.connections.try_acquire(address, address_max, total_max) else {
+        let (total_max, holder) = (free.saturating_add(self.connections.count()), PermitHolder::default());
+        let Some(permit) = self.connections.try_acquire((address, &holder), address_max, total_max) else {
             if connects.logged.take(1, &LOG_RATE, now) {
                 tracing::info!(peer = %address, "an address has too many connections without a session; more are closed");
             }
@@ -218,7 +219,7 @@ impl RateLimits {
         };
         let tokens = u64::from(self.limits.lock().connections_per_address_per_second_max) * 2;
         let wait = connects.accepted.reserve(1, &Rate { tokens, period: Duration::from_secs(2) }, now);
-        Some((Admission::limited(address, PendingPermit::Direct(permit)), wait))
+        Some((Admission::limited(address, PendingPermit::Direct { _permit: permit, holder }), wait))
     }
 
     fn rate(&self, attempt_key: &AttemptKey) -> Rate {

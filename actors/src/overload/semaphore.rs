@@ -14,8 +14,7 @@ pub struct KeyedSemaphore<K>(Arc<Mutex<Counts<K>>>);
 
 struct Counts<K> {
     available: usize,
-    /// `None`: the limit of a key is the number of available permits.
-    per_key_max: Option<usize>,
+    per_key_max: usize,
     /// Has no entry for a key without permits.
     held: HashMap<K, usize>,
 }
@@ -27,18 +26,9 @@ pub struct Permit<K: Eq + Hash> {
 }
 
 impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
-    /// A semaphore with a fixed limit for each key.
+    /// A semaphore with these limits.
     pub fn new(total_max: usize, per_key_max: usize) -> Self {
-        Self::with(total_max, Some(per_key_max))
-    }
-
-    /// A semaphore in which a key can hold as many permits as are still available. So one key gets half of them at most.
-    pub fn fair(total_max: usize) -> Self {
-        Self::with(total_max, None)
-    }
-
-    fn with(available: usize, per_key_max: Option<usize>) -> Self {
-        Self(Arc::new(Mutex::new(Counts { available, per_key_max, held: HashMap::new() })))
+        Self(Arc::new(Mutex::new(Counts { available: total_max, per_key_max, held: HashMap::new() })))
     }
 
     /// Whether this key has a permit.
@@ -50,7 +40,7 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
     pub fn try_acquire(&self, key: K) -> Option<Permit<K>> {
         let mut counts = self.0.lock();
         let held = counts.held.get(&key).copied().unwrap_or_default();
-        if counts.available == 0 || held >= counts.per_key_max.unwrap_or(counts.available) {
+        if counts.available == 0 || held >= counts.per_key_max {
             return None;
         }
         counts.available -= 1;
@@ -125,15 +115,6 @@ mod tests {
         drop(permits);
         assert_eq!(acquire_all(&semaphore, 4).len(), 4);
         assert!(semaphore.0.lock().held.is_empty());
-    }
-
-    #[test]
-    fn no_key_takes_all_permits_of_a_fair_semaphore() {
-        let semaphore = KeyedSemaphore::fair(100);
-        let permits = [1, 2, 3].map(|key| acquire_all(&semaphore, key));
-        assert_eq!(permits.each_ref().map(Vec::len), [50, 25, 13]);
-        drop(permits);
-        assert_eq!(acquire_all(&semaphore, 4).len(), 50);
     }
 
     #[test]

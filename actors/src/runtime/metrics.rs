@@ -38,7 +38,8 @@ muster_metrics::declare! {
     pub Counter muster_resumption_failures_total(): "Attempts to resume a session that no longer exists.";
     pub Counter muster_login_failures_total(): "Failed logins.";
     pub Counter muster_logins_throttled_total(): "Logins refused by the rate limit for failed logins.";
-    Counter muster_connections_refused_total(): "Connections refused because their address has too many.";
+    Counter muster_connections_refused_total(reason = ["limit", "eviction"]):
+        "Connections refused because their address has too many, or evicted before their login because the node is nearly full.";
     pub Counter muster_registrations_total(): "Accounts created by in-band registration (XEP-0077).";
     pub Counter muster_registrations_refused_total():
         "Registrations refused because their address has created too many accounts.";
@@ -79,7 +80,12 @@ pub fn stanza(kind: Kind) {
 
 /// A connection was refused.
 pub fn connection_refused() {
-    muster_connections_refused_total().increment(1);
+    muster_connections_refused_total("limit").increment(1);
+}
+
+/// A connection without a session has given way to one of another address.
+pub(crate) fn connection_evicted() {
+    muster_connections_refused_total("eviction").increment(1);
 }
 
 /// Counts something that was dropped on purpose, by kind.

@@ -26,6 +26,8 @@ muster_metrics::declare! {
     Gauge muster_epoch(): "Epoch of the view that this node has applied.";
     Gauge muster_load():
         "The used share of this node's CPU time, plus the seconds that work waits. Below 1, the rest is headroom.";
+    Gauge muster_users_delay_seconds():
+        "How long the work of users waits at this node, at its busier peers, or for the store. Backups slow down with it.";
     Gauge muster_logins_waiting(): "Connections in the admission queue.";
 }
 
@@ -53,5 +55,6 @@ pub(super) fn set(context: &NodeContext, load: Load) {
     muster_slots_leaving().set(context.handovers.leaving_count() as f64);
     muster_logins_waiting().set(load.waiting_logins as f64);
     muster_load().set(load.level());
+    muster_users_delay_seconds().set(context.overload.users_delay(&*context.storage).as_secs_f64());
     muster_epoch().set(context.membership.epoch() as f64);
 }

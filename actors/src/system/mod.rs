@@ -285,18 +285,17 @@ impl System {
         self.accept(AcceptedStream::Simulated(pipe), admission, listener);
     }
 
-    /// Admits a connection from this address, with the time for which it must wait. The node can have `connections_max` in all.
+    /// Admits a connection from this address, with the time for which it must wait. The node has room for `free` more.
     /// `None`: the address has too many connections.
     pub fn admit(
         &self,
         peer: SocketAddr,
         listener: &ClientListener,
-        connections_max: usize,
+        free: usize,
     ) -> Option<(Admission, Duration)> {
         if !listener.rate_limited {
             return Some((Admission::unlimited(peer.ip()), Duration::ZERO));
         }
-        let free = connections_max.saturating_sub(self.connections() + self.admission_queue().waiting());
         let admitted = self.context.overload.rate_limits.admit(peer.ip(), free);
         if admitted.is_none() {
             metrics::connection_refused();
@@ -319,6 +318,11 @@ impl System {
     /// The queue of new connections. [`Self::accept`] uses it, unless the admission has a permit already.
     pub fn admission_queue(&self) -> &Arc<AdmissionQueue> {
         &self.context.overload.admission
+    }
+
+    /// The number of further connections for which the node has room, if it has file descriptors for `connections_max`.
+    pub fn free_connections(&self, connections_max: usize) -> usize {
+        connections_max.saturating_sub(self.connections() + self.admission_queue().waiting())
     }
 
     /// The number of connections that the admission queue has admitted.

@@ -34,12 +34,12 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "muster.selector" $ | nindent 14 }}
-    {{- /* A rule with an empty list would admit all sources. */}}
-    {{- with .metricsFrom }}
+    {{- /* A backup reads the metrics, and slows down while users wait. */}}
+    {{- $jobs := dict "podSelector" (dict "matchLabels" (include "muster.jobSelector" $ | fromYaml)) }}
     - ports:
         - port: metrics
-      from: {{ toJson . }}
-    {{- end }}
+      from: {{ append (.metricsFrom | default list) $jobs | toJson }}
+    {{- /* A rule with an empty list would admit all sources. */}}
     {{- if and $.Values.components .componentsFrom }}
     - ports:
         - port: component

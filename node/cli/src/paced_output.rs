@@ -1,16 +1,19 @@
 //! Slows down a command that works beside a running cluster, while the users of that cluster wait.
 
 use std::io::{self, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use muster_actors::pause_after;
 
 use super::output::elements;
-use super::remote::{Remote, Response};
-use muster_config::Config;
+use super::remote::Remote;
+use muster_config::{Config, Kind, ListenerTls, Service};
+use muster_runtime::http_client::{HttpClient, Limits};
 
 /// The time of work between two requests to the node.
 const STEP: Duration = Duration::from_secs(1);
+const METRICS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// An output that pauses between steps of work.
 pub(super) struct PacedOutput<W, F> {
@@ -20,21 +23,48 @@ pub(super) struct PacedOutput<W, F> {
     step_began: Instant,
 }
 
-/// An output whose pace follows the node of this configuration. Without a running node, it never pauses.
-pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration + use<W>> {
+/// An output whose pace follows the node of this configuration, or else a seed node. Without a running node, it never pauses.
+pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration> {
     let node = Remote::find(config).ok().flatten().map(|node| node.with_timeout(STEP));
+    let mut seed = node.is_none().then(|| find_seed(config)).flatten();
     let delay = move || {
         let began = Instant::now();
-        let Some(Ok(Response::Success(status))) = node.as_ref().map(|node| node.get("/status")) else {
-            // An overloaded node does not answer in time. One that has ended refuses at once.
-            return began.elapsed();
-        };
-        let peers = elements(&status["nodes"]).iter().filter(|node| node["member"]["state"] == "up");
-        let loads = peers.map(|node| &node["gossip"]["load"]).chain([&status["load"]]);
-        let delays = loads.flat_map(|load| [&load["delay_millis"], &load["write_delay_millis"]]);
-        Duration::from_millis(delays.filter_map(|delay| delay.as_u64()).max().unwrap_or(0))
+        let delay = node.as_ref().map_or_else(|| delay_in_metrics(seed?), delay_in_status);
+        // An overloaded node does not answer in time. One that has ended refuses at once.
+        let delay_of_answer = began.elapsed();
+        if delay.is_none() && seed.is_some() {
+            seed = find_seed(config);
+        }
+        delay.unwrap_or(delay_of_answer)
     };
     PacedOutput { output, delay, step_began: Instant::now() }
+}
+
+fn delay_in_status(node: &Remote) -> Option<Duration> {
+    let status = node.get("/status").ok()?.into_result().ok()?;
+    let peers = elements(&status["nodes"]).iter().filter(|node| node["member"]["state"] == "up");
+    let loads = peers.map(|node| &node["gossip"]["load"]).chain([&status["load"]]);
+    let delays = loads.flat_map(|load| [&load["delay_millis"], &load["write_delay_millis"]]);
+    delays.filter_map(|delay| delay.as_u64()).max().map(Duration::from_millis)
+}
+
+/// The listener for metrics of a running seed node, which has the same port as in this configuration. It needs no token.
+fn find_seed(config: &Config) -> Option<SocketAddr> {
+    let listener = config.listeners(Kind::Http).find(|it| {
+        it.services().contains(&Service::Metrics) && it.encryption() == ListenerTls::None && !it.is_local()
+    })?;
+    let seeds = config.cluster.seeds.iter().filter_map(|seed| seed.to_socket_addrs().ok()).flatten();
+    let mut addresses = seeds.map(|seed| SocketAddr::new(seed.ip(), listener.address.port()));
+    addresses.find(|address| TcpStream::connect_timeout(address, STEP).is_ok())
+}
+
+fn delay_in_metrics(node: SocketAddr) -> Option<Duration> {
+    let url = format!("http://{node}/metrics");
+    let limits = Limits { time_max: STEP, body_bytes_max: METRICS_BYTES_MAX, requests_max: 1 };
+    let response = HttpClient::local(&url, None, limits).fetch(http1::Request::get(&url), &[]).ok()?;
+    let mut lines = std::str::from_utf8(response.body()).ok()?.lines();
+    let seconds = lines.find_map(|line| line.strip_prefix("muster_users_delay_seconds "))?;
+    Duration::try_from_secs_f64(seconds.parse().ok()?).ok()
 }
 
 impl<W: Write, F: FnMut() -> Duration> Write for PacedOutput<W, F> {
@@ -62,5 +92,23 @@ mod tests {
         output.write_all(b"record").unwrap();
         assert!(output.step_began >= began + pause_after(STEP, delay));
         assert_eq!(output.output, b"record");
+    }
+
+    #[test]
+    fn without_a_local_node_the_delay_comes_from_the_metrics_of_a_seed() {
+        let seed = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
+        let text = format!(
+            "[[domain]]\nname = 'a.test'\n[[listener]]\nkind = 'http'\naddress = '0.0.0.0:{}'\nserves = ['metrics']",
+            seed.local_addr().unwrap().port()
+        );
+        let mut config = Config::parse("muster.toml".as_ref(), &text, &[]).unwrap();
+        config.cluster.seeds = vec!["127.0.0.3:5271".into(), "127.0.0.2:5271".into()];
+        let mut output = paced((), &config);
+        std::thread::spawn(move || {
+            let mut tcp = seed.incoming().nth(1).unwrap().unwrap();
+            io::BufRead::lines(io::BufReader::new(&tcp)).map(Result::unwrap).find(String::is_empty);
+            tcp.write_all(b"HTTP/1.1 200 OK\r\n\r\nmuster_load 9\nmuster_users_delay_seconds 2.5\n")
+        });
+        assert_eq!((output.delay)(), Duration::from_millis(2_500));
     }
 }

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use muster_actors::{KeyedSemaphore, Permit, network};
+use muster_actors::{NetworkLimit, NetworkPermit, PermitHolder, network};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::clients::Refusal;
 
-// queue: HTTP requests of one address, also uploads | {WAIT_MAX} of waiting; {BODY_BYTES_MAX} of bodies for all | FIFO | – | The client gets status 429. A client that leaves cancels its wait.
+// queue: HTTP requests of one address, also uploads | {WAIT_MAX} of waiting; {BODY_BYTES_MAX} of bodies for all | FIFO | – | The client gets status 429, or 503 after an eviction. A client that leaves cancels its wait.
 
 const MIB: usize = 1024 * 1024;
 /// The input of one address: 4 MiB in a second, and 16 MiB at once.
@@ -31,7 +31,7 @@ const BODY_BYTES_MAX: usize = 32 * MIB;
 const IMPORT_BYTES_MAX: usize = 192 * MIB;
 
 /// The permits for the memory of one body.
-pub(super) type Memory = Vec<Permit<IpAddr>>;
+pub(super) type Memory = Vec<NetworkPermit>;
 
 /// The use of a body.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,8 +49,8 @@ pub(super) struct Budget {
     /// `None`: the listener has no rate limits.
     rates: Option<Mutex<HashMap<IpAddr, TokenBucket>>>,
     since: Instant,
-    bodies: KeyedSemaphore<IpAddr>,
-    imports: KeyedSemaphore<IpAddr>,
+    bodies: NetworkLimit,
+    imports: NetworkLimit,
 }
 
 impl Budget {
@@ -58,8 +58,8 @@ impl Budget {
         Self {
             rates: is_rate_limited.then(Mutex::default),
             since: Instant::now(),
-            bodies: KeyedSemaphore::fair(BODY_BYTES_MAX / PERMIT_BYTES),
-            imports: KeyedSemaphore::fair(IMPORT_BYTES_MAX / PERMIT_BYTES),
+            bodies: NetworkLimit::new(Duration::ZERO, || count_excess("memory")),
+            imports: NetworkLimit::new(Duration::ZERO, || count_excess("memory")),
         }
     }
 
@@ -93,21 +93,21 @@ impl Budget {
         wait
     }
 
-    /// Adds permits to `memory` until they pay for a body of this size.
+    /// Adds permits to `memory` until they pay for a body of this size. One address gets half of the memory at most.
     pub(super) fn hold(
         &self,
-        address: IpAddr,
+        client: (IpAddr, &PermitHolder),
         kind: BodyKind,
         bytes: usize,
         memory: &mut Memory,
     ) -> Result<(), Refusal> {
-        let pool = match kind {
-            BodyKind::Buffered => &self.bodies,
-            BodyKind::Import => &self.imports,
+        let (pool, total_max) = match kind {
+            BodyKind::Buffered => (&self.bodies, BODY_BYTES_MAX / PERMIT_BYTES),
+            BodyKind::Import => (&self.imports, IMPORT_BYTES_MAX / PERMIT_BYTES),
             BodyKind::File => return Ok(()),
         };
         while memory.len() < bytes / PERMIT_BYTES {
-            memory.push(pool.try_acquire(network(address)).ok_or_else(|| {
+            memory.push(pool.try_acquire(client, total_max / 2, total_max).ok_or_else(|| {
                 count_excess("memory");
                 (StatusCode::TOO_MANY_REQUESTS, "too many large requests are in progress: try again later")
             })?);

@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AdmissionQueue, ConnectionLimit, ConnectionPermit, LoginPermit, PeerClass, closed_by_peer,
+    AdmissionQueue, LoginPermit, NetworkLimit, NetworkPermit, PeerClass, PermitHolder, closed_by_peer,
 };
 use tokio::net::TcpStream;
 
@@ -16,6 +17,9 @@ use muster_config::Listener;
 use muster_runtime::proxy_protocol;
 
 // queue: HTTPS connections in the admission queue | half of the listener's `connections_max`, and an eighth for BOSH users | that of the admission queue | – | The connection closes.
+
+/// The time in which the request of an evicted connection can still get its response. Then it gets [`EVICTED`].
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// An HTTP status and an error message.
 pub(super) type Refusal = (StatusCode, &'static str);
@@ -43,29 +47,40 @@ pub(crate) struct Clients {
     pub(super) settings: Listener,
     pub(super) budget: Budget,
     needs_proxy_tls: bool,
-    permits: ConnectionLimit,
+    permits: NetworkLimit,
     /// The connections in the admission queue. They get half of the listener's connections at most.
-    waiting: ConnectionLimit,
+    waiting: NetworkLimit,
     /// The same for further connections of BOSH sessions. They get an eighth.
-    waiting_known: ConnectionLimit,
+    waiting_known: NetworkLimit,
 }
 
 impl Clients {
     pub(crate) fn new(settings: &Listener) -> Self {
-        let (permits, waiting, waiting_known) = Default::default();
+        let permits = NetworkLimit::new(GRACE_PERIOD, || count_excess("connections"));
+        let [waiting, waiting_known] =
+            [(); 2].map(|()| NetworkLimit::new(Duration::ZERO, || count_excess("waiting_connections")));
         let (budget, needs_proxy_tls) = (Budget::new(settings.rate_limited), settings.needs_proxy_tls());
         Self { settings: settings.clone(), budget, needs_proxy_tls, permits, waiting, waiting_known }
     }
 
     /// A permit of a limit that is the listener's limit, divided by `divisor`. One address gets half of it at most.
-    fn acquire(&self, limit: &ConnectionLimit, divisor: usize, address: IpAddr) -> Option<ConnectionPermit> {
+    fn acquire(
+        &self,
+        limit: &NetworkLimit,
+        divisor: usize,
+        client: (IpAddr, &PermitHolder),
+    ) -> Option<NetworkPermit> {
         let total_max = self.settings.connection_limit().div_ceil(divisor);
-        limit.try_acquire(address, total_max.div_ceil(2), total_max)
+        limit.try_acquire(client, total_max.div_ceil(2), total_max)
     }
 
     /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
     /// permit, because its connections carry the requests of many clients.
-    pub(crate) async fn admit(&self, tcp: &mut TcpStream) -> Option<(SocketAddr, Option<ConnectionPermit>)> {
+    pub(crate) async fn admit(
+        &self,
+        tcp: &mut TcpStream,
+        holder: &PermitHolder,
+    ) -> Option<(SocketAddr, Option<NetworkPermit>)> {
         let mut peer = tcp.peer_addr().ok()?;
         if self.is_http_proxy(peer) {
             return Some((peer, None));
@@ -73,9 +88,8 @@ impl Clients {
         if self.settings.is_proxy(peer.ip()) {
             peer = proxy_protocol::client(tcp, peer).await?;
         }
-        let permit = self.acquire(&self.permits, 1, peer.ip())?;
-        let charge = self.budget.charge(peer.ip(), CONNECTION_BYTES);
-        ConnectionPermit::run(Some(&permit), charge).await?.ok()?;
+        let permit = self.acquire(&self.permits, 1, (peer.ip(), holder))?;
+        self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
         Some((peer, Some(permit)))
     }
 
@@ -84,7 +98,8 @@ impl Clients {
         &self,
         queue: &Arc<AdmissionQueue>,
         tcp: &std::net::TcpStream,
-        (class, peer): (PeerClass, IpAddr),
+        class: PeerClass,
+        client: (IpAddr, &PermitHolder),
     ) -> Option<LoginPermit> {
         let leaves = async {
             if class == PeerClass::Administrator {
@@ -92,16 +107,20 @@ impl Clients {
             }
             let (places, divisor) =
                 if class == PeerClass::Known { (&self.waiting_known, 8) } else { (&self.waiting, 2) };
-            let place = self.acquire(places, divisor, peer);
-            if place.is_none() || ConnectionPermit::run(place.as_ref(), closed_by_peer(tcp)).await.is_none() {
-                count_excess("waiting_connections");
+            match self.acquire(places, divisor, client) {
+                Some(_place) => closed_by_peer(tcp).await,
+                None => count_excess("waiting_connections"),
             }
         };
-        queue.acquire(class, peer, leaves).await.ok()
+        queue.acquire(class, client.0, leaves).await.ok()
     }
 
     /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.
-    pub(super) fn identify(&self, head: &mut RequestHead) -> Result<Option<ConnectionPermit>, Refusal> {
+    pub(super) fn identify(
+        &self,
+        head: &mut RequestHead,
+        holder: &PermitHolder,
+    ) -> Result<Option<NetworkPermit>, Refusal> {
         let proxy = head.peer_addr.filter(|peer| self.is_http_proxy(*peer));
         let is_encrypted = || proxy.is_some() && is_forwarded_from_https(head);
         if self.needs_proxy_tls && !is_encrypted() && !has_no_secrets(head.uri.path()) {
@@ -112,7 +131,7 @@ impl Clients {
         let client = self.forwarded_for(head, proxy.ip()).ok_or(INVALID_ADDRESS);
         let client = client.inspect_err(|(_, why)| proxy_protocol::report(proxy, why))?;
         head.peer_addr = Some(SocketAddr::new(client, 0));
-        self.acquire(&self.permits, 1, client).map(Some).ok_or(TOO_MANY)
+        self.acquire(&self.permits, 1, (client, holder)).map(Some).ok_or(TOO_MANY)
     }
 
     /// Whether the connections of this peer carry the requests of many clients.
@@ -193,7 +212,10 @@ mod tests {
             ("198.51.100.1", &["192.0.2.7"], Some("198.51.100.1")),
         ] {
             let mut head = request(peer, lines);
-            let found = clients(ListenerTls::Direct, false).identify(&mut head).ok().and(head.peer_addr);
+            let found = clients(ListenerTls::Direct, false)
+                .identify(&mut head, &PermitHolder::default())
+                .ok()
+                .and(head.peer_addr);
             assert_eq!(found.map(|client| client.ip().to_string()).as_deref(), expected, "{peer} {lines:?}");
         }
     }
@@ -201,14 +223,14 @@ mod tests {
     #[test]
     fn behind_the_proxy_protocol_the_client_writes_the_header_and_is_not_believed() {
         let mut head = request("10.0.0.1", &["192.0.2.7"]);
-        assert!(clients(ListenerTls::Direct, true).identify(&mut head).is_ok());
+        assert!(clients(ListenerTls::Direct, true).identify(&mut head, &PermitHolder::default()).is_ok());
         assert_eq!(head.peer_addr, "10.0.0.1:1".parse().ok());
     }
 
     #[test]
     fn one_client_of_a_proxy_gets_half_of_the_requests_in_progress() {
         let clients = clients(ListenerTls::Direct, false);
-        let from = |client| clients.identify(&mut request("10.0.0.1", &[client]));
+        let from = |client| clients.identify(&mut request("10.0.0.1", &[client]), &PermitHolder::default());
         let held = [from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.8")];
         assert_eq!(held.each_ref().map(Result::is_ok), [true, true, false, true]);
     }
@@ -225,7 +247,7 @@ mod tests {
             let mut head = request(peer, &[]);
             head.uri = path.parse().unwrap();
             head.headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
-            let outcome = clients(ListenerTls::None, false).identify(&mut head);
+            let outcome = clients(ListenerTls::None, false).identify(&mut head, &PermitHolder::default());
             assert_eq!(outcome.is_ok(), expected, "{peer} {scheme} {path}");
         }
     }

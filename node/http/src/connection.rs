@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use muster_actors::{AcceptedStream, LoginPermit};
+use muster_actors::{AcceptedStream, LoginPermit, PermitHolder};
 use openssl::ssl::{Ssl, SslContext};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
@@ -59,6 +59,8 @@ pub(super) struct Demand {
     pub(super) body: AtomicWaker,
     /// The permit of the admission queue. The first request passes it to its XMPP stream, or drops it.
     pub(super) permit: Cell<Option<Box<LoginPermit>>>,
+    /// Holds the permits for the connection, for its request behind an HTTP proxy, and for bodies.
+    pub(super) holder: PermitHolder,
 }
 
 impl Demand {
@@ -102,23 +104,27 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Performs the TLS handshake, if the listener is encrypted, and reads the first bytes. The caller limits the time.
-    pub(super) async fn open(tcp: TcpStream, tls: Option<Arc<SslContext>>) -> io::Result<Self> {
+    pub(super) async fn open(
+        tcp: TcpStream,
+        tls: Option<Arc<SslContext>>,
+        demand: Rc<Demand>,
+    ) -> io::Result<Self> {
         tcp.set_nodelay(true)?;
         let mut connection = if let Some(context) = tls {
             let mut stream = Box::new(SslStream::new(Ssl::new(&context)?, tcp)?);
             Pin::new(stream.as_mut()).accept().await.map_err(io::Error::other)?;
-            Self::new(stream)
+            Self::new(stream, demand)
         } else {
-            Self::new(Box::new(tcp))
+            Self::new(Box::new(tcp), demand)
         };
         // After a stall of the thread, the clock of actix-http is behind. It would answer 408 before it reads the request.
         timeout(FIRST_READ_TIME_MAX, connection.transport.fill_buf()).await.unwrap_or(Ok(&[]))?;
         Ok(connection)
     }
 
-    fn new(transport: Box<dyn Transport>) -> Self {
+    fn new(transport: Box<dyn Transport>, demand: Rc<Demand>) -> Self {
         let transport = BufReader::new(transport);
-        Self { transport, demand: Rc::default(), is_at_line_start: false, write_timeout: None }
+        Self { transport, demand, is_at_line_start: false, write_timeout: None }
     }
 
     /// Whether bytes have arrived after the current request.
@@ -163,6 +169,10 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.demand.connection.register(cx.waker());
+        // An evicted connection takes no further request.
+        if this.demand.phase.get() == Phase::Head && this.demand.holder.is_evicted() {
+            return Poll::Ready(Ok(()));
+        }
         // Each phase notices the end of the connection.
         let available =
             ready!(Pin::new(&mut this.transport).poll_fill_buf(cx))?.len().min(buffer.remaining());
@@ -207,6 +217,7 @@ impl AsyncWrite for Connection {
         ready!(Pin::new(&mut self.transport).poll_flush(cx))?;
         if self.demand.phase.get() == Phase::Response {
             self.is_at_line_start = false;
+            self.demand.holder.set_busy(false);
             self.demand.set(Phase::Head);
         }
         Poll::Ready(Ok(()))
@@ -233,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn the_parser_gets_only_the_bytes_that_the_request_needs() {
         let (mut client, server) = duplex(1024);
-        let mut connection = Connection::new(Box::new(server));
+        let mut connection = Connection::new(Box::new(server), Rc::default());
         let steps = [
             (Phase::Head, "POST / HTTP/1.1\r\na: b\r\n\r\n"),
             (Phase::Body(Some(4)), "a\n\nb"),
@@ -254,7 +265,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_read_loses_its_connection() {
         let (_client, server) = duplex(16);
-        let mut connection = Connection::new(Box::new(server));
+        let mut connection = Connection::new(Box::new(server), Rc::default());
         let written = timeout(2 * WRITE_PAUSE_MAX, connection.write_all(&[0; 17])).await.unwrap();
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -17,7 +17,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Bytes;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use futures_util::{StreamExt, stream};
-use muster_actors::ConnectionPermit;
+use muster_actors::{NetworkPermit, PermitHolder};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess};
@@ -39,9 +39,11 @@ const SKIP_TIME_MAX: Duration = Duration::from_millis(100);
 /// The permits for the body of a request. The request owns them, because a handler can outlive its connection.
 type RequestMemory = Rc<RefCell<Memory>>;
 
-/// Takes the permits of a request, for a handler that keeps the body after its response.
-pub(super) fn take_memory(request: &HttpRequest) -> Memory {
-    request.extensions().get::<RequestMemory>().map(|memory| memory.take()).unwrap_or_default()
+/// Gives the permits of a request to a holder that keeps the body after the response.
+pub(super) fn take_memory(request: &HttpRequest, holder: &PermitHolder) -> Memory {
+    let memory = request.extensions().get::<RequestMemory>().map(|memory| memory.take()).unwrap_or_default();
+    memory.iter().for_each(|permit| permit.transfer(holder));
+    memory
 }
 
 /// Answers a request by `handler`, unless the client has exceeded a limit.
@@ -51,9 +53,16 @@ pub(super) async fn run(
     clients: Arc<Clients>,
     handler: impl AsyncFnOnce(Request) -> HttpResponse,
 ) -> HttpResponse<ResponseBody> {
-    let (identified, is_get) = (clients.identify(request.head_mut()), request.method() == Method::GET);
-    let body = RequestBody::attach(&mut request, kind, clients);
-    let (budget, head_bytes) = (&body.clients.budget, body.demand.take_bytes());
+    let demand = request.conn_data::<Rc<Demand>>().cloned().unwrap_or_default();
+    let (holder, is_get) = (&demand.holder, request.method() == Method::GET);
+    holder.set_busy(true);
+    if kind == BodyKind::File {
+        // The transfer of a file is no login.
+        demand.permit.take();
+    }
+    let identified = clients.identify(request.head_mut(), holder);
+    let body = RequestBody::attach(&mut request, kind, clients, demand.clone());
+    let (budget, head_bytes) = (&body.clients.budget, demand.take_bytes());
     let (mut permit, mut memory) = (None, Memory::new());
     let answer = async {
         permit = identified?;
@@ -61,37 +70,34 @@ pub(super) async fn run(
             body.left.set(None);
             return Err((StatusCode::BAD_REQUEST, "the request has Content-Length and Transfer-Encoding"));
         }
-        let handled = async {
+        let mut handled = pin!(async {
             budget.charge(body.address, REQUEST_BYTES + head_bytes).await?;
             let response = handler(request).await;
             body.finish().await.map(|()| response)
+        });
+        let response = match holder.run(&mut handled).await {
+            Ok(response) => response,
+            Err(Duration::ZERO) => Err(EVICTED),
+            Err(grace_period) => timeout(grace_period, handled).await.unwrap_or(Err(EVICTED)),
         };
-        let (head, content) =
-            ConnectionPermit::run(permit.as_ref(), handled).await.ok_or(EVICTED)??.into_parts();
+        let (head, content) = response?.into_parts();
         let content = content.try_into_bytes();
         // Built-in files take no memory. The response to a change is not refused here, because the change has happened.
         if let Some(bytes) = content.as_ref().ok().filter(|bytes| is_get && bytes.is_unique()) {
-            budget.hold(body.address, BodyKind::Buffered, bytes.len(), &mut memory)?;
+            budget.hold((body.address, holder), BodyKind::Buffered, bytes.len(), &mut memory)?;
         }
         Ok(head.set_body(content.map_or_else(|stream| stream, BoxBody::new)))
     };
     let refuse = |(status, why): Refusal| HttpResponse::build(status).body(format!("{why}\n"));
     answer.await.unwrap_or_else(refuse).map_body(|head, content| {
         let is_complete = body.left.get() == Some(0);
-        if !is_complete {
+        if !is_complete || holder.is_evicted() {
             head.set_connection_type(ConnectionType::Close);
         }
-        body.demand.permit.take();
-        body.demand.set(Phase::Handler);
+        demand.permit.take();
+        demand.set(Phase::Handler);
         let next = if is_complete { Phase::Response } else { Phase::Closing };
-        ResponseBody {
-            content,
-            unsent: Bytes::new(),
-            request: body,
-            next,
-            permit: permit.filter(|it| !it.is_evicted()),
-            _memory: memory,
-        }
+        ResponseBody { content, unsent: Bytes::new(), request: body, next, _permit: permit, _memory: memory }
     })
 }
 
@@ -113,7 +119,7 @@ struct RequestBody {
 
 impl RequestBody {
     /// Replaces the payload of a request with a limited one.
-    fn attach(request: &mut Request, kind: BodyKind, clients: Arc<Clients>) -> Rc<Self> {
+    fn attach(request: &mut Request, kind: BodyKind, clients: Arc<Clients>, demand: Rc<Demand>) -> Rc<Self> {
         let (payload, memory) = (request.take_payload(), RequestMemory::default());
         let length = match payload {
             Payload::None => Some(0),
@@ -122,7 +128,7 @@ impl RequestBody {
         let body = Rc::new(Self {
             payload: RefCell::new(payload),
             kind,
-            demand: request.conn_data::<Rc<Demand>>().cloned().unwrap_or_default(),
+            demand,
             clients,
             address: request.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip()),
             memory: Rc::downgrade(&memory),
@@ -158,7 +164,8 @@ impl RequestBody {
         self.left.set(part.as_ref().map_or(Some(0), |_| Some(self.left.get()?.saturating_sub(length))));
         let budget = &self.clients.budget;
         if let Some(memory) = self.memory.upgrade() {
-            budget.hold(self.address, self.kind, self.received.get(), &mut memory.borrow_mut())?;
+            let client = (self.address, &self.demand.holder);
+            budget.hold(client, self.kind, self.received.get(), &mut memory.borrow_mut())?;
         }
         let factor = if self.kind == BodyKind::File { FILE_FACTOR } else { 1 };
         let cost = PART_BYTES_MIN.max(read_bytes / factor as usize);
@@ -201,7 +208,7 @@ pub(super) struct ResponseBody {
     request: Rc<RequestBody>,
     next: Phase,
     /// Behind an HTTP proxy: the permit of the client.
-    permit: Option<ConnectionPermit>,
+    _permit: Option<NetworkPermit>,
     _memory: Memory,
 }
 
@@ -213,9 +220,6 @@ impl MessageBody for ResponseBody {
     }
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        if self.permit.as_ref().is_some_and(ConnectionPermit::is_evicted) {
-            return Poll::Ready(Some(Err(EVICTED.1.into())));
-        }
         if self.unsent.is_empty() {
             match ready!(Pin::new(&mut self.content).poll_next(cx)) {
                 Some(Ok(part)) => self.unsent = part,
@@ -230,5 +234,39 @@ impl MessageBody for ResponseBody {
 impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.request.demand.set(self.next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::http::header::X_FORWARDED_FOR;
+    use muster_config::{Kind, Listener, ListenerTls};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_evicted_request_gets_its_response_or_status_503_after_the_grace_period() {
+        let (proxies, tls) = (vec!["10.0.0.1/32".parse().unwrap()], Some(ListenerTls::Direct));
+        let listener =
+            Listener { kind: Kind::Http, tls, proxies, connections_max: Some(16), ..Listener::default() };
+        let request = |network: u8| {
+            let mut request = Request::new();
+            request.head_mut().peer_addr = "10.0.0.1:1".parse().ok();
+            request.headers_mut().insert(X_FORWARDED_FOR, format!("192.0.{network}.1").parse().unwrap());
+            request
+        };
+        for (seconds, status) in [(1, 200), (3, 503)] {
+            let (clients, others) = (Arc::new(Clients::new(&listener)), PermitHolder::default());
+            others.set_busy(true);
+            let acquire = |network| clients.identify(request(network).head_mut(), &others).unwrap();
+            let _older = [1; 7].map(acquire);
+            let handler = async |_| {
+                let _newer = [2; 7].map(acquire);
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                HttpResponse::Ok().finish()
+            };
+            let response = run(request(1), BodyKind::Buffered, clients.clone(), handler).await;
+            assert_eq!((response.status().as_u16(), response.head().keep_alive()), (status, false));
+        }
     }
 }

@@ -1,19 +1,24 @@
 //! An HTTP listener: its services, its host names, and the origins of web pages that may use it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::dev::RequestHead;
+use actix_web::http::StatusCode;
 use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use actix_web::web::Data;
-use muster_actors::ClientListener;
+use muster_actors::{Admission, ClientListener, System};
 use muster_proto::domains::{DomainRef, Domains};
+use muster_proto::stream::Profile;
 use url::{Position, Url};
 
 use super::bosh;
-use super::clients::Clients;
+use super::clients::{Clients, Refusal, TOO_MANY};
+use super::server::Backend;
 use super::upload::Files;
 use muster_config::{Config, Kind, Listener, ListenerTls, Service};
+use muster_runtime::listen;
 
 /// The state of an HTTP listener that its handlers share.
 pub struct HttpListener {
@@ -110,9 +115,26 @@ impl HttpListener {
         self.services.contains(&service)
     }
 
-    /// Whether XMPP clients connect to the listener.
-    pub(super) fn serves_xmpp(&self) -> bool {
-        self.serves(Service::Websocket) || self.serves(Service::Bosh)
+    /// Whether users connect to the listener, and not only operators.
+    pub(super) fn is_for_users(&self) -> bool {
+        [Service::Websocket, Service::Bosh, Service::Chat, Service::Upload]
+            .into_iter()
+            .any(|it| self.serves(it))
+    }
+
+    /// Admits the XMPP stream of a WebSocket or a BOSH session, with the time for which it must wait.
+    pub(super) fn admit_stream(
+        &self,
+        backend: &dyn Backend,
+        peer: Option<SocketAddr>,
+    ) -> Result<(System, Admission, Duration), Refusal> {
+        let system = backend.system().filter(|it| it.takes_connections(Profile::Client));
+        let free = system.as_ref().map_or(0, |it| it.free_connections(listen::connections_max()));
+        let (Some(system), Some(peer), 1..) = (system, peer, free) else {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "this node accepts no clients now"));
+        };
+        let (admission, wait) = system.admit(peer, &self.sockets, free).ok_or(TOO_MANY)?;
+        Ok((system, admission, wait))
     }
 
     fn has_host(&self, name: &str) -> bool {

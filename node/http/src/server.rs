@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +13,15 @@ use actix_web::dev::{AppConfig, Server, ServiceResponse};
 use actix_web::web::Data;
 use actix_web::{App, Error, HttpResponse};
 use futures_util::future::LocalBoxFuture;
-use muster_actors::{ConnectionPermit, PeerClass, System};
+use muster_actors::{PeerClass, System};
 use muster_proto::options::Options;
 use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::budget::{BodyKind, count_excess};
+use super::budget::BodyKind;
 use super::clients::Clients;
-use super::connection::Connection;
+use super::connection::{Connection, Demand};
 use super::exchange::{self, ResponseBody};
 use super::listener::HttpListener;
 use super::upload::{self, Files};
@@ -41,7 +42,7 @@ const TLS_HANDSHAKE: u8 = 22;
 /// The service that answers the requests of one thread.
 pub type Routes = boxed::RcService<Request, ServiceResponse, Error>;
 
-/// The node behind a listener of the kind `http`.
+/// The node behind a listener.
 pub trait Backend: Send + Sync {
     /// The actors, if they have started.
     fn system(&self) -> Option<System>;
@@ -59,7 +60,7 @@ pub(super) enum Content {
     /// The services of a listener of the kind `http`.
     Pages(Arc<HttpListener>, Arc<dyn Backend>),
     /// The files of a listener of the kind `upload`, and its TLS context.
-    Files(Data<Files>, Option<Arc<SslContext>>),
+    Files(Data<Files>, Option<Arc<SslContext>>, Arc<dyn Backend>),
 }
 
 /// Serves a listener of the kind `http`.
@@ -101,7 +102,7 @@ impl Worker {
     ) -> Result<boxed::BoxService<TcpStream, (), actix_http::error::DispatchError>, ()> {
         let routes = match content.clone() {
             Content::Pages(listener, backend) => backend.routes(listener).await?,
-            Content::Files(files, _) => {
+            Content::Files(files, ..) => {
                 let app = App::new().app_data(files).configure(upload::requests::routes);
                 boxed::rc_service(map_config(app, |()| AppConfig::default()).new_service(()).await?)
             }
@@ -124,44 +125,56 @@ impl Worker {
         Ok(boxed::service(into_service(move |mut tcp: TcpStream| {
             let (http, worker) = (http.clone(), worker.clone());
             async move {
-                let Some((peer, permit)) = worker.clients.admit(&mut tcp).await else { return Ok(()) };
-                let serve = async {
-                    let Some(connection) = worker.open(tcp, peer).await? else { return Ok(()) };
+                let demand = Rc::<Demand>::default();
+                let holder = &demand.holder;
+                let mut serve = pin!(async {
+                    let Some((peer, _permit)) = worker.clients.admit(&mut tcp, holder).await else {
+                        return Ok(());
+                    };
+                    let Some(connection) = worker.open(tcp, peer, &demand).await? else { return Ok(()) };
                     http.call((connection, Protocol::Http1, Some(peer))).await
-                };
-                ConnectionPermit::run(permit.as_ref(), serve).await.unwrap_or_else(|| {
-                    count_excess("connections");
-                    Ok(())
-                })
+                });
+                match holder.run(&mut serve).await {
+                    Ok(outcome) => outcome,
+                    // The request has one grace period for its response or status 503. The client has another one to read that.
+                    Err(grace_period) if holder.is_busy() => {
+                        timeout(2 * grace_period, serve).await.unwrap_or(Ok(()))
+                    }
+                    Err(_) => Ok(()),
+                }
             }
         })))
     }
 
-    /// Performs the TLS handshake. If XMPP clients use the listener, the admission queue comes first. `None`: it has refused.
+    /// Performs the TLS handshake. On a listener for users, the admission queue comes first. `None`: it has refused.
     /// Behind an HTTP proxy only the stream waits, because its request names the client.
-    async fn open(&self, tcp: TcpStream, peer: SocketAddr) -> io::Result<Option<Connection>> {
+    async fn open(
+        &self,
+        tcp: TcpStream,
+        peer: SocketAddr,
+        demand: &Rc<Demand>,
+    ) -> io::Result<Option<Connection>> {
         let tls = self.tls(&tcp).await?;
-        let is_queued = tls.is_some() && !self.clients.is_http_proxy(peer);
-        let system = match &self.content {
-            Content::Pages(listener, backend) if is_queued && listener.serves_xmpp() => {
-                backend.system().zip(Some(listener))
-            }
-            Content::Pages(..) | Content::Files(..) => None,
+        let (system, is_known) = match &self.content {
+            _ if tls.is_none() || self.clients.is_http_proxy(peer) => (None, false),
+            Content::Pages(listener, _) if !listener.is_for_users() => (None, false),
+            Content::Pages(listener, backend) => (backend.system(), listener.sessions.has_user_at(peer.ip())),
+            Content::Files(.., backend) => (backend.system(), false),
         };
-        let Some((system, listener)) = system else {
-            return timeout(OPENING_TIME_MAX, Connection::open(tcp, tls)).await?.map(Some);
+        let Some(system) = system else {
+            return timeout(OPENING_TIME_MAX, Connection::open(tcp, tls, demand.clone())).await?.map(Some);
         };
-        let (queue, peer, tcp) = (system.admission_queue(), peer.ip(), tcp.into_std()?);
-        let class = match queue.web_class(peer) {
-            PeerClass::Web if listener.sessions.has_user_at(peer) => PeerClass::Known,
+        let (queue, client, tcp) = (system.admission_queue(), (peer.ip(), &demand.holder), tcp.into_std()?);
+        let class = match queue.web_class(peer.ip()) {
+            PeerClass::Web if is_known => PeerClass::Known,
             class => class,
         };
-        let Some(mut permit) = self.clients.wait_for_turn(queue, &tcp, (class, peer)).await else {
+        let Some(mut permit) = self.clients.wait_for_turn(queue, &tcp, class, client).await else {
             return Ok(None);
         };
-        let opening = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls));
+        let opening = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls, demand.clone()));
         let connection = timeout(OPENING_TIME_MAX, opening).await??;
-        connection.demand.permit.set(Some(Box::new(permit)));
+        demand.permit.set(Some(Box::new(permit)));
         Ok(Some(connection))
     }
 
@@ -171,7 +184,7 @@ impl Worker {
             _ if self.clients.settings.encryption() == ListenerTls::None => None,
             Content::Pages(listener, _) => listener.sockets.context(),
             Content::Files(..) if self.clients.settings.is_local() && !begins_with_tls(tcp).await? => None,
-            Content::Files(_, tls) => tls.clone(),
+            Content::Files(_, tls, _) => tls.clone(),
         })
     }
 
@@ -221,7 +234,8 @@ mod tests {
             tcp.set_nonblocking(true).unwrap();
             client.write_all(request.as_bytes()).await.unwrap();
             std::thread::sleep(5 * TIMEOUT);
-            let connection = Connection::open(TcpStream::from_std(tcp).unwrap(), None).await.unwrap();
+            let connection =
+                Connection::open(TcpStream::from_std(tcp).unwrap(), None, Rc::default()).await.unwrap();
             http.call((connection, Protocol::Http1, None)).await.unwrap();
             let mut response = String::new();
             client.read_to_string(&mut response).await.unwrap();

@@ -11,17 +11,14 @@ use actix_web::http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEB
 use actix_web::http::{Method, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use muster_actors::System;
-use muster_proto::stream::Profile;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::clients::{Refusal, TOO_MANY};
+use super::clients::Refusal;
 use super::connection::Connection;
 use super::listener::{HttpListener, header_text};
-use super::server::{Backend, Content};
+use super::server::Content;
 use muster_config::Service;
-use muster_runtime::listen;
 
 /// The path of the endpoint.
 pub const PATH: &str = "/xmpp-websocket";
@@ -41,20 +38,17 @@ pub(super) async fn upgrade(
 ) -> io::Result<()> {
     let mut connection = framed.into_parts().io;
     let Content::Pages(listener, backend) = content else { return refuse(connection, NOT_HERE).await };
-    let accepted = listener.clients.identify(request.head_mut()).and_then(|_permit| {
-        let answer = accept(request.head(), &listener)?;
-        // Nothing may follow the request before it is answered (RFC 6455 §4.1).
-        if connection.has_input() {
-            return Err((StatusCode::BAD_REQUEST, "the client did not wait for the answer"));
-        }
-        let place = system_with_capacity(&*backend).zip(request.peer_addr());
-        let (system, peer) =
-            place.ok_or((StatusCode::SERVICE_UNAVAILABLE, "this node accepts no clients now"))?;
-        let admitted = system.admit(peer, &listener.sockets, listen::connections_max()).ok_or(TOO_MANY)?;
-        Ok((answer, system, admitted))
-    });
+    let accepted =
+        listener.clients.identify(request.head_mut(), &connection.demand.holder).and_then(|_permit| {
+            let answer = accept(request.head(), &listener)?;
+            // Nothing may follow the request before it is answered (RFC 6455 §4.1).
+            if connection.has_input() {
+                return Err((StatusCode::BAD_REQUEST, "the client did not wait for the answer"));
+            }
+            Ok((answer, listener.admit_stream(&*backend, request.peer_addr())?))
+        });
     match accepted {
-        Ok((answer, system, (mut admission, wait))) => {
+        Ok((answer, (system, mut admission, wait))) => {
             admission.login = connection.demand.permit.take();
             tokio::time::sleep(wait).await;
             timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
@@ -73,14 +67,6 @@ async fn refuse(mut connection: Connection, (status, why): Refusal) -> io::Resul
     );
     timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
     connection.shutdown().await
-}
-
-/// The actors, if they take connections and the limit allows one more client.
-pub(super) fn system_with_capacity(backend: &dyn Backend) -> Option<System> {
-    backend
-        .system()
-        .filter(|it| it.takes_connections(Profile::Client))
-        .filter(|it| it.connections() + it.admission_queue().waiting() < listen::connections_max())
 }
 
 /// The response that completes the handshake, or the reason to refuse it.

@@ -51,6 +51,8 @@ struct Shared {
     queries: AtomicUsize,
     /// The longest time that a request takes, in milliseconds.
     jitter_max: AtomicU64,
+    /// The shortest time from a request to its answer.
+    latency: Mutex<Duration>,
 }
 
 /// The content of a store at one moment, as a standby or a backup has it.
@@ -74,6 +76,7 @@ impl Default for Store {
             batches: AtomicUsize::new(0),
             queries: AtomicUsize::new(0),
             jitter_max: AtomicU64::new(2),
+            latency: Mutex::default(),
         }))
     }
 }
@@ -209,6 +212,11 @@ impl Store {
         self.0.jitter_max.store(0, Ordering::Relaxed);
     }
 
+    /// Lets each request take this time at least. The waits of requests overlap.
+    pub fn set_latency(&self, latency: Duration) {
+        *self.0.latency.lock() = latency;
+    }
+
     /// Violations by writers.
     pub fn faults(&self) -> Vec<String> {
         self.0.writers.faults()
@@ -245,8 +253,9 @@ impl Store {
         let serve = async move {
             while let Some((sent, job)) = todo.recv().await {
                 sleep(rng.millis(0, store.0.jitter_max.load(Ordering::Relaxed))).await;
-                if store.is_away(of) {
-                    sleep_until(sent + ANSWER_TIME_MAX).await;
+                let latency = if store.is_away(of) { ANSWER_TIME_MAX } else { *store.0.latency.lock() };
+                if !latency.is_zero() {
+                    sleep_until(sent + latency).await;
                 }
                 store.serve(of, job).await;
                 waiting.fetch_sub(1, Ordering::Relaxed);

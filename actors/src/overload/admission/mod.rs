@@ -45,7 +45,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 pub enum PeerClass {
     /// A client on a listener for XMPP.
     Client,
-    /// A connection to an HTTP listener that serves WebSocket or BOSH.
+    /// A connection to an HTTPS listener for users: for WebSocket, BOSH, the web chat or files.
     Web,
     /// The same from an address at which an administrator has authenticated.
     Administrator,

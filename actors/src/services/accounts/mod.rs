@@ -63,8 +63,7 @@ impl AccountService {
     pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let (began, outcome) = (Instant::now(), step.await);
         if let Process::Node(context) = &self.process {
-            let delay = context.overload.load.cluster_delay().max(context.storage.write_delay());
-            let pause = pause_after(began.elapsed(), delay);
+            let pause = pause_after(began.elapsed(), context.overload.users_delay(&*context.storage));
             if !pause.is_zero() {
                 sleep(pause).await;
             }

@@ -18,6 +18,9 @@ use super::{AccountService, Process};
 use crate::context::NodeContext;
 use crate::requests::Request;
 
+/// The number of addresses after which a page has a new position for the case of a failure.
+const CHUNK: usize = 16;
+
 /// The remaining pages of one step.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SweepPages {
@@ -52,7 +55,7 @@ impl AccountService {
     /// Runs one [`sweep::step`] for a host. Returns whether more addresses follow.
     ///
     /// # Errors
-    /// The store, the provider or a node has failed. The next call repeats the step.
+    /// The store or the provider has failed before any progress. The next call repeats the step.
     pub async fn sweep_step(&self, (name, kind): (&str, HostKind)) -> Result<bool, StoreError> {
         let nodes =
             if let Process::Node(context) = &self.process { other_nodes(context) } else { Vec::new() };
@@ -62,20 +65,31 @@ impl AccountService {
         sweep::step(self, (name, kind), visit_after).await
     }
 
+    /// Returns the position up to which all addresses are examined. So a pass ends although each of its steps has a failure.
     async fn sweep_pages(&self, pages: SweepPages) -> Result<Option<String>, StoreError> {
         let SweepPages { host, has_rooms, after, mut nodes } = pages;
         let kind = if has_rooms { HostKind::Rooms } else { HostKind::Users };
         let read = async |read: Read| self.providers.read(read).await;
         let (addresses, next) = sweep::list((&host, kind), after, read).await?;
-        let further = async move {
-            match (&self.process, nodes.pop(), next) {
-                (Process::Node(context), Some(node), Some(after)) => {
-                    context.requests.ask(node, &SweepPages { host, has_rooms, after, nodes }).await
-                }
-                (_, _, next) => Ok(next),
-            }
+        let further = async {
+            let (Process::Node(context), Some(node), Some(after)) =
+                (&self.process, nodes.pop(), next.clone())
+            else {
+                return None;
+            };
+            context.requests.ask(node, &SweepPages { host, has_rooms, after, nodes }).await.ok()
         };
-        let (next, visited) = join(further, sweep::visit(self, &addresses, kind)).await;
-        visited.and(next.map_err(|error| StoreError::Unavailable(error.to_string())))
+        let mut examined = None;
+        let visit = async {
+            for some in addresses.chunks(CHUNK) {
+                sweep::visit(self, some, kind).await?;
+                examined = some.last();
+            }
+            Ok(())
+        };
+        match join(further, visit).await {
+            (further, Ok(())) => Ok(further.unwrap_or(next)),
+            (_, Err(error)) => examined.map(|last| Some(last.to_string())).ok_or(error),
+        }
     }
 }

@@ -60,7 +60,7 @@ pub(crate) async fn run(
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
     let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
-    let uploads = uploads.serve(&config, certificates, &shared.tasks)?;
+    let uploads = uploads.serve(&config, certificates, &shared.tasks, shared.clone())?;
     setup.federation = Some(shared.settings.federation(&config)?);
     listeners.extend(setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]));
     // The caller may have gone already.
@@ -353,7 +353,7 @@ impl listen::AdmissionPolicy for Acceptor {
     }
 
     fn is_full(&self, waiting: usize) -> bool {
-        self.system.connections() + self.system.admission_queue().waiting() + waiting >= self.connections_max
+        self.system.free_connections(self.connections_max) <= waiting
     }
 
     fn is_proxy(&self, peer: SocketAddr) -> bool {
@@ -361,7 +361,8 @@ impl listen::AdmissionPolicy for Acceptor {
     }
 
     fn admit(&self, peer: SocketAddr, waiting: usize) -> Option<(Admission, Duration)> {
-        self.system.admit(peer, &self.listener, self.connections_max.saturating_sub(waiting))
+        let free = self.system.free_connections(self.connections_max).saturating_sub(waiting);
+        self.system.admit(peer, &self.listener, free)
     }
 
     fn idle_time_max(&self) -> Duration {

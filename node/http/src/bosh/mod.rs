@@ -24,15 +24,16 @@ use actix_web::web::{self, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
-use muster_actors::{AcceptedStream, KeyedSemaphore, LoginPermit};
+use muster_actors::{AcceptedStream, KeyedSemaphore, LoginPermit, PermitHolder};
 use muster_cluster::simulation::Pipe;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
+use super::clients::TOO_MANY;
 use super::connection::Demand;
 use super::listener::{HttpListener, header_text};
-use super::{Backend, exchange, websocket};
+use super::{Backend, exchange};
 use body::Body;
 use session::{BoshSession, Request};
 
@@ -49,8 +50,8 @@ const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// The condition of a node that takes no new sessions (XEP-0124 §17.2).
 const NOT_SERVING: &str = "system-shutdown";
 
-/// The queue of a session, and whether its client has authenticated.
-type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>);
+/// The queue of a session, the holder of the memory for its bodies, and whether its client has authenticated.
+type Entry = (mpsc::Sender<Request>, PermitHolder, Arc<AtomicBool>);
 
 /// The sessions of a listener, by id.
 pub(super) struct Sessions {
@@ -61,7 +62,7 @@ pub(super) struct Sessions {
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { entries: Mutex::default(), users: KeyedSemaphore::fair(usize::MAX) }
+        Self { entries: Mutex::default(), users: KeyedSemaphore::new(usize::MAX, usize::MAX) }
     }
 }
 
@@ -101,16 +102,16 @@ async fn request(
     let permit = permit.filter(|_| body.attribute("sid").is_none());
     let entry = body.attribute("sid").map(|sid| listener.sessions.all().get(sid).cloned());
     let is_user =
-        entry.iter().flatten().any(|(_, is_authenticated)| is_authenticated.load(Ordering::Relaxed));
+        entry.iter().flatten().any(|(.., is_authenticated)| is_authenticated.load(Ordering::Relaxed));
     let _user = request
         .peer_addr()
         .filter(|_| is_user)
         .and_then(|peer| listener.sessions.users.try_acquire(peer.ip()));
     let session = match entry {
-        Some(entry) => entry.map(|(queue, _)| queue).ok_or("item-not-found"),
+        Some(entry) => entry.ok_or("item-not-found"),
         None => open(&request, &body, &listener, &**backend, permit),
     };
-    let session = match session {
+    let (session, holder, _) = match session {
         Ok(session) => session,
         // With this status, a proxy tries another node.
         Err(NOT_SERVING) => {
@@ -119,7 +120,8 @@ async fn request(
         Err(condition) => return response.body(refuse(condition)),
     };
     let (reply, answered) = oneshot::channel();
-    if session.send(Request { body, memory: exchange::take_memory(&request), reply }).await.is_err() {
+    if session.send(Request { body, memory: exchange::take_memory(&request, &holder), reply }).await.is_err()
+    {
         return response.body(refuse("item-not-found"));
     }
     response.body(answered.await.unwrap_or_else(|_| refuse("item-not-found")))
@@ -142,7 +144,7 @@ async fn read(
         if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
             let tag = Body::parse_tag(&bytes, limits).ok_or(None)?;
             let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
-            let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
+            let (.., is_authenticated) = session.ok_or(Some("item-not-found"))?;
             if !is_authenticated.load(Ordering::Relaxed) {
                 break;
             }
@@ -183,12 +185,11 @@ fn open(
     listener: &Data<HttpListener>,
     backend: &dyn Backend,
     permit: Option<Box<LoginPermit>>,
-) -> Result<mpsc::Sender<Request>, &'static str> {
-    let place = websocket::system_with_capacity(backend).zip(request.peer_addr());
-    let (system, peer) = place.ok_or(NOT_SERVING)?;
+) -> Result<Entry, &'static str> {
     // The delay of the connection rate limit is not applied here. The login is delayed instead.
-    let admitted = system.admit(peer, &listener.sockets, muster_runtime::listen::connections_max());
-    let (mut admission, _) = admitted.ok_or("policy-violation")?;
+    let admitted = listener.admit_stream(backend, request.peer_addr());
+    let (system, mut admission, _) =
+        admitted.map_err(|it| if it == TOO_MANY { "policy-violation" } else { NOT_SERVING })?;
     admission.login = permit;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
@@ -199,14 +200,15 @@ fn open(
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
     system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &listener.sockets);
     let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-    listener.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
+    let entry = (request_sender, session.holder.clone(), session.is_authenticated.clone());
+    listener.sessions.all().insert(id.clone(), entry.clone());
     let listener = listener.clone();
     actix_rt::spawn(async move {
         session.run(requests, ours).await;
         listener.sessions.all().remove(&id);
         drop(alive);
     });
-    Ok(request_sender)
+    Ok(entry)
 }
 
 /// The stream's end of the pipe.

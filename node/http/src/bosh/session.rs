@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix_web::web::BytesMut;
+use muster_actors::PermitHolder;
 use muster_proto::stream::Framing;
 use muster_proto::xml::{Build, el, writer};
 use muster_proto::{Element, ns};
@@ -75,6 +76,8 @@ pub(super) struct BoshSession {
     to_stream: BytesMut,
     /// The permits for these bytes.
     memory: Memory,
+    /// Holds that memory, and the memory of waiting requests. Its eviction ends the session.
+    pub(super) holder: PermitHolder,
     /// Whether the stream has reported a successful authentication.
     pub(super) is_authenticated: Arc<AtomicBool>,
     /// Bytes from the stream.
@@ -113,6 +116,7 @@ impl BoshSession {
             outbox: String::new(),
             to_stream: BytesMut::new(),
             memory: Memory::new(),
+            holder: PermitHolder::default(),
             is_authenticated: Arc::default(),
             from_stream: BytesMut::new(),
             idle_since: Instant::now(),
@@ -125,6 +129,7 @@ impl BoshSession {
     /// Forwards elements in both directions until the client or the stream ends the session.
     pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Request>, stream: DuplexStream) {
         let (mut reader, mut writer) = tokio::io::split(stream);
+        let mut evicted = std::pin::pin!(self.holder.evicted());
         self.open();
         while !self.is_terminated {
             let deadline = self.deadline();
@@ -147,6 +152,9 @@ impl BoshSession {
                     if self.to_stream.is_empty() {
                         self.to_stream = BytesMut::new();
                     }
+                }
+                _ = &mut evicted => {
+                    return self.held.drain(..).for_each(|it| send(it.reply, terminate(Some("policy-violation"))));
                 }
                 // The client has left without the id of the session.
                 () = first_is_closed(&mut self.held), if !self.creation_attributes.is_empty() => return,
@@ -422,6 +430,20 @@ mod tests {
         session.is_closed = true;
         session.respond_to_held();
         assert!(answered.try_recv().unwrap().contains(&format!("type='terminate'>{DATA}")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_eviction_of_its_memory_ends_a_session() {
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
+        let (limit, connection) =
+            (muster_actors::NetworkLimit::new(Duration::ZERO, || ()), PermitHolder::default());
+        let acquire = |network| limit.try_acquire(([10, 0, network, 1].into(), &connection), 8, 8).unwrap();
+        let memory = [1; 7].map(acquire);
+        memory.iter().for_each(|permit| permit.transfer(&session.holder));
+        let (answered, _other) = (request(&mut session, 1), acquire(2));
+        let ((_calls, receiver), (stream, _peer)) = (mpsc::channel(1), tokio::io::duplex(1024));
+        session.run(receiver, stream).await;
+        assert!(answered.await.unwrap().contains("policy-violation") && !connection.is_evicted());
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 
 use super::HttpListener;
 use super::clients::Clients;
-use super::server::{self, Content};
+use super::server::{self, Backend, Content};
 use muster_config::{Config, Kind, Listener, ListenerTls};
 use muster_runtime::certificates::Certificates;
 use muster_runtime::error::StartError;
@@ -100,13 +100,14 @@ impl BoundListeners {
         config: &Config,
         certificates: &Arc<Certificates>,
         tasks: &Tasks,
+        backend: Arc<dyn Backend>,
     ) -> Result<RunningListeners, StartError> {
         let mut serving = RunningListeners { servers: Vec::new() };
         let Some(files) = Files::open(config)? else { return Ok(serving) };
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
             let context = is_encrypted.then(|| tls::http_context(&config.tls, certificates).map(Arc::new));
-            let content = Content::Files(files.clone(), context.transpose()?);
+            let content = Content::Files(files.clone(), context.transpose()?, backend.clone());
             let server = server::tcp(socket, Arc::new(Clients::new(&listener)), content)
                 .map_err(StartError::Thread)?;
             serving.servers.push(server.handle());

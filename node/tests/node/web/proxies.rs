@@ -100,15 +100,66 @@ fn a_network_with_slow_requests_cannot_take_all_connections_of_a_listener() {
     let running = node_with(folder.path(), &[("http", listener)]);
     let web = running.addresses(Kind::Http)[0];
     let slow = |host: u8| {
-        let mut tls = with_tls(proxied(web, &format!("198.51.100.{host}")))?;
-        tls.write_all(b"POST /http-bind HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n<")
-            .ok()
-            .map(|()| tls)
+        let mut tls = with_tls(proxied(web, &format!("198.51.100.{host}"))).unwrap();
+        let head = "POST /http-bind HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
+        tls.write_all(head.as_bytes()).unwrap();
+        until(&mut tls, "100 Continue\r\n\r\n");
+        tls
     };
-    let mut flood = [1, 2, 3, 4, 5].map(|host| Vec::from_iter((0..8).map_while(|_| slow(host))));
-    assert_eq!(status(&mut with_tls(proxied(web, ROMEO)).unwrap(), "/nothing", ""), "404");
-    assert_eq!(flood[0][7].read(&mut [0]).unwrap_or_default(), 0, "an evicted request gets no response");
+    let mut flood = [1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 3, 3, 3].map(slow);
+    let mut user = with_tls(proxied(web, ROMEO)).unwrap();
+    assert_eq!(status(&mut user, "/nothing", ""), "404");
+    assert!(
+        until(&mut flood[7], "\r\n").starts_with("HTTP/1.1 503"),
+        "the newest request of the largest address"
+    );
     drop(flood);
+    running.stop().unwrap();
+}
+
+#[test]
+fn unfinished_bodies_of_many_networks_leave_memory_for_another_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let running = node_with(folder.path(), &[("http", "proxies = [\"127.0.0.0/8\"]")]);
+    // The body has less than BOSH accepts before a login, and needs three permits.
+    let body =
+        format!("<body xmlns='http://jabber.org/protocol/httpbind' sid='0'>{}</body>", " ".repeat(60_000));
+    let post = |client: &str, sent: &str| {
+        let mut tcp = dial(running.addresses(Kind::Http)[0]);
+        let head =
+            format!("POST /http-bind HTTP/1.1\r\nHost: localhost\r\nX-Forwarded-For: {client}\r\n{HTTPS}");
+        tcp.write_all(format!("{head}Content-Length: {}\r\n\r\n{sent}", body.len()).as_bytes()).unwrap();
+        tcp
+    };
+    let flood = Vec::from_iter((0..660).map(|it| post(&format!("198.51.{}.1", it / 55), &body[..60_000])));
+    muster_kit::wait_until(|| {
+        flood.iter().any(|mut tcp| {
+            let mut status = [0; 12];
+            tcp.set_nonblocking(true).unwrap();
+            tcp.read(&mut status).is_ok() && &status == b"HTTP/1.1 503"
+        })
+    });
+    assert!(until(&mut post(ROMEO, &body), "\r\n").starts_with("HTTP/1.1 200"));
+    drop(flood);
+    running.stop().unwrap();
+}
+
+#[test]
+fn tls_on_a_listener_for_files_waits_in_the_admission_queue() {
+    let folder = tempfile::tempdir().unwrap();
+    let listener =
+        "proxies = [\"127.0.0.1\"]\nproxy_protocol = true\ntls = \"direct\"\nconnections_max = 9999";
+    let running = node_with(folder.path(), &[("upload", listener)]);
+    let (system, mut stalled) = (running.system().unwrap(), Vec::new());
+    muster_kit::wait_until(|| {
+        for host in 0..100 {
+            stalled.push(proxied(running.addresses(Kind::Upload)[0], &format!("198.51.100.{host}")));
+            // The first byte of a TLS handshake.
+            stalled.last().unwrap().write_all(&[22]).unwrap();
+        }
+        system.admission_queue().waiting() > 0
+    });
+    drop(stalled);
     running.stop().unwrap();
 }
 

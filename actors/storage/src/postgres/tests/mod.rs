@@ -205,11 +205,10 @@ fn a_silent_server_does_not_hide_the_primary() {
             primary.address.port()
         );
         // An attempt that waited for the silent server would take hours.
-        let config = Config { url, timeout_ms: 3_600_000, ..Config::default() };
-        let server = super::server::Server::new(&config).unwrap();
-        for _ in 0..8 {
-            let connected = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, server.connect()).await;
-            assert!(connected.expect("the primary is not found").is_ok());
-        }
+        // Each connection tries the hosts in an order of its own.
+        let config = Config { url, timeout_ms: 3_600_000, connections: 8, ..config(&primary) };
+        let write = async { open(&config).await.write(put("a@x", "1")).await };
+        let written = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, write).await;
+        assert_eq!(written.expect("the primary is not found"), Ok(()));
     });
 }

@@ -1,4 +1,4 @@
-//! The daily pass removes exactly the expired entries of archives, also when its owner dies.
+//! The daily pass removes exactly the expired entries of archives, also when its owner dies or the cluster is overloaded.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use muster_actors::storage::Batch;
 use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::archive::{ARCHIVE, sweep};
 use muster_proto::store::{Key, Write};
-use muster_simulation::{FaultTargets, play_with_tasks, skip_with_deadlines};
+use muster_simulation::{Fault, FaultTargets, Rng, ScheduledFault, play_with_tasks, skip_with_deadlines};
 use tokio::time::{Instant, sleep};
 
 use super::{DOMAIN, Runtime, Webhooks};
@@ -70,6 +70,34 @@ fn each_day_removes_the_expired_entries_although_the_owner_dies_in_the_pass() {
                 sleep(Duration::from_secs(10)).await;
                 skip_with_deadlines(DAY);
             }
+        });
+    }
+}
+
+#[test]
+fn a_pass_ends_under_a_permanent_overload() {
+    // Starved nodes make the pass pause. With a slow store, a page takes longer than the request for it. With outages, each page fails.
+    for (faults, latency) in
+        [((0..3).map(Fault::Starve).collect(), 0), (vec![], 1_200), (vec![Fault::StoreAway], 50)]
+    {
+        println!("{faults:?} {latency}");
+        let runtime = Runtime::new("[archive]\ndays_max = 3", Webhooks::default());
+        play_with_tasks(0, 3, runtime, async move |scene, _| {
+            fill(&scene).await;
+            scene.store.set_latency(Duration::from_millis(latency));
+            for fault in faults {
+                let scene = scene.clone();
+                let lasts = if matches!(fault, Fault::StoreAway) { Duration::from_secs(1) } else { DAY };
+                tokio::task::spawn_local(async move {
+                    loop {
+                        let act = ScheduledFault { at: Duration::ZERO, lasts, fault: fault.clone() };
+                        act.play(scene.clone(), Rng::new(0)).await;
+                        sleep(Duration::from_secs(5)).await;
+                    }
+                });
+            }
+            // The last page is not among those of the first step.
+            shrinks(&scene, ARCHIVES - 2, 3, Instant::now()).await;
         });
     }
 }
