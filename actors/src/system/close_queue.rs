@@ -8,9 +8,10 @@ use std::time::Duration;
 
 /// The interval at which a drain closes connections.
 pub(super) const STEP: Duration = Duration::from_millis(100);
-/// The smallest window, and the connections of the first step. A small node closes all at once.
-const WINDOW_MIN: usize = 50;
+/// The first window, and the connections of the first step. A small node closes all at once.
+const WINDOW_INITIAL: usize = 50;
 /// The window adds the clients that have returned within this time, less twice the waiting time at the peers.
+/// A longer waiting time shrinks the first window too. From twice this time on, only the lowest rate remains.
 const WINDOW_TIME: Duration = Duration::from_secs(6);
 /// A client that neither arrives nor waits at a peer within this time counts as returned. Some clients never return.
 const RETURN_TIME_MAX: Duration = Duration::from_secs(4);
@@ -63,7 +64,7 @@ impl CloseQueue {
     ) -> Vec<u64> {
         if self.numbers.is_empty() {
             let (numbers, peer_connections) = (open(), peers.map_or(0, |it| it.connections));
-            let (total, due) = (numbers.len(), WINDOW_MIN as f64);
+            let (total, due) = (numbers.len(), WINDOW_INITIAL as f64);
             *self = Self { numbers, total, due, peer_connections, history: VecDeque::new() };
         }
         let [slowest, fastest] =
@@ -86,7 +87,8 @@ impl CloseQueue {
         self.history.truncate(steps(WINDOW_TIME));
         self.history.push_front(Counts { closed, returned });
         let absent = (self.total - self.numbers.len()).saturating_sub(returned);
-        (WINDOW_MIN + returned.saturating_sub(earlier)).saturating_sub(absent.max(peers.waiting))
+        let base = WINDOW_INITIAL as f64 * (2.0 - peers.wait.div_duration_f64(WINDOW_TIME)).clamp(0.0, 1.0);
+        (base as usize + returned.saturating_sub(earlier)).saturating_sub(absent.max(peers.waiting))
     }
 
     /// The counts at this time before the last step.
@@ -145,6 +147,26 @@ mod tests {
     #[test]
     fn clients_that_never_return_do_not_stall_a_drain() {
         assert!(drain(200_000, 0, 0, 1).0 <= 100);
+    }
+
+    #[test]
+    fn a_drain_slows_down_while_users_wait_although_its_clients_return() {
+        let rates = [0, 4, 9, 12].map(|seconds| {
+            let (mut queue, mut closed) = (CloseQueue::default(), vec![0; 20]);
+            for step in 0..600 {
+                // Each client returns after two seconds.
+                let peers =
+                    Peers { connections: closed[step], waiting: 0, wait: Duration::from_secs(seconds) };
+                let before = closed[step + 19];
+                let batch = queue.next_batch(|| (0..5_000).collect(), 5_000 - before, Some(peers));
+                closed.push(before + batch.len());
+                if queue.numbers.is_empty() {
+                    return 50_000 / step;
+                }
+            }
+            (closed[619] - closed[119]) / 50
+        });
+        assert_eq!(rates, [344, 22, 11, 5], "connections in a second");
     }
 
     #[test]
