@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use muster_testbed::{Store, StoreServer};
+use muster_testbed::{Member, Store, StoreServer};
 
 use super::{Fault, Injection};
 use crate::history::{ClientCommand, History, ServiceSecond, second_of};
@@ -36,7 +36,7 @@ pub(super) const ALL: &[Fault] = &[
     fault("overload-kill", "with CPU quotas and many connections, a node is killed", kill),
     fault("overload-drain", "likewise, a node is stopped (SIGTERM)", drain),
     fault("overload-slow", "likewise, a node has a quarter of its quota for --outage-seconds", slow_node),
-    fault("overload-pause", "likewise, that slow node is suspended during its handover, and returns", pause),
+    fault("overload-pause", "likewise, a slow node is suspended during its handover, and returns", pause),
     Fault {
         stores: &[Store::Postgres],
         ..fault(
@@ -114,8 +114,10 @@ fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
         }
         Ok(())
     };
-    injection.step(format!("{name} has a quarter of its quota"));
-    injection.testbed.nodes[node].limit_cpu(Some(share / 4.0))?;
+    // With less than half, the node would cause its own failover in place of a handover.
+    let slow_share = 0.55 * used_share(injection, |it| Ok(it.testbed.nodes[node].cpu()))?;
+    injection.step(format!("{name} has {:.1} % of a core", 100.0 * slow_share));
+    injection.testbed.nodes[node].limit_cpu(Some(slow_share))?;
     wait_for(injection, "draining")?;
     injection.wait(1.5)?;
     injection.step(format!("{name} is suspended"));
@@ -133,9 +135,7 @@ fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 /// A store is sized for twice its usual load. This one keeps a tenth of that size.
 fn slow_store(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     begin(injection)?;
-    let before = store(injection)?.cpu();
-    injection.wait(NORMAL_FOR.as_secs_f64())?;
-    let share = store(injection)?.cpu().saturating_sub(before).div_duration_f64(NORMAL_FOR) / 5.0;
+    let share = used_share(injection, |it| Ok(store(it)?.cpu()))? / 5.0;
     injection.step(format!("the store has {:.1} % of a core", 100.0 * share));
     store(injection)?.limit_cpu(Some(share))?;
     expect_goodput(injection, 10)?;
@@ -186,9 +186,35 @@ fn end(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step("the quotas are lifted");
     limit_nodes(injection, None)?;
     injection.testbed.heal()?;
+    wait_for_full_shares(injection)?;
     injection.healed();
     // Clients that have not returned yet do so now. So the other invariants can check their sessions and messages.
     wait_until_normal(injection).map(drop)
+}
+
+/// A node that was slow takes its slots back in several views, which still belong to the fault.
+fn wait_for_full_shares(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let deadline = injection.now() + RECOVERY_TIME;
+    let observer = injection.testbed.nodes[injection.testbed.running()[0]].observer.clone();
+    let is_full = |member: &Member| member.state == "up" && member.share_percent.is_none();
+    while !observer.status().is_ok_and(|status| status.nodes.iter().all(|seen| is_full(&seen.member))) {
+        if injection.now() > deadline {
+            injection.record_violation(OVERLOAD_ENDS, "a node has not taken all its slots back".into());
+            break;
+        }
+        injection.wait(0.5)?;
+    }
+    Ok(())
+}
+
+/// Measures the share of a core that a process uses. `cpu` reads its processor time.
+fn used_share(
+    injection: &mut Injection<'_>,
+    cpu: impl Fn(&mut Injection<'_>) -> anyhow::Result<Duration>,
+) -> anyhow::Result<f64> {
+    let before = cpu(injection)?;
+    injection.wait(NORMAL_FOR.as_secs_f64())?;
+    Ok(cpu(injection)?.saturating_sub(before).div_duration_f64(NORMAL_FOR))
 }
 
 fn limit_nodes(injection: &mut Injection<'_>, share: Option<f64>) -> anyhow::Result<()> {

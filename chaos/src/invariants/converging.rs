@@ -79,7 +79,12 @@ mod tests {
     use muster_testbed::Member;
 
     fn at(seconds: u64, epochs: [u64; 2]) -> Sample {
-        let member = |node: &str| Member { node: node.into(), incarnation: 1, state: "up".into() };
+        let member = |node: &str| Member {
+            node: node.into(),
+            incarnation: 1,
+            state: "up".into(),
+            share_percent: None,
+        };
         let seen = |epoch| {
             let members = vec![member("a"), member("b")];
             Some(NodeSample { epoch, members, under_replicated: Some(0), ..NodeSample::default() })

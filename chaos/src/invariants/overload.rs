@@ -138,7 +138,12 @@ mod tests {
     fn a_node_leaves_once_for_each_of_its_faults() {
         let found = |views: &[(u64, &str)], faults: usize| {
             let sample = |(view_epoch, &(incarnation, state)): (u64, &(u64, &str))| {
-                let members = vec![Member { node: "node-0".into(), incarnation, state: state.into() }];
+                let members = vec![Member {
+                    node: "node-0".into(),
+                    incarnation,
+                    state: state.into(),
+                    share_percent: None,
+                }];
                 Sample {
                     at: at(0),
                     nodes: vec![Some(NodeSample { view_epoch, members, ..NodeSample::default() })],

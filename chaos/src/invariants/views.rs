@@ -68,7 +68,7 @@ mod tests {
     use std::time::Duration;
 
     fn seen(epoch: u64, state: &str) -> Option<NodeSample> {
-        let member = Member { node: "a".into(), incarnation: 1, state: state.into() };
+        let member = Member { node: "a".into(), incarnation: 1, state: state.into(), share_percent: None };
         Some(NodeSample { pid: 1, epoch, view_epoch: epoch, members: vec![member], ..NodeSample::default() })
     }
 

@@ -61,6 +61,8 @@ pub struct Member {
     pub incarnation: u64,
     /// Its state.
     pub state: String,
+    /// The part of its slots that it has while it is up, in percent. `None`: all.
+    pub share_percent: Option<u8>,
 }
 
 /// A site as one node sees it.
