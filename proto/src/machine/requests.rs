@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Effect, Machine, Step, Then, ToSocket, unknown_outcome};
 use crate::hooks::FeatureChange;
+use crate::ns;
 use crate::session::Item;
 use crate::stanza::{IqType, Kind, Stanza};
 
@@ -168,7 +169,10 @@ impl Progress {
             // The request can contain a password.
             let mut request = self.record.stanza.clone();
             request.set_children([]);
-            request.error(unknown_outcome()).into_iter().for_each(|error| *response = error);
+            let error = response.child("error", ns::CLIENT);
+            let cause = error.as_ref().and_then(|it| it.children().next()).map_or("", |it| it.name());
+            let text = format!("This change may be saved. After a failover, its repetition got {cause}.");
+            request.error(unknown_outcome().text(text)).into_iter().for_each(|error| *response = error);
         }
     }
 }

@@ -195,7 +195,7 @@ fn events(edit: &Edit, evicted: &[String], config: &Config, address: &BareJid) -
 }
 
 /// Whether a former owner has changed this node for the current request, and a later change has replaced that change.
-fn is_superseded<C: NodeContainer>(node: &str, step: &Step<'_, C>) -> bool {
+pub(super) fn is_superseded<C: NodeContainer>(node: &str, step: &Step<'_, C>) -> bool {
     let is_of_node = |undo: &FeatureChange| undo.decode::<Nodes>().is_some_and(|undo| undo.node == node);
     step.superseded().iter().any(|undo| matches!(undo, Undo::Nodes(undo) if is_of_node(undo)))
 }
@@ -226,7 +226,8 @@ pub(super) fn save<C: NodeContainer>(
     let indexes = cx.session.change_node(&change, cx.step);
     cx.step.on_repetition(|| {
         let digest = cx.session.nodes().unwrap_or(&none).digest(&undo);
-        Undo::Nodes(FeatureChange::new::<Nodes>(&Change { digest, ..undo.clone() }))
+        // Another item can be the last one by then, so readers get the last content from the store.
+        Undo::Nodes(FeatureChange::new::<Nodes>(&Change { digest, last: None, ..undo.clone() }))
     });
     let entries: Vec<_> = indexes.iter().map(|write| write.key().clone()).collect();
     writes.extend(indexes);

@@ -310,9 +310,7 @@ impl Nodes {
         let node = self.get(&change.node);
         let all = node.filter(|_| change.is_deleted).map(|node| Change::deletion(&change.node, node));
         let change = all.as_ref().unwrap_or(change);
-        let has_items = !change.added.is_empty() || !change.removed.is_empty();
-        let newest = node.filter(|_| has_items).map(|node| node.items.last());
-        let entries = (Change { last: None, ..self.undo(change) }, newest);
+        let entries = Change { last: None, ..self.undo(change) };
         Hash::Sha256.digest(&serde_json::to_vec(&entries).expect("entries are plain data")).to_vec()
     }
 }

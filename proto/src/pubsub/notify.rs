@@ -9,6 +9,7 @@ use minidom::Element;
 
 use super::config::Config;
 use super::container::NodeContainer;
+use super::edit::is_superseded;
 use super::nodes::{Node, Subscription};
 use super::quota::{EVENT_BYTES_FREE, is_stranger};
 use super::remote;
@@ -108,14 +109,14 @@ pub(super) struct Notifications {
 }
 
 impl Notifications {
-    /// Events of a node, for all receivers that may read it now.
+    /// Events of a node, for all receivers that may read it now. A superseded request has none, because later events replace them.
     pub(super) fn of<C: NodeContainer>(
         cx: &Cx<'_, '_, C>,
         name: &str,
         node: &Node,
         events: Vec<Element>,
     ) -> Self {
-        if events.is_empty() {
+        if events.is_empty() || is_superseded(name, cx.step) {
             return Self::default();
         }
         let (session, env) = (&*cx.session, &cx.step.env);

@@ -168,7 +168,8 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
         _ if more > 0 => fits(cx, node.config.creator.as_ref(), 0, more, 0)?,
         _ => {}
     }
-    let changed_subscribers = if change.is_deleted { vec![] } else { change.subscribers.clone() };
+    let is_silent = change.is_deleted || super::edit::is_superseded(&name, cx.step);
+    let changed_subscribers = if is_silent { vec![] } else { change.subscribers.clone() };
     let presence_options = |config: &Config| (config.watches_subscribers(), config.purges_offline);
     let watches =
         change.config.as_ref().is_some_and(|new| presence_options(new) != presence_options(&node.config));

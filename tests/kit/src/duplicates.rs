@@ -169,7 +169,7 @@ impl DuplicateProbe {
         if !lost.is_empty() {
             return Err(format!("{} gets no response to {lost:?}", self.address));
         }
-        if id.contains(CHANGE) && (xml.contains("<item-not-found") || xml.contains("<conflict")) {
+        if id.contains(CHANGE) && (xml.contains("item-not-found") || xml.contains("conflict")) {
             return Err(format!("{} gets a false error: {xml}", self.address));
         }
         let inverse = inverse.filter(|_| is_result);

@@ -27,8 +27,16 @@ pub(super) fn run(
     call: Call,
     step: &mut Step<'_, impl Machine>,
 ) {
-    Sequence { operation, remaining: accounts, failures: vec![], is_unknown: false, warnings: vec![], success, call }
-        .advance(step);
+    Sequence {
+        operation,
+        remaining: accounts,
+        failures: vec![],
+        is_unknown: false,
+        warnings: vec![],
+        success,
+        call,
+    }
+    .advance(step);
 }
 
 impl Sequence {

@@ -154,8 +154,13 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
 /// A new owner runs a request of the client to the domain again.
 fn repeats(world: &mut World, client: Client, payload: &str) {
     let from = world.jid(client);
-    let stanza = muster_proto::testing::stanza(&format!("<iq id='a' type='set' from='{from}' to='capulet.lit'>{payload}</iq>"));
-    world.repeat_requests(from.to_bare().as_str(), vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }]);
+    let stanza = muster_proto::testing::stanza(&format!(
+        "<iq id='a' type='set' from='{from}' to='capulet.lit'>{payload}</iq>"
+    ));
+    world.repeat_requests(
+        from.to_bare().as_str(),
+        vec![OpenRequest { stanza, first_write: Some(1), undo: vec![] }],
+    );
 }
 
 fn submission(node: &str, fields: &[(&str, &[&str])]) -> String {
@@ -168,11 +173,16 @@ fn a_repeated_change_of_the_own_password_keeps_the_password_from_an_administrato
     let thief = world.enter("tybalt@capulet.lit/street");
     world.store_waits();
     repeats(&mut world, admin, &submission(PASSWORD, &[("accountjid", &[TYBALT]), ("password", &["reset"])]));
-    let own = "<query xmlns='jabber:iq:register'><username>tybalt</username><password>stolen</password></query>";
+    let own =
+        "<query xmlns='jabber:iq:register'><username>tybalt</username><password>stolen</password></query>";
     repeats(&mut world, thief, own);
     world.store_answers();
     assert_eq!(note(&world.hears(admin).pop().expect("an answer")).0, "info");
-    assert!(muster_proto::sasl::is_password("reset", world.store.select(CREDENTIALS.get(TYBALT)).as_ref(), 1));
+    assert!(muster_proto::sasl::is_password(
+        "reset",
+        world.store.select(CREDENTIALS.get(TYBALT)).as_ref(),
+        1
+    ));
 }
 
 #[test]
