@@ -67,7 +67,7 @@ impl NetworkLimit {
     }
 
     /// A permit for a holder at this address.
-    /// `None`: the address has `address_max` permits, nobody has more than it near `total_max`, or none is free.
+    /// `None`: the holder is evicted, the address has `address_max` permits, nobody has more than it near `total_max`, or none is free.
     pub fn try_acquire(
         &self,
         (address, holder): (IpAddr, &PermitHolder),
@@ -75,7 +75,9 @@ impl NetworkLimit {
         total_max: usize,
     ) -> Option<NetworkPermit> {
         let ((network, address), mut state) = (network_and_address(address), self.state.lock());
-        if state.ranking.size(network, address) >= address_max || state.count() >= total_max {
+        // A limit below eight has no reserve, so one evicted permit may exceed it.
+        let is_full = state.count() >= total_max + usize::from(total_max < 8);
+        if is_full || holder.is_evicted() || state.ranking.size(network, address) >= address_max {
             return None;
         }
         if state.active.len() >= total_max - total_max / 8 {
@@ -84,7 +86,7 @@ impl NetworkLimit {
                     if state.evicted < total_max / 16 { self.grace_period } else { Duration::ZERO };
                 state.remove(key)?.evict(grace_period).then(self.count_eviction);
                 state.evicted += 1;
-            } else if state.ranking.size(ROOT, network) > 0 {
+            } else if state.ranking.size(ROOT, network) > 0 || state.active.len() >= total_max {
                 return None;
             }
         }
@@ -229,6 +231,19 @@ mod tests {
         let flood = (0..250).map(|host| [10, 0, 0, host]);
         let users = kept([[10, 0, 1, 1]].into_iter().chain(flood).chain([[10, 0, 2, 1]]), 1_024);
         assert!(users[0].min(users[251]) >= 298, "{users:?}");
+    }
+
+    #[test]
+    fn a_limit_without_a_reserve_evicts_too() {
+        assert_eq!(kept((0..3).map(|network| [10, 0, network, 1]), 6), [2; 3]);
+        assert_eq!(kept((0..7).map(|network| [10, 0, network, 1]), 6), [1, 1, 1, 1, 1, 1, 0]);
+    }
+
+    #[test]
+    fn an_evicted_holder_gets_no_further_permit() {
+        let (limit, holder) = (NetworkLimit::new(GRACE_PERIOD, || ()), PermitHolder::default());
+        holder.evict(GRACE_PERIOD);
+        assert!(limit.try_acquire(([10, 0, 0, 1].into(), &holder), 8, 16).is_none());
     }
 
     #[test]

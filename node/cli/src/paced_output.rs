@@ -33,7 +33,7 @@ pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut(
         // An overloaded node does not answer in time. One that has ended refuses at once.
         let delay_of_answer = began.elapsed();
         if delay.is_none() && seed.is_some() {
-            seed = find_seed(config);
+            seed = find_seed(config).or(seed);
         }
         delay.unwrap_or(delay_of_answer)
     };

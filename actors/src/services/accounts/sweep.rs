@@ -77,7 +77,12 @@ impl AccountService {
             else {
                 return None;
             };
-            context.requests.ask(node, &SweepPages { host, has_rooms, after, nodes }).await.ok()
+            context
+                .requests
+                .ask(node, &SweepPages { host, has_rooms, after, nodes })
+                .await
+                .inspect_err(|error| log_failure(error))
+                .ok()
         };
         let mut examined = None;
         let visit = async {
@@ -87,9 +92,14 @@ impl AccountService {
             }
             Ok(())
         };
-        match join(further, visit).await {
+        let (further, visited) = join(further, visit).await;
+        match (further, visited.inspect_err(|error| log_failure(error))) {
             (further, Ok(())) => Ok(further.unwrap_or(next)),
             (_, Err(error)) => examined.map(|last| Some(last.to_string())).ok_or(error),
         }
     }
+}
+
+fn log_failure(error: &dyn std::fmt::Display) {
+    tracing::info!(%error, "retention could not examine some addresses; its next step begins with them");
 }

@@ -129,6 +129,8 @@ impl BoshSession {
     /// Forwards elements in both directions until the client or the stream ends the session.
     pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Request>, stream: DuplexStream) {
         let (mut reader, mut writer) = tokio::io::split(stream);
+        // Its memory has input that the stream has not read, so it must not give way first.
+        self.holder.set_busy(true);
         let mut evicted = std::pin::pin!(self.holder.evicted());
         self.open();
         while !self.is_terminated {
