@@ -17,9 +17,9 @@ use crate::session::SmEvent;
 const CONFIRM_MILLIS_MAX: u64 = 5_000;
 /// The time for which the stream waits for a moment at which all stanzas of the peer are acknowledged.
 const PAUSE_MILLIS_MAX: u64 = 1_000;
-/// The time in which the session must acknowledge the last stanzas of another server.
+/// The time in which the session must acknowledge a further stanza of another server. An overloaded session can need longer for all.
 const ACK_MILLIS_MAX: u64 = 3_000;
-/// The same for a client, which gets no stanzas meanwhile.
+/// The time in which the session must acknowledge all stanzas of a client, which gets no stanzas meanwhile.
 const CLIENT_ACK_MILLIS_MAX: u64 = 1_000;
 /// The silence after which the stream no longer waits for the closing tag of the peer.
 const SILENCE_MILLIS_MAX: u64 = 3_000;
@@ -34,6 +34,8 @@ pub(super) struct Closing {
     error: Option<StreamError>,
     /// The number up to which the session was asked for an acknowledgement.
     requested: Option<u32>,
+    /// The last acknowledgement that the peer had got at the previous check.
+    ack_sent: u32,
 }
 
 /// The event that a closing stream waits for.
@@ -101,8 +103,9 @@ impl Stream {
             }
             (Phase::Confirmation, CONFIRM_MILLIS_MAX)
         };
-        let closing = Closing { phase, until: ClusterTime(step.now.0 + millis), error, requested: None };
         if let Some(counters) = &mut self.sm_counters {
+            let (until, ack_sent) = (ClusterTime(step.now.0 + millis), counters.ack_sent);
+            let closing = Closing { phase, until, error, requested: None, ack_sent };
             counters.closing = Some(Box::new(closing));
         }
     }
@@ -113,6 +116,10 @@ impl Stream {
         let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else { return };
         let (is_confirmed, unacknowledged) = (counters.acked == counters.written, counters.unacknowledged());
         let Some(closing) = &mut counters.closing else { return };
+        let has_progress = std::mem::replace(&mut closing.ack_sent, counters.ack_sent) != counters.ack_sent;
+        if has_progress && closing.phase == Phase::Acknowledgement && !is_client {
+            closing.until = ClusterTime(step.now.0 + ACK_MILLIS_MAX);
+        }
         loop {
             let is_over = step.now >= closing.until;
             let (phase, millis) = match closing.phase {

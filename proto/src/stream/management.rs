@@ -52,7 +52,7 @@ pub(super) struct SmCounters {
     /// The number that the client acknowledged last. An acknowledgement that repeats it costs the session nothing.
     pub(super) acked: u32,
     /// The highest number that this server has acknowledged.
-    ack_sent: u32,
+    pub(super) ack_sent: u32,
     /// The other side does not support stream management. Written stanzas count as acknowledged, and only the session
     /// counts.
     pub(super) is_unacknowledged: bool,

@@ -395,6 +395,22 @@ fn a_stanza_that_crosses_the_closing_tag_is_taken_only_without_stream_management
     }
 }
 
+/// The other server would repeat each stanza that this side has taken but not acknowledged.
+#[test]
+fn a_close_waits_for_a_slow_session_while_it_acknowledges_stanzas() {
+    let (_, mut called) = connected(true, 100_000);
+    called.scene.says(&format!("<message from='a@{OURS}' to='b@{THEIRS}'/>").repeat(3));
+    called.scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+    called.scene.waits(0);
+    for handled in 1..=3 {
+        called.scene.waits(2_500);
+        assert!(!called.scene.stream.has_sent_end());
+        called.scene.stream.write_handled(handled, &mut vec![]);
+        called.scene.waits(0);
+    }
+    assert!(called.scene.stream.has_sent_end());
+}
+
 #[test]
 fn a_server_that_never_pauses_or_never_confirms_cannot_delay_a_close() {
     let (mut caller, mut called) = connected(true, 100_000);
