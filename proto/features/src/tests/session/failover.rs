@@ -122,13 +122,17 @@ fn a_repeated_creation_keeps_a_later_item_and_reports_no_conflict() {
 fn a_repeated_publication_is_announced_unless_a_later_one_has_replaced_its_item() {
     for (id, is_announced) in [("i", false), ("other", true)] {
         let mut world = crate::testing::new_world();
-        let (romeo, tablet) = (world.bind(ROMEO), world.bind("romeo@montague.lit/tablet"));
-        let items_max = "<field var='pubsub#max_items'><value>5</value></field>";
-        let form = format!("<configure><x xmlns='jabber:x:data' type='submit'>{items_max}</x></configure>");
-        set(&mut world, romeo, &pubsub(&format!("<create node='n'/>{form}")));
-        set(&mut world, tablet, &pubsub("<subscribe node='n' jid='romeo@montague.lit/tablet'/>"));
+        let (romeo, juliet) = (world.bind(ROMEO), world.bind("juliet@capulet.lit/balcony"));
+        let fields = [("max_items", "5"), ("access_model", "open")]
+            .map(|(name, value)| format!("<field var='pubsub#{name}'><value>{value}</value></field>"));
+        let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat());
+        set(&mut world, romeo, &pubsub(&format!("<create node='n'/><configure>{form}</configure>")));
+        let subscribe = pubsub("<subscribe node='n' jid='juliet@capulet.lit/balcony'/>");
+        world.says(juliet, "<presence/>");
+        world.says(juliet, &format!("<iq type='set' id='s' to='{ACCOUNT}'>{subscribe}</iq>"));
         overtaken(&mut world, romeo, &publication("repeated").replace("'i'", &format!("'{id}'")));
         fail_over_twice(&mut world, romeo);
-        assert_eq!(world.hears_xml(tablet).concat().contains(">repeated<"), is_announced, "{id}");
+        let heard = world.hears_xml(juliet).concat();
+        assert_eq!(heard.contains(">repeated<"), is_announced, "{id}: {heard}");
     }
 }
