@@ -64,7 +64,7 @@ impl Fault {
         let has_peer = self.name != cluster_partition::APART.name || config.peer.is_some();
         let has_directory = !self.name.starts_with(DIRECTORY_PREFIX) || config.has_directory;
         let has_sites = !self.name.starts_with(sites::PREFIX) || config.site.is_some();
-        let has_spare = self.name != join::JOIN.name || config.spare > 0;
+        let has_spare = !matches!(self.name, "join" | "overload-pause") || config.spare > 0;
         // The nodes of a run with overload connect to each other directly, so the other faults cannot reach their links.
         let has_quotas = self.name.starts_with(OVERLOAD_PREFIX) == config.is_measured;
         has_directory

@@ -36,7 +36,7 @@ pub(super) const ALL: &[Fault] = &[
     fault("overload-kill", "with CPU quotas and many connections, a node is killed", kill),
     fault("overload-drain", "likewise, a node is stopped (SIGTERM)", drain),
     fault("overload-slow", "likewise, a node has a quarter of its quota for --outage-seconds", slow_node),
-    fault("overload-pause", "likewise, a slow node is suspended during its handover, and returns", pause),
+    fault("overload-pause", "likewise, that slow node is suspended during a handover, and returns", pause),
     Fault {
         stores: &[Store::Postgres],
         ..fault(
@@ -106,36 +106,44 @@ fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = affect_fullest_node(injection);
     let (name, peer) = (injection.testbed.nodes[node].name.clone(), injection.another(node));
     let observer = injection.testbed.nodes[peer].observer.clone();
-    let wait_for = |injection: &mut Injection<'_>, state: &str| {
+    let wait_for = |injection: &mut Injection<'_>, name: &str, state: &str| {
         let deadline = injection.now() + 2 * RECOVERY_TIME;
-        while !observer.status().is_ok_and(|status| status.has(&name, state)) {
+        while !observer.status().is_ok_and(|status| status.has(name, state)) {
             anyhow::ensure!(injection.now() < deadline, "{name} is not {state}");
-            injection.wait(0.5)?;
+            injection.wait(0.2)?;
         }
         Ok(())
     };
-    // With less than half, the node would cause its own failover in place of a handover.
-    let slow_share = 0.55 * used_share(injection, |it| Ok(it.testbed.nodes[node].cpu()))?;
-    injection.step(format!("{name} has {:.1} % of a core", 100.0 * slow_share));
-    injection.testbed.nodes[node].limit_cpu(Some(slow_share))?;
-    wait_for(injection, "draining")?;
+    // A join causes the handover, because a node this slow would cause its own failover instead.
+    let spare = injection.testbed.config.nodes;
+    let spare_name = injection.testbed.nodes[spare].name.clone();
+    injection.record_affected(spare);
+    injection.step(format!("{name} has a quarter of its quota, and {spare_name} joins"));
+    injection.testbed.nodes[node].limit_cpu(Some(share / 4.0))?;
+    injection.testbed.start_node(spare)?;
+    wait_for(injection, &spare_name, "up")?;
     injection.wait(1.5)?;
     injection.step(format!("{name} is suspended"));
     injection.testbed.nodes[node].pause()?;
-    wait_for(injection, "down")?;
+    wait_for(injection, &name, "down")?;
     injection.testbed.nodes[node].resume()?;
     injection.wait(ADAPTATION.as_secs_f64())?;
     injection.step(format!("{name} has its whole quota"));
     injection.testbed.nodes[node].limit_cpu(Some(share))?;
-    wait_for(injection, "up")?;
+    wait_for(injection, &name, "up")?;
     recover(injection)?;
+    injection.step(format!("{spare_name} is asked to end"));
+    injection.testbed.nodes[spare].should_run = false;
+    injection.testbed.stop_node(spare, RECOVERY_TIME_MAX)?;
     end(injection)
 }
 
 /// A store is sized for twice its usual load. This one keeps a tenth of that size.
 fn slow_store(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     begin(injection)?;
-    let share = used_share(injection, |it| Ok(store(it)?.cpu()))? / 5.0;
+    let before = store(injection)?.cpu();
+    injection.wait(NORMAL_FOR.as_secs_f64())?;
+    let share = store(injection)?.cpu().saturating_sub(before).div_duration_f64(NORMAL_FOR) / 5.0;
     injection.step(format!("the store has {:.1} % of a core", 100.0 * share));
     store(injection)?.limit_cpu(Some(share))?;
     expect_goodput(injection, 10)?;
@@ -205,16 +213,6 @@ fn wait_for_full_shares(injection: &mut Injection<'_>) -> anyhow::Result<()> {
         injection.wait(0.5)?;
     }
     Ok(())
-}
-
-/// Measures the share of a core that a process uses. `cpu` reads its processor time.
-fn used_share(
-    injection: &mut Injection<'_>,
-    cpu: impl Fn(&mut Injection<'_>) -> anyhow::Result<Duration>,
-) -> anyhow::Result<f64> {
-    let before = cpu(injection)?;
-    injection.wait(NORMAL_FOR.as_secs_f64())?;
-    Ok(cpu(injection)?.saturating_sub(before).div_duration_f64(NORMAL_FOR))
 }
 
 fn limit_nodes(injection: &mut Injection<'_>, share: Option<f64>) -> anyhow::Result<()> {

@@ -11,7 +11,6 @@ use muster_dev::child::Process;
 use rustix::process::Signal;
 
 use super::{Quota, StatusClient};
-use crate::measure::Processes;
 
 /// The state of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,12 +122,6 @@ impl Node {
     /// [`Quota`] fails.
     pub fn limit_cpu(&mut self, share: Option<f64>) -> anyhow::Result<()> {
         Quota::limit(&mut self.quota, self.process.as_ref().map(Process::pid), share)
-    }
-
-    /// The processor time that its process has used.
-    #[must_use]
-    pub fn cpu(&self) -> Duration {
-        Processes::new(self.process.iter().map(Process::pid).collect()).cpu()
     }
 
     /// From the next start on it runs the other build.
