@@ -203,9 +203,13 @@ fn end(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 /// A node that was slow takes its slots back in several views, which still belong to the fault.
 fn wait_for_full_shares(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let deadline = injection.now() + RECOVERY_TIME;
-    let observer = injection.testbed.nodes[injection.testbed.running()[0]].observer.clone();
+    let running = injection.testbed.running();
+    let observer = injection.testbed.nodes[running[0]].observer.clone();
     let is_full = |member: &Member| member.state == "up" && member.share_percent.is_none();
-    while !observer.status().is_ok_and(|status| status.nodes.iter().all(|seen| is_full(&seen.member))) {
+    while !observer
+        .status()
+        .is_ok_and(|status| status.nodes.iter().filter(|seen| is_full(&seen.member)).count() == running.len())
+    {
         if injection.now() > deadline {
             injection.record_violation(OVERLOAD_ENDS, "a node has not taken all its slots back".into());
             break;
