@@ -97,7 +97,7 @@ fn slow_node(injection: &mut Injection<'_>) -> anyhow::Result<()> {
             format!("the service was normal only {took:.0?} after the repair"),
         );
     }
-    end(injection)
+    end_after(injection, wait_for_full_shares)
 }
 
 /// The other nodes remove the slow node while its mailboxes are full. None of that work may reach them when it joins again.
@@ -135,7 +135,7 @@ fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step(format!("{spare_name} is asked to end"));
     injection.testbed.nodes[spare].should_run = false;
     injection.testbed.stop_node(spare, RECOVERY_TIME_MAX)?;
-    end(injection)
+    end_after(injection, wait_for_full_shares)
 }
 
 /// A store is sized for twice its usual load. This one keeps a tenth of that size.
@@ -191,10 +191,15 @@ fn begin(injection: &mut Injection<'_>) -> anyhow::Result<f64> {
 
 /// Lifts the quotas, and starts a node that has ended.
 fn end(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    end_after(injection, |_| Ok(()))
+}
+
+/// As [`end`], for a fault that lasts until `wait` returns.
+fn end_after(injection: &mut Injection<'_>, wait: Play) -> anyhow::Result<()> {
     injection.step("the quotas are lifted");
     limit_nodes(injection, None)?;
     injection.testbed.heal()?;
-    wait_for_full_shares(injection)?;
+    wait(injection)?;
     injection.healed();
     // Clients that have not returned yet do so now. So the other invariants can check their sessions and messages.
     wait_until_normal(injection).map(drop)
