@@ -281,7 +281,7 @@ impl NodeContext {
 
     /// The role and the slot of the entity that serves an address.
     pub fn slot_of(&self, address: &BareJid) -> (Role, Slot) {
-        match self.kinds.entity_for(address, None, &self.options) {
+        match self.kinds.entity_for(address, None, &self.options.load()) {
             Some((registry, entity)) => (registry.kind.role, Slot::of(entity.as_str().as_bytes())),
             None => (Role::Sessions, Slot::of(address.as_str().as_bytes())),
         }
@@ -299,12 +299,12 @@ impl NodeContext {
     }
 
     /// Time, randomness and settings for one step of a machine.
-    pub fn env(&self) -> Env<'_> {
+    pub fn env<'a>(&'a self, options: &'a Options) -> Env<'a> {
         Env {
             now: self.now(),
             date: now(),
             random: simulation::random(),
-            options: &self.options,
+            options,
             features: &self.features,
             queue: Default::default(),
             arrival: None,
@@ -313,7 +313,7 @@ impl NodeContext {
 
     /// A JID for a log line, hidden if logs may not contain JIDs.
     pub fn redacted<'a>(&'a self, jid: &'a Jid) -> Redacted<'a> {
-        Redacted { jid, secret: (!self.log_jids).then_some(&self.options.sasl_secret) }
+        Redacted { jid, secret: (!self.log_jids).then(|| self.options.load().sasl_secret.clone()) }
     }
 
     /// From now on, informs other nodes when credentials change, because they may have cached old ones.

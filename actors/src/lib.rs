@@ -48,10 +48,12 @@ pub use overload::planned::pause_after;
 pub use overload::rate_limits::{Admission, LoginSource, network};
 pub use overload::{
     FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder,
+    RefusalCause, ShareKey, Shares,
 };
 pub use runtime::clock::{local_clocks, now};
 pub use runtime::sabotage;
 pub use services::accounts::AccountService;
+pub use services::accounts::api_tokens::{NodeHasToken, TokenLookup};
 pub use state::stops::invalidate_snapshots;
 pub use system::assembly::KindSpec;
 pub use system::queued_messages::keep_longest;
@@ -70,6 +72,7 @@ pub mod extension {
     pub use crate::overload::Overload;
     pub use crate::router::entity_requests::until_safe;
     pub use crate::runtime::executor::Executor;
+    pub use crate::runtime::live_options::LiveOptions;
     pub use crate::runtime::membership::{Membership, slot_of_name};
     pub use crate::runtime::metrics::{connection_refused, count_dropped};
     pub use crate::state::moving_slots::Handovers;

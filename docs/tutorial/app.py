@@ -2,6 +2,7 @@
 import re
 import secrets
 import time
+import uuid
 from pathlib import Path
 
 import jwt
@@ -9,13 +10,16 @@ from flask import Flask, abort, request, session
 from standardwebhooks.webhooks import Webhook, WebhookVerificationError
 
 from muster_client import AuthenticatedClient
-from muster_client.api.archives import archives_of_account
+from muster_client.api.archives import archives_of_account, archives_of_room, archives_remove_from_account, archives_remove_from_room
+from muster_client.api.blocks import blocks_add
 from muster_client.api.conversations import conversations_list, conversations_mark_read
 from muster_client.api.messages import messages_send
 from muster_client.api.push import push_add, push_list
-from muster_client.models import Message, PushDevice, ReadPosition
+from muster_client.api.room_admin import room_admin_affiliations, room_admin_set_affiliation
+from muster_client.api.rooms import rooms_create
+from muster_client.models import Affiliation, AffiliationEntry, Message, NewRoom, PushDevice, ReadPosition
 
-HELPDESK = "helpdesk@localhost"
+HELPDESK, ROOMS = "helpdesk@localhost", "conference.localhost"
 TOKEN, JWT_SECRET, SIGNING_SECRET = (Path(f"{name}.secret").read_text().strip() for name in ("token", "jwt", "signing"))
 
 muster = AuthenticatedClient("http://localhost:5280/api/v1", TOKEN)
@@ -34,6 +38,21 @@ def call(operation, *path, **arguments):
 def user():
     """The address of the logged-in user."""
     return session.get("jid") or abort(401)
+
+
+def agent():
+    """The address of the logged-in user, who must be the agent."""
+    return HELPDESK if user() == HELPDESK else abort(403)
+
+
+def is_group(peer):
+    return peer.endswith(f"@{ROOMS}")
+
+
+def own_group(room):
+    """The address of a room, of which the logged-in user must be a member."""
+    entries = call(room_admin_affiliations, room, prefix=user()).affiliations
+    return room if any(it.jid == user() and it.affiliation == Affiliation.MEMBER for it in entries) else abort(403)
 
 
 def signed_json():
@@ -65,10 +84,37 @@ def conversations():
 @app.post("/read")
 def read():
     peer = request.json["peer"]
-    messages = call(archives_of_account, user(), with_=peer, newest_first=True).messages
+    if is_group(peer):
+        messages = call(archives_of_room, own_group(peer), newest_first=True).messages
+    else:
+        messages = call(archives_of_account, user(), with_=peer, newest_first=True).messages
     if messages:
-        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].id))
+        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].archive_id))
     return [message.to_dict() for message in reversed(messages) if message.body]
+
+
+@app.post("/group")
+def group():
+    members = agent(), request.json["peer"], f"{request.json['colleague']}@localhost"
+    room = f"{uuid.uuid4().hex[:12]}@{ROOMS}"
+    call(rooms_create, body=NewRoom(jid=room, members_only=True, public=False))
+    for member in members:
+        call(room_admin_set_affiliation, room, body=AffiliationEntry(jid=member, affiliation=Affiliation.MEMBER))
+    call(messages_send, body=Message(from_="Support", to=room, body="A colleague has joined."))
+    return {"jid": room}
+
+
+@app.post("/remove")
+def remove():
+    account, peer, message = agent(), request.json["peer"], request.json["id"]
+    if is_group(peer):
+        return call(archives_remove_from_room, own_group(peer), message).to_dict()
+    return call(archives_remove_from_account, account, message).to_dict()
+
+
+@app.post("/block")
+def block():
+    return call(blocks_add, user(), request.json["peer"]).to_dict()
 
 
 @app.post("/webhook")

@@ -483,6 +483,16 @@ tests:
       - { eval_time: 27m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsRefused", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterMessagesRefused
+    interval: 1m
+    input_series:
+      - { series: 'muster_delivery_faults_total{job="muster", instance="a", cause="filter"}', values: 0x9 30+30x60 }
+      - { series: 'muster_delivery_faults_total{job="muster", instance="b", cause="filter"}', values: 0x9 1x60 }
+    promql_expr_test:
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterMessagesRefused", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 15m, expr: 'count by (instance) (ALERTS{alertname="MusterMessagesRefused", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
   - name: MusterJournalBacklog
     interval: 1m
     input_series:

@@ -386,6 +386,14 @@ groups:
           summary: The receiver {{ $labels.receiver }} does not accept events.
           description: Repair the webhook or the Redis stream; the log has its error. Events wait for one day, and are then dropped, except in a journal.
 
+      - alert: MusterMessagesRefused
+        expr: rate(muster_delivery_faults_total[2m]) > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} refuses messages ({{ $labels.cause }}).
+          description: Run "muster doctor", which names the fault. See "Messages are refused" in docs/operations.md.
+
       - alert: MusterJournalBacklog
         expr: muster_journal_queue_ratio > 0.1
         labels: { severity: critical }

@@ -104,7 +104,7 @@ const PICTURES: &[(&str, &[u8])] = files!("../../docs/":
 
 const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"
-    "domains.js" "room-settings.js" "servers.js"
+    "domains.js" "room-settings.js" "servers.js" "setting-pages.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "logins.js" "trace.js"
     "groups.js" "sites.js" "history.js" "integrations.js"

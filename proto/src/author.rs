@@ -37,6 +37,22 @@ pub fn add_once(stanza: &mut Stanza, author: &Jid, receiver: &Jid, registries: &
     }
 }
 
+/// Names the user who has made the receiver a member of the sending room or node. The receiver's account calls [`take_inviter`].
+pub fn add_inviter(stanza: &mut Stanza, inviter: &Jid) {
+    stanza.push(&el("author", ns::AUTHOR).with("inviter", inviter.as_str()));
+}
+
+/// Removes and returns the address of [`add_inviter`].
+pub fn take_inviter(stanza: &mut Stanza) -> Option<Jid> {
+    let inviter = |it: &Element| Jid::stored(it.attr("inviter").filter(|_| it.has_ns(ns::AUTHOR))?).ok();
+    let has_one =
+        stanza.facts.contains(Facts::AUTHOR) && memchr::memmem::find(&stanza.inner, b" inviter=").is_some();
+    let mut children = has_one.then(|| stanza.children())?;
+    let found = children.remove(children.iter().position(|it| inviter(it).is_some())?);
+    stanza.set_children(&children);
+    inviter(&found)
+}
+
 fn is_once(child: &Element) -> bool {
     child.has_ns(ns::AUTHOR) && child.attr("once").is_some()
 }

@@ -47,6 +47,15 @@ impl Scope {
     }
 }
 
+/// The API token that has created a link. The link works only while this token exists.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct IssuingToken {
+    /// A hash of the token's secret.
+    pub id: String,
+    /// The site that has the token.
+    pub site: SiteId,
+}
+
 /// The authenticated sender of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Principal<'a> {
@@ -233,6 +242,18 @@ impl Options {
     /// Whether the sender of a stanza administers a domain at this site. `name` is that of the domain or of one of its services.
     pub fn administers(&self, requester: &Requester, name: &str) -> bool {
         self.allows(Principal::Client(requester), Scope::Accounts, Target::Domain(name))
+    }
+
+    /// Whether the roles of a stanza's sender permit reading the private rooms and nodes of a service.
+    pub(crate) fn reads_content(&self, requester: &Requester, service: &str) -> bool {
+        self.allows(Principal::Client(requester), Scope::Content, Target::Domain(service))
+    }
+
+    /// Writes the audit log of an administrator's request to a private room or node that does not admit this account.
+    pub(crate) fn audit_access(&self, requester: &Requester, owner: &BareJid, request: &str) {
+        let (may_read, requester) =
+            (self.reads_content(requester, owner.domain().as_str()), &requester.account);
+        crate::audit!(self, None, crate::audit::MAIN_LOGIN, %requester, subject = %owner, request, may_read, "access to content");
     }
 
     /// Whether an account would administer a domain with its main login. A request needs [`Options::administers`].

@@ -5,7 +5,9 @@
 //! node. A [`journal`] is a receiver that loses no event.
 
 mod accounts;
+pub mod backlog;
 pub mod journal;
+pub mod refusals;
 pub(crate) mod rooms;
 pub mod sessions;
 pub mod verify;
@@ -22,11 +24,11 @@ use crate::archive;
 use crate::classify::{Content, classify};
 use crate::hooks::{Feature, FeatureChange, HookPoint, Hooks, Spec, State, States};
 use crate::machine::{Machine, Step, Timestamp};
-use crate::options::{Options, is_at_or_below};
+use crate::options::Options;
 use crate::sasl::Hash;
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::store::{Codec, Write, table};
-pub use accounts::{account_change, admit_sent, emit, is_wanted};
+pub use accounts::{account_change, admit_sent, emit, is_wanted, on_received};
 pub(crate) use accounts::{admit_received, on_stale_presence};
 use journal::Head;
 
@@ -73,6 +75,8 @@ pub enum EventKind {
     Subscription,
     /// An important stanza has arrived for a user or a client that is offline, inactive or does not confirm it.
     PushNeeded,
+    /// A rule or its filter has stopped a stanza. Each journal gets these events.
+    Refused,
 }
 
 /// The events that one receiver gets.
@@ -84,7 +88,7 @@ pub struct Receiver {
     pub kinds: Vec<EventKind>,
     /// The accounts, rooms and domains whose events it gets; `*` means all.
     pub addresses: Vec<String>,
-    /// For a journal, the number of waiting records at which messages are refused. `None`: the receiver is no journal.
+    /// For a journal, the number of waiting records that its senders share. `None`: the receiver is no journal.
     pub journal_max: Option<u64>,
 }
 
@@ -154,16 +158,18 @@ pub fn event_id(receiver: &str, field: &str) -> String {
 }
 
 impl Receiver {
-    /// Whether it gets the events of this address. A domain includes its subdomains and its rooms.
+    /// Whether it gets the events of this address. A domain includes its rooms, and no other hosted domain.
     fn covers(&self, address: &BareJid, options: &Options) -> bool {
         let host = address.domain().as_str();
-        let matches = |name: &String| name == "*" || name == address.as_str() || is_at_or_below(host, name);
+        let matches = |name: &String| name == "*" || name == address.as_str() || name == host;
         self.addresses.iter().any(matches)
             || options.conference(host).is_some_and(|domain| self.addresses.contains(&domain.name))
     }
 
     fn wants(&self, kind: EventKind, address: &BareJid, options: &Options) -> bool {
-        self.kinds.contains(&kind) && self.covers(address, options)
+        // The writer of a refusal chooses the journals by both parties.
+        kind == EventKind::Refused && self.journal_max.is_some()
+            || self.kinds.contains(&kind) && self.covers(address, options)
     }
 
     /// Whether this message causes an event. A sender chooses the class of a message, so a journal does not rely on it.
@@ -190,7 +196,8 @@ impl Receiver {
         complete: impl FnOnce(&mut Members),
     ) -> Write {
         // The names of fields sort the events by domain, address and time.
-        let field = format!("{} {address} {id}", address.domain());
+        let sender = self.journal_max.map(|_| backlog::field_suffix(address, &event)).unwrap_or_default();
+        let field = format!("{} {address} {id}{sender}", address.domain());
         event.insert("event_id".into(), event_id(&self.name, &field).into());
         complete(&mut event);
         EVENTS.with(Codec::JSON).set(queue(&self.name, queue_of(address)), &field, &event)
@@ -239,7 +246,8 @@ fn prepare<M: Machine>(
         let write = receiver.enqueue(address, &format!("{:016}", last.id), event.clone(), |record| {
             if receiver.journal_max.is_some() {
                 let head = last.heads.entry(receiver.name.clone()).or_default();
-                head.append(&receiver.name, last.id, record);
+                let key = journal::SigningKey::of(&options.server_secret.current());
+                head.append(&receiver.name, address.as_str(), last.id, key, record);
                 writes.push(journal::JOURNAL_HEADS.set(address, &receiver.name, head));
             }
         });
@@ -266,13 +274,14 @@ pub(crate) fn of_operation(
 
 /// The members that all events of messages have.
 fn message(stanza: &Stanza, archive_id: Option<u64>) -> Value {
+    let (id, archive_id) = (stanza.id.as_deref(), archive_id.map(|id| id.to_string()));
     json!({
         "from": stanza.from.as_ref().map(Jid::as_str),
         "to": stanza.to.as_ref().map(Jid::as_str),
-        "id": stanza.id,
+        "id": archive_id.as_deref().map(|it| archive::message_id(id, it)).or(id),
         "type": stanza.kind.type_name().unwrap_or("normal"),
         "content": classify(stanza).name(),
-        "archive_id": archive_id.map(|id| id.to_string()),
+        "archive_id": archive_id,
         "body": stanza.child_text("body"),
         "xml": String::from_utf8_lossy(&stanza.without_internal().to_xml()),
     })

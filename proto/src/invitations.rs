@@ -11,6 +11,7 @@ use jid::BareJid;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
+use crate::authorization::IssuingToken;
 use crate::machine::Timestamp;
 use crate::options::Domain;
 use crate::sasl::Hash;
@@ -76,6 +77,9 @@ pub struct Invitation {
     /// The resource of the client that made the invitation. Empty for an invitation by an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
+    /// The API token that made the invitation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_token: Option<IssuingToken>,
 }
 
 /// A user name that is reserved for the holder of an invitation.

@@ -37,7 +37,7 @@ pub enum PushOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PushFailure {
-    /// Federation is off, or its rules exclude the app server. The notification is not repeated.
+    /// Federation is off, or a rule or a block excludes the app server. The notification is not repeated.
     NoRoute,
     /// No connection to the app server could be made.
     Unreachable,

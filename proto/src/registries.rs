@@ -29,7 +29,7 @@ pub struct Registries {
     /// The date by which old messages and events are deleted.
     pub retention_clock: RetentionClock,
     /// The lengths of the queues of journals.
-    pub journal_backlogs: crate::events::journal::Backlogs,
+    pub journal_backlogs: crate::events::backlog::Backlogs,
 }
 
 impl Registries {

@@ -66,7 +66,7 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
     let items = ask(
         "<pubsub xmlns='http://jabber.org/protocol/pubsub'><items node='urn:xmpp:mds:displayed:0'/></pubsub>",
     );
-    assert!(items.contains(first["conversations"][0]["id"].as_str().unwrap()), "{items}");
+    assert!(items.contains(first["conversations"][0]["archive_id"].as_str().unwrap()), "{items}");
     assert_eq!(read(&hall), 200);
     assert_eq!(list(&nodes, &account, "?unread_only=true")["conversations"], json!([]));
     assert_eq!(nodes.api("DELETE", &format!("accounts/{account}/archive"), &Value::Null).0, 200);
@@ -89,5 +89,28 @@ fn the_list_moves_with_its_account_and_includes_rooms_of_another_site() {
     mantua.wait_for_home(juliet, "mantua");
     for site in [verona, mantua] {
         assert_eq!(list(site, juliet, ""), before);
+    }
+}
+
+#[test]
+fn an_absent_member_gets_each_message_once_through_a_failover() {
+    let nodes = Arc::new(Nodes::start(3, SETTINGS));
+    let mut stage = Stage::at(&nodes, vec![0]);
+    let [account, hall] = ["capulet.lit", "conference.capulet.lit"].map(|domain| {
+        let mut all = (0..).map(|number| format!("juliet{number}@{domain}"));
+        all.find(|address| nodes.owner_of(&stage.real(address)) == "node-2").unwrap()
+    });
+    let juliet = stage.enter(&format!("{account}/r"));
+    let room = json!({ "jid": stage.real(&hall), "owner": stage.real(&account), "members_only": true });
+    assert_eq!(nodes.api("POST", "rooms", &room).0, 201);
+    let message = |number| format!("<message to='{hall}' type='groupchat'><body>{number}</body></message>");
+    juliet.says(&(0..100).map(message).collect::<String>());
+    for number in 0..=100 {
+        let notice = listen_for(&juliet, |heard| heard.attr("type") == Some("headline"));
+        assert_eq!(notice.children().next().unwrap().text(), number.to_string());
+        if number == 0 {
+            nodes.take(2).kill();
+            juliet.says(&message(100));
+        }
     }
 }

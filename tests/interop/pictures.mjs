@@ -25,7 +25,7 @@ async function submit(values) {
 }
 
 const password = "a rose by any other name";
-await call("PATCH", "/settings", { changes: { "domain.title": "Verona Theatre", "upload.file_bytes_max": "50MB" } });
+await call("PATCH", "/settings", { changes: { "domain.title": "Verona Theatre" } });
 for (const name of ["mercutio", "tybalt"]) await call("POST", "/accounts", { jid: `${name}@example.org`, password });
 await call("PATCH", "/accounts/tybalt@example.org", { enabled: false });
 
@@ -44,8 +44,7 @@ await page.goto(`${site}/admin#/users`);
 await submit({ jid: "admin@example.org", password: readFileSync(`${dir}/accounts`, "utf8").match(/^admin\S+ (\S+)$/m)[1] });
 await take("users", "table", { ...DESKTOP, height: 600 });
 await page.click('a[href="#/settings"]');
-await page.fill('[placeholder="Find a setting"]', "upload.");
-await take("settings", ".badge", DESKTOP);
+await take("settings", ".topics", DESKTOP);
 await page.click('a[href="#/cluster"]');
 kill(dir, "node-1");
 await page.waitForSelector(".events .failed");

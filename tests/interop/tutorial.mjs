@@ -74,6 +74,28 @@ await submit(ann, "Message", "My card is 4111 1111 1111 1111");
 for (const page of [agent, ann]) await shows(page, "ann: My card is [card number]");
 console.log("tutorial: the webhook and the filter");
 
+const open = (page, name) => page.getByRole("button", { name }).click();
+async function remove(text, pages) {
+  for (const page of pages) await shows(page, text);
+  await agent.getByText(text).getByText("Remove").click();
+  for (const page of pages) await page.getByText(text).waitFor({ state: "detached" });
+}
+const bob = await logIn(await browser.newPage(), "bob");
+await submit(agent, "Colleague", "bob");
+for (const page of [ann, bob]) await open(page, "@conference.localhost (1)");
+await submit(bob, "Message", "Use 4111 1111 1111 1111");
+await remove("bob: Use [card number]", [agent, ann, bob]);
+await open(ann, "helpdesk@localhost");
+await logIn(bob, "bob");
+await submit(bob, "Message", "An insult");
+await open(agent, "bob@localhost (1)");
+await remove("bob: An insult", [agent, bob]);
+await open(agent, "Block");
+await shows(agent, "bob@localhost is blocked.");
+await submit(bob, "Message", "Another insult");
+await shows(bob, "Not delivered.");
+console.log("tutorial: a group, a removal and a block");
+
 const service = createServer().listen(0, "127.0.0.1");
 await once(service, "listening");
 const [privateKey, authSecret] = [createECDH("prime256v1"), randomBytes(16).toString("base64url")];

@@ -140,7 +140,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/admin/src/", 2),
     ("node/http/src/", 1),
     ("node/routes/src/", 13),
-    ("node/runtime/src/", 8),
+    ("node/runtime/src/", 9),
     ("", 0),
 ];
 

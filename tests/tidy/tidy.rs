@@ -182,7 +182,14 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node", &["muster-actors", "muster-features", "muster-cli", "muster-routes"], BACK_ENDS),
     (
         "node/config",
-        &["muster-actors", "muster-cluster", "muster-features", "muster-ldap", "muster-proto"],
+        &[
+            "muster-actors",
+            "muster-cluster",
+            "muster-features",
+            "muster-ldap",
+            "muster-proto",
+            "muster-secret",
+        ],
         BACK_ENDS,
     ),
     (
@@ -274,7 +281,8 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &[],
     ),
     ("node/dev", &[], &["actix", "actix-rt"]),
-    ("node/directory/ldap", &["muster-metrics"], &["actix", "actix-rt", "minidom"]),
+    ("node/secret", &[], IO),
+    ("node/directory/ldap", &["muster-metrics", "muster-secret"], &["actix", "actix-rt", "minidom"]),
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
     (
         "tests",

@@ -34,7 +34,7 @@ use crate::repair::Repairs;
 use crate::{Homes, Links, Logs, PrimaryCopy};
 
 /// Lets a cluster be a site, or become one while it runs.
-pub const SITES: SiteSupport = SiteSupport {
+pub static SITES: SiteSupport = SiteSupport {
     kinds: &[KindSpec::of::<HeldStanzas>(), KindSpec::of::<Outbox>()],
     admit: |storage, sites| Box::pin(crate::links::table::admit(storage, sites)),
     attach: |context| LocalSite::attach(context),

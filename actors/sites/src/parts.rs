@@ -68,7 +68,7 @@ handles! {
     kinds: extension::Kinds,
     lifecycle: extension::Lifecycle,
     membership: extension::Membership,
-    options: muster_proto::options::Options,
+    options: extension::LiveOptions,
     overload: extension::Overload,
     providers: Arc<AccountProviders>,
     requests: Arc<muster_actors::requests::Requests>,

@@ -378,7 +378,7 @@ impl RepairTask {
         if !lost.is_empty() {
             let node = repairs.clone();
             let is_lost = move |room: &BareJid| {
-                lost.contains(&Slot::of(room.as_str().as_bytes()).0) && node.options.is_at(room, site)
+                lost.contains(&Slot::of(room.as_str().as_bytes()).0) && node.options.load().is_at(room, site)
             };
             visit_all(
                 RepairStep::LeaveRooms(Arc::new(is_lost)),

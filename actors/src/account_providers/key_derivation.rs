@@ -55,7 +55,7 @@ pub(crate) async fn offload_login<T: Send + 'static>(
 ) -> Result<T, StoreError> {
     let permit = match simulation::is_active() {
         true => Ok(None),
-        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(domain)).await.map(Some),
+        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(domain.into())).await.map(Some),
     };
     let permit =
         permit.map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;
@@ -92,7 +92,7 @@ pub fn offload<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     domain: &str,
     work: F,
 ) -> impl Future<Output = Result<T, JoinError>> + use<T, F> {
-    let permit = (!simulation::is_active()).then(|| PERMITS.acquire(domain));
+    let permit = (!simulation::is_active()).then(|| PERMITS.acquire(domain.into()));
     offload_with(async { Some(permit?.await) }, work)
 }
 
@@ -132,7 +132,8 @@ fn a_login_that_waits_does_no_work_after_a_suspension() {
 #[tokio::test(start_paused = true)]
 async fn a_login_that_gets_no_turn_in_time_fails_without_work() {
     let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
-    let _permits = futures_util::future::join_all((0..half).map(|_| PERMITS.acquire("busy.lit"))).await;
+    let _permits =
+        futures_util::future::join_all((0..half).map(|_| PERMITS.acquire("busy.lit".into()))).await;
     let derived = offload_login::<()>("busy.lit", || unreachable!()).await;
     assert!(matches!(derived, Err(StoreError::Unavailable(_))));
 }

@@ -71,7 +71,7 @@ impl AccountProviders {
 
     /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
     pub(crate) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
-        self.creations.acquire(address.domain().as_str()).await
+        self.creations.acquire(address.domain().as_str().into()).await
     }
 
     /// The abilities of the provider of a domain.

@@ -95,7 +95,7 @@ fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connect
     };
     let (mut stream, mut effects) =
         (new_stream(&listener, None, muster_proto::stream::Channel::Clear), Vec::new());
-    stream.handle(Input::End(too_many_logins()), &context.env(), &mut effects);
+    stream.handle(Input::End(too_many_logins()), &context.env(&context.options.load()), &mut effects);
     for effect in effects {
         if let muster_proto::stream::Effect::Write(bytes) = effect {
             // The buffer of a new connection has room, and the connection ends in any case.

@@ -120,7 +120,7 @@ impl Socket {
 
     /// Writes waiting data before the stream ends, up to the limit for the client.
     pub(super) fn write_all_waiting(&mut self, ctx: &mut Context<Self>) {
-        while self.unsent.len() < self.context.options.limits.unsent_bytes_max
+        while self.unsent.len() < self.context.options.load().limits.unsent_bytes_max
             && let Some(message) = self.backlog.as_mut().and_then(|backlog| backlog.pop())
         {
             self.handle_session_message(message, ctx);
@@ -141,7 +141,7 @@ impl Socket {
     }
 
     fn check_backlog(&mut self, ctx: &mut Context<Self>) {
-        let bytes_max = self.context.options.limits.unsent_bytes_max;
+        let bytes_max = self.context.options.load().limits.unsent_bytes_max;
         let waiting = self.unsent_bytes();
         if waiting <= bytes_max {
             return;

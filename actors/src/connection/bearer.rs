@@ -29,7 +29,7 @@ impl Socket {
         // The check has its own task. Otherwise a client that leaves could stop the creation of its account halfway.
         let verdict = actix_rt::spawn(async move {
             tokio::time::sleep(wait).await;
-            host.verify_bearer(check, &context.options).await
+            host.verify_bearer(check, &context.options.load_full()).await
         });
         ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
             let Ok(verdict) = verdict else { return };

@@ -110,7 +110,7 @@ impl Socket {
         if is_newer(h, self.stream.last_written()) {
             return false;
         }
-        let limits = &self.context.options.limits;
+        let limits = &self.context.options.load().limits;
         let delay = |kept: &mut KeptCopy| {
             kept.acknowledge(h, limits).then(|| std::mem::replace(&mut kept.is_timer_set, true))
         };

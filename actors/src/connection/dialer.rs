@@ -160,7 +160,7 @@ async fn is_pinned(
     domain: &str,
     certificates: &PeerCertificates,
 ) -> Result<bool, LookupFailed> {
-    let rules = context.options.federation.rules();
+    let rules = context.options.load().federation.rules();
     let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
     let Some(dialer) = SocketRegistry::of(context).dialer.get().filter(|_| !has_route) else {
         return Ok(false);
@@ -210,7 +210,7 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
     let Some(dialer) = SocketRegistry::of(&context).dialer.get() else { return };
     let federation = &dialer.federation;
     let to = attempt.outgoing.to.as_str();
-    let rules = context.options.federation.rules();
+    let rules = context.options.load().federation.rules();
     if let Some(environment) = &dialer.simulated {
         let route = rules.peer(to).and_then(|peer| peer.route.as_ref());
         let Some(address) = route.and_then(|route| route.address.parse().ok()) else { return };
@@ -319,7 +319,7 @@ impl Attempt {
             peer_metrics::failed(to);
             // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
             if let ResultReceiver::Domain(_) = self.receiver {
-                self.context.diagnostics.peer_errors.record(&self.context.options, to, why);
+                self.context.diagnostics.peer_errors.record(&self.context.options.load(), to, why);
             }
             tracing::info!(%from, to, why, "another server could not be reached");
         }

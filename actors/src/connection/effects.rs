@@ -34,7 +34,7 @@ impl Socket {
         if self.login.is_some() {
             self.resume_attempt();
         }
-        self.stream.handle(input, &context.env(), &mut effects);
+        self.stream.handle(input, &context.env(&context.options.load()), &mut effects);
         for effect in effects {
             self.perform(effect, ctx);
         }
@@ -153,7 +153,7 @@ impl Socket {
             (_, CloseReason::Failed(error)) => error.to_string(),
         };
         self.stream.account().inspect(|domain| {
-            self.context.diagnostics.peer_errors.record(&self.context.options, domain.as_str(), &why)
+            self.context.diagnostics.peer_errors.record(&self.context.options.load(), domain.as_str(), &why)
         });
     }
 
@@ -176,7 +176,7 @@ impl Socket {
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
         if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
             self.context.diagnostics.peer_errors.record(
-                &self.context.options,
+                &self.context.options.load(),
                 domain.as_str(),
                 &format!("{reason} (from {})", self.peer()),
             );
@@ -191,7 +191,7 @@ impl Socket {
         self.note_password_test();
         self.with_permit(LoginPermit::begin_request);
         let (options, domain) =
-            (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
+            (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
         let derived = async move {
             Ok(while_active(&options, &domain, offload_login(&domain, move || derivation.run())).await??)
         };

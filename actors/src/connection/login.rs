@@ -99,7 +99,7 @@ impl Socket {
     pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
         self.note_password_test();
         let host = self.context.accounts();
-        let (account, iterations) = (check.account.clone(), self.context.options.sasl_iterations);
+        let (account, iterations) = (check.account.clone(), self.context.options.load().sasl_iterations);
         let verdict = async move { host.log_in(&check.account, &check.password, iterations).await };
         self.await_verdict(account, verdict, ctx);
     }

@@ -84,7 +84,7 @@ impl Socket {
 
     /// Whether half of the limit for unsent output is used.
     pub(super) fn is_output_full(&self) -> bool {
-        self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2
+        self.unsent_bytes() >= self.context.options.load().limits.unsent_bytes_max / 2
     }
 
     /// A slow node that has handed its slots over, and still cannot keep up, sends its waiting clients to other nodes.

@@ -18,7 +18,7 @@ impl Socket {
     /// Reports a skipped stanza of `bytes` bytes.
     pub(super) fn report_over_limit(&self, stanza: &Stanza, bytes: usize, reason: &str) {
         crate::runtime::metrics::muster_stanzas_over_limit_total("in").increment(1);
-        if bytes <= self.context.env().options.limits.stanza_bytes_max {
+        if bytes <= self.context.options.load().limits.stanza_bytes_max {
             return self.log_refusal(stanza, None, reason);
         }
         let (jid, kind, stream) = (self.redacted_jid(), stanza.kind.name(), self.stream.id());

@@ -25,7 +25,7 @@ const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 impl Socket {
     /// Ends the connection if its client does not get a session in time.
     pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
-        let limit = self.context.options.limits.login_time();
+        let limit = self.context.options.load().limits.login_time();
         self.login.get_or_insert_default().timer = ctx.run_later(limit, move |socket, ctx| {
             match socket.stream.account().is_some()
                 || socket.stream.is_waiting_for_server()

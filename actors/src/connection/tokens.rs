@@ -35,7 +35,7 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) {
         let (used, kept) = (self.note_token(None), tokens.as_ref().map(|_| client.clone()));
-        let now = self.context.env().date;
+        let now = self.context.clocks().date;
         let saved = save(self.context.providers.clone(), account, client, tokens, used.is_some(), now);
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
             socket.note_token(if saved.is_ok() { kept } else { used });

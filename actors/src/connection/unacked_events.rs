@@ -145,8 +145,8 @@ impl Socket {
     pub(super) fn request_session(&mut self, request: SessionRequest) {
         if let Some(domain) = self.stream.account().filter(|_| !self.stream.is_client()) {
             let dialled = self.attempt.as_ref().and_then(|attempt| attempt.partition());
-            self.partition =
-                dialled.unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options));
+            self.partition = dialled
+                .unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options.load()));
         }
         self.follow_failovers();
         self.attached = true;

@@ -24,7 +24,7 @@ pub(super) fn finish_step<M: EntityKind>(
     if !arrival.is_backlog || delivery.replies > 0 {
         return;
     }
-    let pause = machine.backlog_pause(&context.env());
+    let pause = machine.backlog_pause(&context.env(&context.options.load()));
     if !pause.is_zero() {
         let completion = delivery.completion.clone();
         actix_rt::spawn(async move {

@@ -60,7 +60,7 @@ impl UsedLinks {
             if context.is_account(to) {
                 return table.owner(Role::Sessions, Slot::of(to.as_bare_str().as_bytes()));
             }
-            let (registry, address) = context.kinds.entity_for(to, Some(stanza), &context.options)?;
+            let (registry, address) = context.kinds.entity_for(to, Some(stanza), &context.options.load())?;
             table.owner(registry.kind.role, Slot::of(address.as_str().as_bytes()))
         };
         for effect in effects {
@@ -235,7 +235,7 @@ mod tests {
                 .membership
                 .set_table(testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into());
             context.deliveries.of(8).lock().unsent.push_back(0);
-            context.options.federation.replace(Rules { dns: true, ..Rules::default() });
+            context.options.load().federation.replace(Rules { dns: true, ..Rules::default() });
             let mut links = UsedLinks::default();
             let cases = [(8, 9, true), (9, 9, false), (9, 8, true)];
             let receivers = ["user#@capulet.lit", "server#.example"];

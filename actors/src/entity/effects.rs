@@ -87,7 +87,7 @@ fn answer(
             reply(to, async {})
         }
         Ask::DeriveKeys(password, to) => {
-            let rounds = context.options.sasl_iterations;
+            let rounds = context.options.load().sasl_iterations;
             let derive = move || key_derivation::derive(&password, rounds);
             let derived = key_derivation::offload(address.domain().as_str(), derive);
             Box::pin(async {

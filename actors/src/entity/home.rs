@@ -30,7 +30,7 @@ const LOAD_RETRY: Backoff = Backoff::millis(2_000, 8_000);
 impl<M: EntityKind> EntityActor<M> {
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
         if let Some(machine) = self.context.kinds.of::<M>().take_sleeping(self.slot, &self.address)
-            && !self.context.options.may_be_elsewhere(&self.address)
+            && !self.context.options.load().may_be_elsewhere(&self.address)
         {
             return self.load_moved(machine.decompress(), ctx);
         }
@@ -202,7 +202,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// The effects of a call on an entity that does not exist. `None`: the call can create it.
     fn effects_if_missing(&self, call: &Call) -> Option<Vec<Effect<M>>> {
         let Call::Input(input, delivery) = call else { return Some(vec![]) };
-        let mut step = Step::new(self.context.env());
+        let options = self.context.options.load();
+        let mut step = Step::new(self.context.env(&options));
         step.env.arrival = delivery.arrival.as_deref();
         step.out.is_unrecorded = true;
         let exists = self.context.panic_guard.guard(self.address.as_str(), || {

@@ -225,8 +225,9 @@ impl<M: EntityKind> EntityActor<M> {
                 // An administrator can remove an entity with a damaged value.
                 if let Ok(Err(_)) = restored {
                     let is_refused = |envelope: &Envelope<Call>| match &envelope.body {
-                        Call::Input(input, _) => M::Input::from_input(input.clone())
-                            .is_none_or(|input| !machine.is_removal(&input, &self.context.env())),
+                        Call::Input(input, _) => M::Input::from_input(input.clone()).is_none_or(|input| {
+                            !machine.is_removal(&input, &self.context.env(&self.context.options.load()))
+                        }),
                         call => !matches!(call, Call::Leave(_)),
                     };
                     let (refused, kept) = envelopes.into_iter().partition(is_refused);
@@ -419,7 +420,9 @@ impl<M: EntityKind> EntityActor<M> {
         let context = self.context.clone();
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
-        let mut step = Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env() }, out };
+        let options = context.options.load();
+        let mut step =
+            Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env(&options) }, out };
         let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
         let updates = if stepped {
             requests::finish_step(machine.as_mut(), &delivery, &mut step)

@@ -10,16 +10,18 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
 use muster_proto::machine::{Env, Input, Order};
 use muster_proto::rules::ask::{FilterAnswer, Question};
+use muster_proto::share::Share;
 
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::exactly_once::identity;
+use crate::overload::{RefusalCause, ShareKey, Shares};
 use crate::runtime::mailbox::Envelope;
 
-// queue: Messages of an entity that wait for a filter | {OPEN_MAX} | FIFO for each sender | none | The message is refused.
+// queue: Messages of an entity that wait for a filter | {OPEN_MAX}, in shares | FIFO for each sender | none | The message is refused.
 
-/// The number of open questions of one entity. Further messages that need an answer are refused.
-const OPEN_MAX: usize = 1_024;
+/// The number of open questions of one entity. A message beyond the share of its sender is refused.
+const OPEN_MAX: usize = 4_096;
 /// The time for which a question waits until a starting node has its client for filters.
 const START_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The queue of all connections of an account. A resumption must follow the stanzas of the former connection.
@@ -31,7 +33,7 @@ pub(super) struct HeldInputs {
     /// The inputs of each sender, oldest first. No queue is empty.
     queues: BTreeMap<u64, VecDeque<HeldInput>>,
     last_number: u64,
-    open: usize,
+    open: Shares,
 }
 
 struct HeldInput {
@@ -94,18 +96,26 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn question(&self, input: &Input, delivery: &DeliveryContext, asked: &[String]) -> Option<Question> {
         let State::Ready(machine) = &self.state else { return None };
-        machine.question(input, asked, &Env { arrival: delivery.arrival.as_deref(), ..self.context.env() })
+        machine.question(
+            input,
+            asked,
+            &Env { arrival: delivery.arrival.as_deref(), ..self.context.env(&self.context.options.load()) },
+        )
     }
 
     /// Sends the next question about an input, if the rules have one.
-    fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut usize, ctx: &mut Context<Self>) {
+    fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut Shares, ctx: &mut Context<Self>) {
         let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else { return };
         let Some(question) = self.question(&held.answered, delivery, &held.asked) else { return };
         held.asked.push(question.filter.clone());
-        if *open >= OPEN_MAX {
+        let from = question.message.from.as_ref().map_or("", |from| from.as_bare_str());
+        let share = ShareKey::from(Share::of(from, &self.context.options.load()));
+        if !open.admits(share, OPEN_MAX) {
+            RefusalCause::Filter.report(&question.filter);
             return self.apply_answer(held, &FilterAnswer::Unavailable);
         }
-        (held.is_open, *open) = (true, *open + 1);
+        held.is_open = true;
+        open.add(share, 1);
         let (context, number, identity) = (self.context.clone(), held.number, held.identity);
         let answer = async move {
             let client = tokio::time::timeout(START_WAIT_MAX, context.clients.filters.wait()).await;
@@ -117,7 +127,8 @@ impl<M: EntityKind> EntityActor<M> {
             if let Some(held) =
                 all.queues.get_mut(&sender).into_iter().flatten().find(|it| it.number == number)
             {
-                (held.is_open, all.open) = (false, all.open - 1);
+                held.is_open = false;
+                all.open.add(share, -1);
                 owner.apply_answer(held, &answer);
                 owner.ask(sender, held, &mut all.open, ctx);
             }
@@ -128,7 +139,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn apply_answer(&self, held: &mut HeldInput, answer: &FilterAnswer) {
         if let Some(message) = input::stanza_mut(&mut held.answered) {
-            answer.apply(message, &self.context.options.limits.xml());
+            answer.apply(message, &self.context.options.load().limits.xml());
         }
     }
 

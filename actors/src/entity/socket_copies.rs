@@ -121,7 +121,7 @@ impl<M: EntityKind> EntityActor<M> {
                 &delivery.completion,
             );
             output.receipt = number.map(|number| {
-                (number, !is_broadcast(stanza, &context.options) || delivery.arrival.is_some())
+                (number, !is_broadcast(stanza, &context.options.load()) || delivery.arrival.is_some())
             });
         }
         if context

@@ -243,7 +243,8 @@ fn a_mailbox_holds_the_presence_of_all_contacts_of_several_logins() {
         // This test does not yield, so all inputs wait. A message is refused first.
         let takes = |kind| {
             let call = Call::Input(Input::Stanza(Stanza::new(kind)), DeliveryContext::default());
-            let checks = Some((&*context.options, &context.store_outage));
+            let options = context.options.load_full();
+            let checks = Some((&*options, &context.store_outage));
             context.kinds.of::<Session>().call(0, &romeo, call, checks, || true).is_ok()
         };
         let (presence, chat) = (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Chat));

@@ -17,7 +17,7 @@ impl<M: EntityKind> EntityActor<M> {
                 machine.external_domain().unwrap_or(&self.address),
                 input,
                 input.and_then(super::input::stanza),
-                |stanza| machine.blocks(stanza, &self.context.env()),
+                |stanza| machine.blocks(stanza, &self.context.env(&self.context.options.load())),
                 || machine.peers(),
             ),
             _ => None,

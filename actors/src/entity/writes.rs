@@ -20,6 +20,7 @@ use tokio::time::{Sleep, sleep};
 use super::{EntityActor, EntityKind, Input, input};
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::tracker::DeliveryTracker;
+use crate::overload::RefusalCause;
 use crate::runtime::executor::PollFn;
 use crate::storage::{Batch, Pending, Retry};
 
@@ -95,9 +96,18 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The worst state of the queues that an input would add to: that of this node, the share of the domain in it, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
-        if self.lacks_memory_for(input) || self.is_too_large_for(input) {
-            return QueueState::Overfull;
+        let (state, cause) = match () {
+            () if self.lacks_memory_for(input) => (QueueState::Overfull, RefusalCause::Memory),
+            () if self.is_too_large_for(input) => (QueueState::Overfull, RefusalCause::Overload),
+            () => (self.write_queue_state(input, is_of_client), RefusalCause::Store),
+        };
+        if state >= QueueState::Full && input::stanza(input).is_some() {
+            cause.report(if cause == RefusalCause::Memory { self.address.domain().as_str() } else { "" });
         }
+        state
+    }
+
+    fn write_queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let own = self.context.storage.queue_state();
         let own = self.memory.as_ref().map_or(own, |share| own.max(share.queue_state()));
         if self.writes.as_ref().is_some_and(|writes| writes.is_rejected)

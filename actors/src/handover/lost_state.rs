@@ -114,7 +114,8 @@ impl NodeContext {
         let context = self.clone();
         let is_lost: LostAddresses = Arc::new(move |address| {
             // Addresses of a remote domain or of another site are not affected.
-            if context.options.host(address.domain().as_str()).is_none() || !context.options.is_here(address)
+            if context.options.host(address.domain().as_str()).is_none()
+                || !context.options.load().is_here(address)
             {
                 return false;
             }

@@ -5,12 +5,13 @@
 //! | [`TokenBucket`] | a fixed rate |
 //! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
 //! | [`NetworkLimit`] | connections or memory, of which the largest network loses some near the limit |
-//! | [`FairSemaphore`] | concurrent use with a queue, in which domains take turns |
+//! | [`Shares`] | the part of a pool that a domain and an account may use |
+//! | [`FairSemaphore`] | concurrent use by those shares, with a queue |
 //! | [`EvictionOrder`](eviction::EvictionOrder) | the share of a domain in a full table |
 //! | [`Pacer`] | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
-//! [`rate_limits`] applies the first three to IP addresses. [`admission`] orders new connections, and limits the time of their logins.
+//! [`rate_limits`] applies some of them to IP addresses. [`admission`] orders new connections, and limits the time of their logins.
 
 pub mod admission;
 pub mod backpressure;
@@ -24,7 +25,9 @@ pub mod pacer;
 pub mod planned;
 pub mod rate_limits;
 pub mod read_gate;
+mod refusals;
 mod semaphore;
+mod shares;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
@@ -43,7 +46,9 @@ use load::LoadMeter;
 pub use network_limit::{NetworkLimit, NetworkPermit, PermitHolder};
 use pacer::Pacer;
 use rate_limits::RateLimits;
+pub use refusals::RefusalCause;
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
+pub use shares::{ShareKey, Shares};
 
 /// The overload state that the actors of a node share.
 pub struct Overload {

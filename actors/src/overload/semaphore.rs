@@ -1,12 +1,13 @@
 //! Semaphores with a second limit for each key, so that one address or domain cannot take all permits.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use muster_cluster::hash64;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::oneshot;
+
+use super::shares::{ShareKey, Shares};
 
 /// Limits the permits in total and for each key. It has no queue. Clones share the permits.
 #[derive(Clone)]
@@ -60,40 +61,110 @@ impl<K: Eq + Hash> Drop for Permit<K> {
     }
 }
 
-/// Limits the permits in total and for each domain. Waiting domains take turns.
-///
-/// A request waits for a permit of its domain first. So the shared queue has only a few requests of each domain.
-pub struct FairSemaphore {
-    total: Arc<Semaphore>,
-    per_domain_max: usize,
-    /// By the hash of the name. Unused entries are removed before the table grows.
-    domains: Mutex<HashMap<u64, Weak<Semaphore>>>,
+/// Divides permits by [`Shares`]. A free permit goes to the waiting domain that holds the fewest, whose accounts take turns.
+pub struct FairSemaphore(Arc<Mutex<Pool>>);
+
+#[derive(Default)]
+struct Pool {
+    shares: Shares,
+    max: usize,
+    /// A fixed limit that replaces those of `shares`.
+    per_domain_max: Option<usize>,
+    /// The requests of each account, oldest first. No queue is empty.
+    waiting: BTreeMap<ShareKey, VecDeque<oneshot::Sender<FairPermit>>>,
+    /// The keys of `waiting` for each domain, in the order of their turns.
+    turns: BTreeMap<u64, VecDeque<ShareKey>>,
 }
 
 /// One permit of a [`FairSemaphore`]. Dropping it releases it.
-pub type FairPermit = [OwnedSemaphorePermit; 2];
+pub struct FairPermit(Arc<Mutex<Pool>>, ShareKey);
 
 impl FairSemaphore {
-    /// A semaphore with these limits.
-    pub fn new(total_max: usize, per_domain_max: usize) -> Self {
-        let total = Arc::new(Semaphore::new(total_max.min(Semaphore::MAX_PERMITS)));
-        Self { total, per_domain_max, domains: Mutex::default() }
+    /// A semaphore with the limits of [`Shares`].
+    pub fn shared(max: usize) -> Self {
+        Self(Arc::new(Mutex::new(Pool { max, ..Pool::default() })))
+    }
+
+    /// A semaphore for few permits, with a fixed limit for each domain. One account can use all of that limit.
+    pub fn new(max: usize, per_domain_max: usize) -> Self {
+        Self(Arc::new(Mutex::new(Pool { max, per_domain_max: Some(per_domain_max), ..Pool::default() })))
     }
 
     /// Waits for a permit. The caller must limit the number of requests that wait.
-    pub fn acquire(&self, domain: &str) -> impl Future<Output = FairPermit> + Send + use<> {
-        let mut domains = self.domains.lock();
-        if domains.len() == domains.capacity() {
-            domains.retain(|_, own| own.strong_count() > 0);
-        }
-        let entry = domains.entry(hash64(domain.as_bytes())).or_default();
-        let own = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(self.per_domain_max)));
-        *entry = Arc::downgrade(&own);
-        let total = self.total.clone();
+    pub fn acquire(&self, key: ShareKey) -> impl Future<Output = FairPermit> + Send + use<> {
+        let shared = self.0.clone();
         async move {
-            [own.acquire_owned().await, total.acquire_owned().await]
-                .map(|it| it.expect("no semaphore is closed"))
+            let (sender, permit) = oneshot::channel();
+            {
+                let Pool { waiting, turns, .. } = &mut *shared.lock();
+                if !waiting.contains_key(&key) {
+                    turns.entry(key.0).or_default().push_back(key);
+                }
+                waiting.entry(key).or_default().push_back(sender);
+            }
+            grant(&shared, key.0);
+            permit.await.expect("the pool keeps each open request")
         }
+    }
+
+    /// A permit, if the account is within its limits.
+    pub fn try_acquire(&self, key: ShareKey) -> Option<FairPermit> {
+        let mut pool = self.0.lock();
+        pool.admits(key).then(|| pool.shares.add(key, 1)).map(|()| FairPermit(self.0.clone(), key))
+    }
+}
+
+impl Pool {
+    /// The permits of a domain. `None`: it is at its limit.
+    fn held_below_limit(&self, key: ShareKey) -> Option<usize> {
+        let limit = self.per_domain_max.unwrap_or_else(|| self.shares.limits(key, self.max)[0]);
+        Some(self.shares.held(key)[0]).filter(|held| *held < limit && self.shares.total < self.max)
+    }
+
+    fn admits(&self, key: ShareKey) -> bool {
+        self.held_below_limit(key).is_some()
+            && (self.per_domain_max.is_some() || self.shares.admits(key, self.max))
+    }
+
+    /// Removes the request that gets the next permit. Among equal domains, the one after `changed` is first.
+    fn pop(&mut self, changed: u64) -> Option<(ShareKey, oneshot::Sender<FairPermit>)> {
+        // Without a total limit, a change concerns no other domain.
+        let domains = self.turns.range(if self.max == usize::MAX { changed..=changed } else { 0..=u64::MAX });
+        let candidates = domains.filter_map(|(domain, keys)| {
+            let rank = (self.held_below_limit(keys[0])?, *domain <= changed);
+            Some((rank, *domain, keys.iter().position(|key| self.admits(*key))?))
+        });
+        let (_, domain, position) = candidates.min()?;
+        let mut keys = self.turns.remove(&domain)?;
+        let (key, mut requests) = self.waiting.remove_entry(&keys.remove(position)?)?;
+        let request = requests.pop_front()?;
+        if !requests.is_empty() {
+            keys.push_back(key);
+            self.waiting.insert(key, requests);
+        }
+        self.turns.extend((!keys.is_empty()).then_some((domain, keys)));
+        Some((key, request))
+    }
+}
+
+/// Gives free permits to waiting requests, after a change in this domain.
+fn grant(shared: &Arc<Mutex<Pool>>, changed: u64) {
+    loop {
+        let mut pool = shared.lock();
+        let Some((key, request)) = pool.pop(changed) else { return };
+        if !request.is_closed() {
+            pool.shares.add(key, 1);
+            // A request can still be cancelled, and its permit then needs the lock.
+            drop(pool);
+            _ = request.send(FairPermit(shared.clone(), key));
+        }
+    }
+}
+
+impl Drop for FairPermit {
+    fn drop(&mut self) {
+        self.0.lock().shares.add(self.1, -1);
+        grant(&self.0, self.1.0);
     }
 }
 
@@ -118,13 +189,34 @@ mod tests {
     }
 
     #[test]
+    fn greedy_accounts_leave_permits_for_their_domain_and_a_greedy_domain_for_others() {
+        let semaphore = FairSemaphore::shared(512);
+        let take = |key| Vec::from_iter(std::iter::from_fn(|| semaphore.try_acquire(key)));
+        let mut held = Vec::from_iter((0..500).map(|account| take(ShareKey(1, account))));
+        assert_eq!([0, 1, 90, 499].map(|account| held[account].len()), [96, 48, 2, 0]);
+        assert_eq!(take(ShareKey(2, 0)).len(), 24);
+
+        // The first account is over its share, the second cancels, and the others take turns.
+        let mut waiting =
+            Vec::from([0, 600, 601, 601, 602].map(|it| semaphore.acquire(ShareKey(1, it)).boxed()));
+        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
+        drop(waiting.remove(1));
+        held[0].truncate(94);
+        let granted = Vec::from_iter(waiting.iter_mut().map(|it| it.now_or_never()));
+        assert_eq!(Vec::from_iter(granted.iter().map(Option::is_some)), [false, true, false, true]);
+        drop((granted, waiting, held));
+        let pool = semaphore.0.lock();
+        assert_eq!((pool.shares.total, pool.waiting.len(), pool.turns.len()), (0, 0, 0));
+    }
+
+    #[test]
     fn a_domain_with_a_backlog_takes_neither_all_permits_nor_all_turns() {
         let semaphore = FairSemaphore::new(2, 1);
-        let first = semaphore.acquire("a").now_or_never().unwrap();
-        let mut backlog = [(); 9].map(|()| semaphore.acquire("a").boxed());
+        let first = semaphore.acquire("a".into()).now_or_never().unwrap();
+        let mut backlog = [(); 9].map(|()| semaphore.acquire("a".into()).boxed());
         assert!(backlog.iter_mut().all(|turn| turn.now_or_never().is_none()));
-        let _second = semaphore.acquire("b").now_or_never().unwrap();
-        let mut late = semaphore.acquire("c").boxed();
+        let _second = semaphore.acquire("b".into()).now_or_never().unwrap();
+        let mut late = semaphore.acquire("c".into()).boxed();
         assert!((&mut late).now_or_never().is_none());
         drop(first);
         assert!(backlog.iter_mut().all(|turn| turn.now_or_never().is_none()));

@@ -41,7 +41,7 @@ impl PanicGuard {
 
     fn redacted(&self, address: &str) -> Option<String> {
         let jid = Jid::new(address).ok()?;
-        Some(Redacted { jid: &jid, secret: self.secret.as_ref() }.to_string())
+        Some(Redacted { jid: &jid, secret: self.secret.clone() }.to_string())
     }
 
     /// Runs one step of the entity at `address`.

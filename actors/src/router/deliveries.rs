@@ -159,7 +159,7 @@ impl NodeContext {
         arrival: Option<Box<Arrival>>,
     ) {
         let context = self.clone();
-        let is_urgent = routed.is_awaited(&self.options) || arrival.is_some();
+        let is_urgent = routed.is_awaited(&self.options.load()) || arrival.is_some();
         let me = self.membership.me();
         // The links of the next incarnation use the same numbers for other messages.
         let completion = Completion::new(move || {

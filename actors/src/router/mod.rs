@@ -57,7 +57,7 @@ impl NodeContext {
 
     /// Routes a stanza that has waited on its way. The stanza passes those that wait behind it.
     pub fn route_again(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
-        let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.location(to));
+        let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.load().location(to));
         self.route_to(location, stanza, delivery);
     }
 
@@ -89,11 +89,11 @@ impl NodeContext {
         );
         let refusal = self.options.refusal_while_inactive(&stanza);
         if refusal.is_none()
-            && let Some((registry, address)) = self.kinds.entity_for(to, Some(&stanza), &self.options)
+            && let Some((registry, address)) = self.kinds.entity_for(to, Some(&stanza), &self.options.load())
         {
             return self.call_in(registry, &address, Call::Input(Input::Stanza(stanza), delivery));
         }
-        let refusal = refusal.unwrap_or_else(|| self.options.refusal(to.domain().as_str()));
+        let refusal = refusal.unwrap_or_else(|| self.options.load().refusal(to.domain().as_str()));
         self.route_error(&stanza, refusal, &delivery);
         delivery.completion.settle();
     }
@@ -141,7 +141,7 @@ impl NodeContext {
 
     /// Sends an order to the entity at an address.
     pub fn order(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
-        match self.options.location(address) {
+        match self.options.load().location(address) {
             Location::Here => self.order_here(address, order, delivery),
             location => {
                 self.route_elsewhere(location, Content::Order { to: address.clone(), order }, delivery)
@@ -164,7 +164,7 @@ impl NodeContext {
             }
         }
         let send = |completion| self.order(account, order, DeliveryContext::new(completion, None));
-        match self.options.location(account) {
+        match self.options.load().location(account) {
             Location::At(_) if self.sites.are_retries_full() => Err(RequestError::Busy),
             _ => until_safe(send).await,
         }
@@ -177,7 +177,7 @@ impl NodeContext {
 
     /// The kind of the entity that has this address. The configuration may no longer have its domain.
     fn kind_at(&self, address: &BareJid) -> &EntityRegistry {
-        match self.kinds.entity_for(address, None, &self.options) {
+        match self.kinds.entity_for(address, None, &self.options.load()) {
             Some((registry, entity)) if entity == *address => registry,
             _ if address.node().is_none() || partition::number(address) > 0 => {
                 self.kinds.of::<RemoteDomain>()
@@ -216,7 +216,8 @@ impl NodeContext {
                 reached!("message-follows-its-slot", if goes_to.is_some_and(|to| to != owner));
                 return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            let checks = Some((&*self.options, &self.store_outage));
+            let options = self.options.load();
+            let checks = Some((&**options, &self.store_outage));
             match registry.call(slot.0, address, call, checks, || self.membership.is_current_table(&table)) {
                 Ok(()) => return,
                 Err(Undelivered::Full(full)) => return self.refuse_call(full, Condition::ResourceConstraint),

@@ -13,6 +13,7 @@ use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::key_source::KeySource;
 use crate::other_sites::NodeEvent;
+use crate::overload::RefusalCause;
 use crate::poison;
 
 impl NodeContext {
@@ -66,6 +67,9 @@ impl NodeContext {
     /// Refuses an input on behalf of an owner that cannot take it.
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
         crate::runtime::metrics::muster_refused_total(condition.name()).increment(1);
+        if matches!(condition, Condition::ResourceConstraint | Condition::InternalServerError) {
+            RefusalCause::Overload.report("");
+        }
         if let Input::Outbox(input) = input {
             return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
         }

@@ -1,50 +1,71 @@
 //! The options of a node, which a change of the cluster's settings replaces.
 
-use std::borrow::Borrow;
 use std::ops::Deref;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use arc_swap::{ArcSwap, Guard};
 use muster_proto::options::Options;
+use muster_proto::registries::Registries;
 
-/// The number of replacements in the life of a process.
-const REPLACEMENTS_MAX: usize = 16_384;
-
-/// Dereferences to the newest options. Earlier ones stay in memory, so a reader needs neither a lock nor a reference count.
+/// The newest options. It dereferences to the registries, which all versions share.
 pub struct LiveOptions {
-    first: Options,
-    later: OnceLock<Box<[OnceLock<Box<Options>>]>>,
-    /// The number of filled entries in `later`.
-    count: AtomicUsize,
+    registries: Registries,
+    newest: ArcSwap<Options>,
 }
 
 impl LiveOptions {
     pub(crate) fn new(first: Options) -> Self {
-        Self { first, later: OnceLock::new(), count: AtomicUsize::new(0) }
+        Self { registries: first.registries.clone(), newest: ArcSwap::from_pointee(first) }
     }
 
-    /// Returns false after [`REPLACEMENTS_MAX`] calls. Calls must not overlap.
-    pub(crate) fn replace(&self, options: Options) -> bool {
-        let later = self.later.get_or_init(|| (0..REPLACEMENTS_MAX).map(|_| OnceLock::new()).collect());
-        let next = later.get(self.count.load(Ordering::Acquire));
-        let is_set = next.is_some_and(|next| next.set(Box::new(options)).is_ok());
-        self.count.fetch_add(is_set.into(), Ordering::Release);
-        is_set
+    /// The options for one step. This changes no reference count that threads share.
+    #[inline]
+    pub fn load(&self) -> Guard<Arc<Options>> {
+        self.newest.load()
+    }
+
+    /// The options for work that waits.
+    pub fn load_full(&self) -> Arc<Options> {
+        self.newest.load_full()
+    }
+
+    pub(crate) fn replace(&self, options: Options) {
+        self.newest.store(Arc::new(options));
     }
 }
 
 impl Deref for LiveOptions {
-    type Target = Options;
+    type Target = Registries;
 
-    #[inline]
-    fn deref(&self) -> &Options {
-        let last = self.count.load(Ordering::Acquire).checked_sub(1);
-        last.and_then(|last| self.later.get()?.get(last)?.get()).map_or(&self.first, Box::as_ref)
+    fn deref(&self) -> &Registries {
+        &self.registries
     }
 }
 
-impl Borrow<Options> for LiveOptions {
-    fn borrow(&self) -> &Options {
-        self
+/// The versions that one operation has borrowed. A long operation must see a new legal hold, so one version is not enough.
+#[derive(Default)]
+pub(crate) struct BorrowedOptions(OnceLock<Box<(Arc<Options>, Self)>>);
+
+impl BorrowedOptions {
+    pub(crate) fn newest(&self, live: &LiveOptions) -> &Options {
+        let (options, later) = &**self.0.get_or_init(|| Box::new((live.load_full(), Self::default())));
+        if Arc::ptr_eq(options, &live.load()) { options } else { later.newest(live) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_change_any_number_of_times_and_unused_ones_are_freed() {
+        let (live, operation) = (LiveOptions::new(Options::default()), BorrowedOptions::default());
+        let (first, borrowed) = (Arc::downgrade(&live.load()), operation.newest(&live));
+        for archive_days_max in 1..=20_000 {
+            live.replace(Options { archive_days_max, ..borrowed.clone() });
+        }
+        assert_eq!(operation.newest(&live).archive_days_max, 20_000);
+        drop(operation);
+        assert!(first.upgrade().is_none());
     }
 }

@@ -18,12 +18,12 @@ pub struct Redacted<'a> {
     pub jid: &'a Jid,
     /// The key of the hash. None: the JID is written. All nodes have the same key, so an account can be followed over
     /// all of them, and names cannot be guessed from outside.
-    pub secret: Option<&'a LiveSecret<[u8; 32]>>,
+    pub secret: Option<LiveSecret<[u8; 32]>>,
 }
 
 impl fmt::Display for Redacted<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(secret) = self.secret else { return out.write_str(self.jid.as_str()) };
+        let Some(secret) = &self.secret else { return out.write_str(self.jid.as_str()) };
         let Ok(hash) = hash(&secret.current(), self.jid.to_bare().as_str()) else {
             return out.write_str("(hidden)");
         };
@@ -46,9 +46,8 @@ mod tests {
     #[test]
     fn a_hidden_account_is_the_same_in_every_line_and_on_every_node() {
         let jid = |text| Jid::new(text).unwrap();
-        let redacted = |jid: &Jid, key: Option<[u8; 32]>| {
-            Redacted { jid, secret: key.map(Into::into).as_ref() }.to_string()
-        };
+        let redacted =
+            |jid: &Jid, key: Option<[u8; 32]>| Redacted { jid, secret: key.map(Into::into) }.to_string();
         let (phone, laptop) = (jid("juliet@capulet.lit/phone"), jid("juliet@capulet.lit/laptop"));
         assert_eq!(redacted(&phone, None), "juliet@capulet.lit/phone");
         let hidden = redacted(&phone, Some([7; 32]));

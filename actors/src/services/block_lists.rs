@@ -105,7 +105,7 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
     context.requests.register::<ChangeList>(&state);
     let (node, task) =
         (context.clone(), Singleton { name: "block-list", interval: INTERVAL, takes_turns: false });
-    let sources = move || node.options.block_lists.iter().map(BlockList::source).collect::<Vec<_>>();
+    let sources = move || node.options.load().block_lists.iter().map(BlockList::source).collect::<Vec<_>>();
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let (state, source) = (state.clone(), assignment.work.clone());
         let mut subscriber =
@@ -121,7 +121,7 @@ type Copies = BTreeMap<String, (Option<u64>, Arc<Hashes>)>;
 
 /// Reads the lists that have changed. Their former subscribers erase those that the settings no longer have.
 async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
-    let (lists, store) = (&context.options.block_lists, &*context.providers);
+    let (lists, store) = (&context.options.load_full().block_lists, &*context.providers);
     if lists.is_empty() && copies.is_empty() {
         return Ok(Next::Interval);
     }
@@ -176,7 +176,8 @@ struct Subscriber {
 impl Subscriber {
     async fn step(&mut self) -> Outcome {
         let context = self.state.context.clone();
-        let Some(list) = context.options.block_lists.iter().find(|it| it.source() == self.source) else {
+        let options = context.options.load_full();
+        let Some(list) = options.block_lists.iter().find(|it| it.source() == self.source) else {
             return Ok(Next::End);
         };
         // A node that has left can have lost a notification.

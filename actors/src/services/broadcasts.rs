@@ -192,7 +192,7 @@ impl NodeContext {
         match &read {
             Read::Accounts(AccountQuery::Exists(account))
                 if self.options.sites.is_enabled()
-                    && self.options.home(account) != self.options.sites.me() =>
+                    && self.options.load().home(account) != self.options.sites.me() =>
             {
                 let record = self.options.sites.homes().get(account.as_str());
                 let in_use =

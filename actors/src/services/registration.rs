@@ -64,7 +64,7 @@ impl NodeContext {
     /// Whether the server itself or an administrator has made the invitation.
     fn is_official(&self, token: &Token) -> bool {
         token.owner.node().is_none()
-            || self.options.is_administrator(&token.owner, token.owner.domain().as_str())
+            || self.options.load().is_administrator(&token.owner, token.owner.domain().as_str())
     }
 
     async fn create_account(self: &Arc<Self>, registrant: Registrant) -> Result<(), StanzaError> {
@@ -74,7 +74,7 @@ impl NodeContext {
         if self.providers.is_taken(&account).await.map_err(|error| store_error(&error))? {
             return Err(AccountError::Exists.into());
         }
-        let rounds = self.options.sasl_iterations;
+        let rounds = self.options.load().sasl_iterations;
         let derived = key_derivation::offload(account.domain().as_str(), move || {
             key_derivation::derive(&password, rounds)
         })

@@ -91,7 +91,8 @@ impl System {
 
     /// A page of the configured components.
     pub async fn components(&self, range: &PageRange) -> BTreeMap<String, PeerStatus> {
-        let names = self.options().components.iter().map(|component| component.name.clone());
+        let options = self.options();
+        let names = options.components.iter().map(|component| component.name.clone());
         let known = names.map(|name| (name, PeerStatus::default())).collect();
         self.peers::<ComponentConnection>(range, &self.context().diagnostics.peer_errors.components, known)
             .await

@@ -14,7 +14,7 @@ impl System {
     /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
     pub fn start_diagnostics(&self, node: &str, login_days: u16) {
         self.context.diagnostics.logins.turn_on(node, login_days);
-        self.context.diagnostics.clone().start(self.tasks(), self.options().clone());
+        self.context.diagnostics.clone().start(self.tasks(), (*self.options()).clone());
     }
 
     /// This node's part of the login history.

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use actix_rt::task::JoinHandle;
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
     Cluster, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State,
@@ -158,12 +158,13 @@ impl System {
         let storage = storage::open_when_reachable(&setup.storage).await?;
         storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
             .await?;
-        let mirrors = setup.sources.into_iter().filter(|(_, sources)| !sources.is_empty());
+        let mirrors =
+            std::mem::take(&mut setup.sources).into_iter().filter(|(_, sources)| !sources.is_empty());
         let mirrors =
             mirrors.map(|(domain, sources)| (domain, StoredAccounts::with_sources(storage.clone(), sources)));
         let providers = AccountProviders::new(
             storage.clone(),
-            mirrors.chain(setup.providers).collect(),
+            mirrors.chain(std::mem::take(&mut setup.providers)).collect(),
             setup.credential_cache,
         );
         let with_provider = |domain: DomainRef| {
@@ -176,45 +177,60 @@ impl System {
         }
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         prepare(storage.clone(), providers.clone(), &mut setup.options).await;
-        let workers = setup.arbiters.max(1);
-        let links = if workers >= LINK_THREADS_WORKERS_MIN { workers / 2 } else { 0 };
-        let arbiters = (0..workers + links).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
-        let mut executors: Vec<_> = arbiters.iter().map(|it| Executor::Arbiter(it.handle())).collect();
-        let link_executors = executors.split_off(workers);
-        let parts = ContextParts {
-            sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits, setup.fenced_time_max)),
-            options: setup.options,
-            features: Features::new(setup.features),
-            storage: storage.clone(),
-            providers,
-            executors,
-            link_executors,
-            copies_min: setup.copies_min,
-            log_jids: setup.log_jids,
-            tasks: setup.tasks,
-        };
-        let context = assemble(parts, setup.more_kinds, setup.sites.map_or(&[], |sites| sites.kinds));
-        context.requests.register::<ScramHashes>(&context);
-        let sites = setup.sites.map(|sites| (sites.attach)(&context));
-        context.quarantine.open(&setup.data);
-        context.quarantine.refresh(storage.as_ref(), crate::runtime::clock::now()).await;
-        tasks::follow_quarantine(&context);
-        tasks::follow_wall_clock(&context);
-        if let Some(federation) = setup.federation {
-            // The context is new: nothing is set yet.
-            let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));
-        }
-        let dispatcher = Arc::new(Dispatcher::default());
-        dispatcher.open(&context);
-        context.broadcast_credential_changes();
-        let mut threads = Vec::new();
-        for executor in if links == 0 { &context.executors } else { &context.link_executors } {
-            threads.extend(executor.thread().await);
-        }
-        let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
-        context.connect(cluster.clone());
-        Ok(Self { sites, context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }
-            .spawn_tasks())
+        Self::enter(setup, storage, providers).await
+    }
+
+    /// Starts the threads and enters the cluster. The box makes this crate compile the links: see the profile `release`.
+    fn enter(
+        setup: Setup,
+        storage: Arc<dyn Storage>,
+        providers: Arc<AccountProviders>,
+    ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let workers = setup.arbiters.max(1);
+            let links = if workers >= LINK_THREADS_WORKERS_MIN { workers / 2 } else { 0 };
+            let arbiters = (0..workers + links).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
+            let mut executors: Vec<_> = arbiters.iter().map(|it| Executor::Arbiter(it.handle())).collect();
+            let link_executors = executors.split_off(workers);
+            let parts = ContextParts {
+                sockets: Box::new(SocketRegistry::new(
+                    &executors,
+                    &setup.options.limits,
+                    setup.fenced_time_max,
+                )),
+                options: setup.options,
+                features: Features::new(setup.features),
+                storage: storage.clone(),
+                providers,
+                executors,
+                link_executors,
+                copies_min: setup.copies_min,
+                log_jids: setup.log_jids,
+                tasks: setup.tasks,
+            };
+            let context = assemble(parts, setup.more_kinds, setup.sites.map_or(&[], |sites| sites.kinds));
+            context.requests.register::<ScramHashes>(&context);
+            let sites = setup.sites.map(|sites| (sites.attach)(&context));
+            context.quarantine.open(&setup.data);
+            context.quarantine.refresh(storage.as_ref(), crate::runtime::clock::now()).await;
+            tasks::follow_quarantine(&context);
+            tasks::follow_wall_clock(&context);
+            if let Some(federation) = setup.federation {
+                // The context is new: nothing is set yet.
+                let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));
+            }
+            let dispatcher = Arc::new(Dispatcher::default());
+            dispatcher.open(&context);
+            context.broadcast_credential_changes();
+            let mut threads = Vec::new();
+            for executor in if links == 0 { &context.executors } else { &context.link_executors } {
+                threads.extend(executor.thread().await);
+            }
+            let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
+            context.connect(cluster.clone());
+            Ok(Self { sites, context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }
+                .spawn_tasks())
+        })
     }
 
     /// As [`System::start`], for a simulation. The node runs in the caller's local task set and on its thread.
@@ -337,21 +353,20 @@ impl System {
 
     /// Iterations of PBKDF2 for new passwords.
     pub fn iterations(&self) -> u32 {
-        self.context.options.sasl_iterations
+        self.context.options.load().sasl_iterations
     }
 
     /// The domains and limits.
-    pub fn options(&self) -> &Options {
-        &self.context.options
+    pub fn options(&self) -> Arc<Options> {
+        self.context.options.load_full()
     }
 
     /// Uses other options from the next step on. They must share the registries and the secrets of the present ones.
-    /// Returns false if this process can keep no further options. Calls must not overlap.
-    pub fn replace_options(&self, options: Options) -> bool {
-        let is_replaced = self.context.options.replace(options);
+    /// Calls must not overlap.
+    pub fn replace_options(&self, options: Options) {
+        self.context.options.replace(options);
         self.context.overload.rate_limits.set_limits(&self.options().limits);
         SocketRegistry::of(&self.context).set_limits(&self.options().limits);
-        is_replaced
     }
 
     /// The invitation of this token, if it is valid.

@@ -246,8 +246,8 @@ impl Restore<'_> {
             let is_current = self.slots.contains(&self.slot_key(&name));
             let kind = context.kinds.get(name.kind).map(|registry| registry.kind);
             // Another site can have adopted the address meanwhile.
-            let kind =
-                kind.filter(|it| is_current && (!it.has_home || context.options.is_here(&name.address)));
+            let kind = kind
+                .filter(|it| is_current && (!it.has_home || context.options.load().is_here(&name.address)));
             Some((name, kind, value))
         };
         let values = Vec::from_iter(values.into_iter().filter_map(with_kind));

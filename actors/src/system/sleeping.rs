@@ -89,7 +89,8 @@ impl System {
         let mut checks = vec![LastCheck::default(); usize::from(PARTITIONS)];
         self.tasks().every(task, INTERVAL, async move || {
             let context = &system.context;
-            if system.is_ready().is_err() || index == Index::Announced && context.options.receivers.is_empty()
+            if system.is_ready().is_err()
+                || index == Index::Announced && context.options.load().receivers.is_empty()
             {
                 return Ok(Next::Interval);
             }
@@ -189,9 +190,9 @@ async fn check_sessions(
     if context.kinds.of::<Session>().is_running(slot, &account) {
         return Ok(SKIP_PAUSE);
     }
-    if context.is_account(&account) && context.options.is_here(&account) {
+    if context.is_account(&account) && context.options.load().is_here(&account) {
         announced.push(account);
-    } else if !context.options.is_moving(&account) {
+    } else if !context.options.load().is_moving(&account) {
         Store::write(&*context.storage, vec![sessions::index_write(&account, false)]).await?;
     }
     Ok(LOAD_PAUSE)
@@ -205,10 +206,10 @@ async fn check_account(
     stanzas: &mut Vec<Stanza>,
 ) -> Result<Duration, StoreError> {
     let (store, registry) = (&*context.storage, context.kinds.of::<Session>());
-    if !context.is_account(account) || !context.options.is_here(account) {
+    if !context.is_account(account) || !context.options.load().is_here(account) {
         registry.forget_sleeping(slot, account);
         // A move to another site or the removal of the domain erases the account, but not its entry.
-        if !context.options.is_moving(account)
+        if !context.options.load().is_moving(account)
             && !FEATURES.contains(account, sleeping::STATE_NAME).read(store).await?
         {
             Store::write(store, vec![sleeping::index_write(account, false)]).await?;

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use muster_cluster::ViewRegister;
 use muster_store::{Query, QueueState, Reply, StoreError, Write};
 
@@ -240,7 +241,12 @@ pub struct FencingToken {
 /// # Errors
 /// A store cannot be used; the error names the setting to fix. [`StartError::is_temporary`] tells whether trying again later
 /// may help.
-pub async fn open(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
+pub fn open(config: &Config) -> BoxFuture<'_, Result<Arc<dyn Storage>, StartError>> {
+    // The box makes this crate compile the workers: see the profile `release` in the workspace's manifest.
+    Box::pin(open_all(config))
+}
+
+async fn open_all(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
     let store = match config.archive.as_deref() {
         None => open_one(config).await?,
         Some(archive) => {

@@ -128,26 +128,44 @@ impl JournalReceiver {
         if is_lost { Ok(()) } else { records.file.write_all(format!("{record}\n").as_bytes()) }
     }
 
-    /// Waits for the required records, counts them, and lets each cluster verify the chains.
+    /// Waits for the required records, counts them, and verifies the chains.
     pub(super) fn conclude(&self, testbeds: &[Testbed], history: &mut History) -> anyhow::Result<()> {
         let required = required_records(history);
         wait_until(|| required.iter().all(|key| self.records().ids.contains_key(key)))?;
         // A recovered site continues its chains from an older store (docs/journal.md).
         let is_recovered = history.sites.as_ref().is_some_and(|sites| sites.rollback.is_some());
-        // The lock keeps the file unchanged.
-        let (records, state) = (self.records(), history.final_state.platform.get_or_insert_default());
+        let state = history.final_state.platform.get_or_insert_default();
         for key in required {
-            let count = records.ids.get(&key).map_or(0, BTreeSet::len);
+            let count = self.records().ids.get(&key).map_or(0, BTreeSet::len);
             state.records.push((key.0, key.1, count));
         }
-        for testbed in testbeds.iter().filter(|_| !is_recovered) {
-            let done = testbed.nodes[0].command(&["journal", "verify", JOURNAL]).arg(&self.path).output()?;
-            if !done.status.success() {
-                state
-                    .chain_violations
-                    .push(String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).replace('\n', "; "));
-            }
+        if !is_recovered {
+            state.chain_violations.extend(self.verify(testbeds)?);
         }
         Ok(())
+    }
+
+    /// Waits for the records up to the present heads of all clusters. Returns the output of a failed verification.
+    fn verify(&self, testbeds: &[Testbed]) -> anyhow::Result<Option<String>> {
+        let mut verify = testbeds[0].nodes[0].command(&["journal", "verify", JOURNAL]);
+        verify.arg(&self.path);
+        for (site, testbed) in testbeds.iter().enumerate() {
+            let file = self.path.with_file_name(format!("heads-{site}.json"));
+            std::fs::write(&file, testbed.nodes[0].command(&["journal", "heads", JOURNAL]).output()?.stdout)?;
+            verify.arg("--heads").arg(file);
+        }
+        let since = Instant::now();
+        loop {
+            // The lock keeps the file unchanged.
+            let done = (self.records(), verify.output()?).1;
+            if done.status.success() {
+                return Ok(None);
+            } else if self.loses_records || since.elapsed() > WAIT_TIME_MAX {
+                return Ok(Some(
+                    String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).replace('\n', "; "),
+                ));
+            }
+            interrupt::sleep(POLL_INTERVAL)?;
+        }
     }
 }

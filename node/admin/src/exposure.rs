@@ -44,7 +44,7 @@ fn secret_files(domains: &StoredDomains) -> impl Iterator<Item = (String, String
         .stored()
         .filter(|(key, value)| matches!(value, Stored::Sealed(..)) && !is_public(key));
     let sealed = Vec::from_iter(sealed.map(|(key, _)| (key.clone(), "muster config set".to_owned())));
-    domains.config.written.of_node().files().into_iter().filter(move |(key, _)| is_secret(key)).chain(sealed)
+    domains.config.written.files().into_iter().filter(move |(key, _)| is_secret(key)).chain(sealed)
 }
 
 /// The server secret, and the secrets that it seals.

@@ -1,11 +1,13 @@
 //! Warnings about the cluster for operators, each with the action that resolves it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use muster_actors::tasks::TaskStatus;
-use muster_actors::{FailingAppServer, Status, System};
+use muster_actors::{FailingAppServer, RefusalCause, Status, System};
 use muster_cluster::{Load, Member, State};
 use muster_proto::push::PushFailure;
+use muster_proto::store::catalogue;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -31,6 +33,8 @@ pub struct NodeHealth {
     /// The problems of those certificates.
     #[serde(default)]
     certificate_warnings: Vec<Finding>,
+    /// The faults for which the node has just refused messages.
+    refusals: Vec<Finding>,
     warnings: Vec<String>,
     /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the time `at` of the last failure.
     #[serde(default)]
@@ -151,6 +155,10 @@ pub(crate) fn of_node(
                 .to_owned(),
         );
     }
+    for table in catalogue::all().filter(|it| it.damaged_reads.load(Ordering::Relaxed) > 0) {
+        let advice = "which can refuse messages: see docs/operations.md#a-stored-value-is-damaged";
+        warnings.push(format!("it has read a damaged value of the table {}, {advice}", table.name));
+    }
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(
@@ -162,9 +170,10 @@ pub(crate) fn of_node(
         ready: system.is_ready().err().map(str::to_owned),
         certificates: expiries(config, certificates),
         certificate_warnings: certificates.problems().into_iter().map(Finding::from).collect(),
+        refusals: RefusalCause::recent().into_iter().map(refusal).collect(),
         warnings,
         push: system.failing_app_servers(),
-        settings: settings::fingerprint(config),
+        settings: settings::fingerprint(&domains.settings),
         tasks,
     }
 }
@@ -180,10 +189,22 @@ fn settings_differ(nodes: &[&NodeHealth]) -> bool {
         .any(|one| nodes.iter().any(|other| one.version == other.version && one.settings != other.settings))
 }
 
-/// The problems of certificates. A problem that only some nodes have names them.
-fn certificate_warnings(nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
-    let answers =
-        || nodes.iter().filter_map(|(node, health)| Some((node, &health.as_ref()?.certificate_warnings)));
+fn refusal((cause, subject): (RefusalCause, String)) -> Finding {
+    let why = match cause {
+        RefusalCause::Filter => format!("the filter {subject} is missing, busy or failing"),
+        RefusalCause::Journal => format!("the queue is full in the journal {subject}"),
+        RefusalCause::Store => "too many writes wait for the store".to_owned(),
+        RefusalCause::Memory => format!("{subject} exceeds its quota of memory"),
+        RefusalCause::Overload => "accounts or rooms are overloaded, or cannot be loaded".to_owned(),
+        RefusalCause::Site => format!("the link to the site {subject} is down or full"),
+    };
+    let fix = "See docs/operations.md#messages-are-refused.";
+    warning(Severity::Error, format!("Messages are refused, because {why}."), fix)
+}
+
+/// One list of findings of all nodes. A finding that only some nodes have names them.
+fn merged(nodes: &BTreeMap<String, Option<NodeHealth>>, list: fn(&NodeHealth) -> &[Finding]) -> Vec<Finding> {
+    let answers = || nodes.iter().filter_map(|(node, health)| Some((node, list(health.as_ref()?))));
     let mut all = Vec::new();
     for problem in answers().flat_map(|(_, problems)| problems) {
         let affected = answers().filter(|(_, problems)| problems.contains(problem));
@@ -289,7 +310,7 @@ fn load_warnings(status: &Status) -> Vec<Finding> {
 
 /// Warnings about the cluster, and those of its nodes.
 pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
-    let mut warnings = Vec::new();
+    let mut warnings = merged(nodes, |it| &it.refusals);
     if !status.register_reachable {
         let fix = "Sessions continue. Check the store and the network to it; logins of new users and changes wait until then.";
         warnings.push(warning(Severity::Error, "The store is unavailable.".to_owned(), fix));
@@ -328,9 +349,9 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
     }
     let answers: Vec<_> = nodes.values().flatten().collect();
     warnings.extend(push_warnings(&answers));
-    warnings.extend(certificate_warnings(nodes));
+    warnings.extend(merged(nodes, |it| &it.certificate_warnings));
     if settings_differ(&answers) {
-        let fix = "Users get different answers from different nodes. The page Settings shows what differs. Change the files, and start \
+        let fix = "Users get different answers from different nodes. Compare `muster config show` on each. Change the files, and start \
                    the nodes again, one after the other.";
         warnings.push(warning(Severity::Warning, "The nodes have different settings.".to_owned(), fix));
     }

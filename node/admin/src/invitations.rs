@@ -4,6 +4,7 @@ use jid::BareJid;
 use muster_actors::AccountService;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::{AccountEnvironment, AccountError};
+use muster_proto::authorization::IssuingToken;
 use muster_proto::datetime;
 use muster_proto::domains::DomainRef;
 use muster_proto::groups::{self, GroupId};
@@ -47,7 +48,7 @@ pub struct Links {
     pub expires: String,
 }
 
-/// Creates an invitation to register an account. The invitation ends when its `issuer`, an administrator, loses access.
+/// Creates an invitation to register an account. The invitation ends when its `issuer` or its `api_token` loses access.
 ///
 /// # Errors
 /// The request names an unknown domain, account or group, or reserves the name of an existing account.
@@ -55,6 +56,7 @@ pub async fn create(
     host: &AccountService,
     request: &NewInvitation,
     issuer: Option<&BareJid>,
+    api_token: Option<IssuingToken>,
 ) -> Result<Links, UserError> {
     let (providers, options) = (&host.providers, host.options());
     let (domain, owner, name) = addresses(options, request)?;
@@ -89,6 +91,7 @@ pub async fn create(
         groups: request.groups.iter().cloned().collect(),
         used_by: None,
         resource: Some(String::new()),
+        api_token,
     };
     let token = Token::new(owner, rand::random());
     let mut writes = remove_expired(storage, INVITATIONS, &token.owner, now).await?;

@@ -7,7 +7,7 @@ use jid::BareJid;
 use muster_actors::AccountService;
 use muster_proto::accounts::records::DASHBOARD_SESSIONS;
 use muster_proto::accounts::{AccountEnvironment, LOCK};
-use muster_proto::authorization::{Principal, Requester, Scope, Target};
+use muster_proto::authorization::{IssuingToken, Principal, Requester, Scope, Target};
 use muster_proto::datetime;
 use muster_proto::machine::Timestamp;
 use muster_proto::site::SiteId;
@@ -44,6 +44,7 @@ struct Record {
     issuer: Issuer,
     /// The site at which the issuer has made the request.
     site: Option<SiteId>,
+    api_token: Option<IssuingToken>,
 }
 
 /// The creator of a link. The link works only while its creator could set the password directly.
@@ -59,7 +60,12 @@ enum Issuer {
 ///
 /// # Errors
 /// The account does not exist, is disabled, or is managed in another system.
-pub async fn create(users: &Users, jid: &str, issuer: Principal<'_>) -> Result<PasswordLink, UserError> {
+pub async fn create(
+    users: &Users,
+    jid: &str,
+    issuer: Principal<'_>,
+    api_token: Option<IssuingToken>,
+) -> Result<PasswordLink, UserError> {
     let (host, account) = (&users.host, users.existing(jid).await?);
     let domain = host.options().domain(account.domain().as_str());
     let is_mirrored = host.exists(&account).await?.is_some_and(|found| found.external.is_some());
@@ -83,7 +89,7 @@ pub async fn create(users: &Users, jid: &str, issuer: Principal<'_>) -> Result<P
         }
     };
     let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
-    let record = Record { hash: hash(&token), expires, issuer, site };
+    let record = Record { hash: hash(&token), expires, issuer, site, api_token };
     host.write(vec![DASHBOARD_SESSIONS.with(Codec::JSON).set(&token.account, FIELD, &record)]).await?;
     let base = domain.as_ref().map_or("", |domain| domain.web_url.trim_end_matches('/'));
     Ok(PasswordLink { url: format!("{base}/password/{token}"), expires: datetime::stamp(expires) })
@@ -101,6 +107,11 @@ pub async fn is_valid(
     let is_known =
         hash.len() == record.hash.len() && openssl::memcmp::eq(hash.as_bytes(), record.hash.as_bytes());
     if !is_known || record.expires <= now {
+        return Ok(false);
+    }
+    if let Some(issuer) = &record.api_token
+        && !host.has_token(issuer).await?
+    {
         return Ok(false);
     }
     let site = record.site.unwrap_or(SiteId::PRIMARY);
@@ -184,7 +195,7 @@ mod tests {
         let nodes = [node(), node(), node()];
         let host = &nodes[0].host;
         nodes[0].add(JULIET, "old").await.unwrap();
-        let link = create(&nodes[0], JULIET, OPERATOR).await.unwrap();
+        let link = create(&nodes[0], JULIET, OPERATOR, None).await.unwrap();
         let token = SessionToken::parse(link.url.strip_prefix("/password/").unwrap()).unwrap();
         assert!(is_valid(host, &token, host.now()).await.unwrap());
         assert!(!is_valid(host, &token, Timestamp(host.now().0 + LIFETIME_MILLIS)).await.unwrap());

@@ -201,8 +201,10 @@ async fn run_step(
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
     outdated += Editor::new(&domains.config, &*system.storage()).reseal().await?;
+    outdated += muster_runtime::events::coverage::reseal(&*system.storage(), &system.options()).await?;
     outdated += acme::reseal(system).await?;
-    outdated += super::totp::sealing_key(system.options()).reseal_accounts(system, super::totp::TOTP).await?;
+    outdated +=
+        super::totp::sealing_key(&system.options()).reseal_accounts(system, super::totp::TOTP).await?;
     outdated += SiteCredentials::reseal(system).await?;
     Ok(outdated)
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use muster_config::{Config, Setting, Source};
+use muster_runtime::settings::{StoredSettings, shown};
 
 /// Sections that should be the same at all nodes.
 const SHARED_SECTIONS: [&str; 4] = ["acme.enabled", "acme.directory_url", "archive.", "domain."];
@@ -54,14 +55,17 @@ pub(crate) fn of_node(config: &Config) -> NodeSettings {
 }
 
 /// A hash of the settings that should be the same at all nodes.
-pub(crate) fn fingerprint(config: &Config) -> String {
+pub(crate) fn fingerprint(settings: &StoredSettings) -> String {
+    let config = settings.config();
+    let of_file = settings.status().document.left_to_file(&config);
+    let of_file = Vec::from_iter(of_file.iter().map(|(key, value)| (key, shown(key, value))));
     let is_common = |setting: &&Setting| {
         let key = setting.key.as_str();
         SHARED_SECTIONS.iter().any(|section| key.starts_with(section))
             && !PER_NODE_KEYS.iter().any(|name| key.ends_with(name))
     };
     let common = config.settings.iter().filter(is_common).map(|setting| (&setting.key, &setting.value));
-    let hash = openssl::sha::sha256(json!(common.collect::<Vec<_>>()).to_string().as_bytes());
+    let hash = openssl::sha::sha256(json!([common.collect::<Vec<_>>(), of_file]).to_string().as_bytes());
     HEXLOWER.encode(&hash[..8])
 }
 

@@ -70,8 +70,8 @@ pub struct HttpCall {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KnownCaller {
-    /// The name of a token, the names of its scopes, and the domain to which it is limited.
-    Token(String, Vec<String>, Option<String>),
+    /// The name of a token, the names of its scopes, the domain to which it is limited, and its id.
+    Token(String, Vec<String>, Option<String>, Option<String>),
     /// An administrator.
     Account(BareJid),
 }

@@ -1,4 +1,4 @@
-//! `muster archive`: accesses the store directly. Only `erase` uses a running node, so that the audit log records it.
+//! `muster archive`: accesses the store directly. Only `erase` uses a running node.
 
 use std::io::{BufWriter, Write};
 
@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure, user};
 use muster_admin::archives::{ArchiveError, ArchiveSize, Archives};
+use muster_runtime::audit_log::record_command;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -58,14 +59,18 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let size = with_archives(&file, async |archives| archives.size(&address).await)?;
             output::print(&to_json(&size), || print_size(&size));
         }
-        Command::Export { address, format, file } => with_archives(&file, async |archives| {
-            let mut out = BufWriter::new(std::io::stdout());
-            match format {
-                Format::Json => archives.export_json(&address, &mut out).await?,
-                Format::Xml => archives.export_xml(&address, &mut out).await?,
-            }
-            Ok(out.flush()?)
-        })?,
+        Command::Export { address, format, file } => {
+            let config = file.load()?;
+            with_archives(&file, async |archives| {
+                record_command(&config, &*archives.storage, "archive export", &address).await?;
+                let mut out = BufWriter::new(std::io::stdout());
+                match format {
+                    Format::Json => archives.export_json(&address, &mut out).await?,
+                    Format::Xml => archives.export_xml(&address, &mut out).await?,
+                }
+                Ok(out.flush()?)
+            })?;
+        }
         Command::Erase { address, file } => {
             let config = file.load()?;
             match Remote::find(&config)? {

@@ -193,6 +193,14 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "contact remove JID CONTACT" ["juliet@example.org romeo@example.org"]
         call: "DELETE /accounts/{jid}/roster/{contact}", ask: "Remove {contact} from the contacts of {jid}?",
         done: "{contact} is no longer a contact of {jid}";
+    /// List the addresses that an account has blocked
+    "contact blocked JID" ["juliet@example.org"] call: "GET /accounts/{jid}/blocks";
+    /// Block an address or a domain for an account
+    "contact block JID CONTACT" ["juliet@example.org tybalt@example.org"]
+        call: "PUT /accounts/{jid}/blocks/{contact}", done: "{jid} blocks {contact}";
+    /// End a block
+    "contact unblock JID CONTACT" ["juliet@example.org tybalt@example.org"]
+        call: "DELETE /accounts/{jid}/blocks/{contact}", done: "{jid} no longer blocks {contact}";
 
     /// Shared groups, which give their members contacts, rooms and roles
     "group";
@@ -247,7 +255,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "room remove ROOM" ["hall@conference.example.org"]
         call: "DELETE /rooms/{room}", ask: "Remove {room} with all its messages?", done: "{room}: removed";
     /// List the owners, administrators, members and banned users of a room
-    "room affiliations ROOM" ["hall@conference.example.org"] call: "GET /rooms/{room}/affiliations", list: "affiliations";
+    "room affiliations ROOM" ["hall@conference.example.org"] call: "GET /rooms/{room}/affiliations", list: "affiliations",
+        columns: "jid affiliation reason";
     /// Make a user an owner, an administrator or a member. `none` ends that, or a ban
     "room set-affiliation ROOM JID AFFILIATION" ["hall@conference.example.org romeo@example.org member"]
         call: "POST /rooms/{room}/affiliations", done: "{jid} has the affiliation {affiliation} in {room}";
@@ -258,7 +267,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "room subject ROOM SUBJECT" ["hall@conference.example.org Masks"] call: "PUT /rooms/{room}/subject", done: "{room}: changed";
     /// List or search the archived messages of a room
     "room messages ROOM" ["hall@conference.example.org --search feast"]
-        call: "GET /rooms/{room}/archive", list: "messages", columns: "id time sender body";
+        call: "GET /rooms/{room}/archive", list: "messages", columns: "archive_id time sender body";
     /// Retract one message for all occupants
     "room retract ROOM MESSAGE" ["hall@conference.example.org 1798465365739000"]
         call: "DELETE /rooms/{room}/archive/{message}", ask: "Retract the message {message}?", done: "{message}: removed";
@@ -275,8 +284,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "message send TO BODY" ["juliet@example.org 'The backup is complete.'"] call: "POST /messages", done: "sent: {id}";
     /// List or search the archived messages of an account
     "message list JID" ["juliet@example.org --with romeo@example.org"]
-        call: "GET /accounts/{jid}/archive", list: "messages", columns: "id time from to body";
-    /// Remove one message from the archive of an account
+        call: "GET /accounts/{jid}/archive", list: "messages", columns: "archive_id time from to body";
+    /// Remove one message from the archives of both users
     "message remove JID MESSAGE" ["juliet@example.org 1798465365739000"]
         call: "DELETE /accounts/{jid}/archive/{message}", ask: "Remove the message {message}?", done: "{message}: removed";
 
@@ -315,13 +324,20 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
 
     /// URLs to which the server posts events
     "webhook";
-    /// List the webhooks, without their secrets
-    "webhook list" [""] call: "GET /webhooks", list: "webhooks";
+    /// List the webhooks with their state, lag and last error
+    "webhook list" [""] call: "GET /webhooks",
+        list: "webhooks", columns: "name url journal events addresses state waiting rejected lag_seconds error.at error.text";
     /// Add a webhook, and print its signing secret. `muster config set` changes it later
     "webhook add NAME URL" ["shop https://example.org/hook --events message --addresses bot@example.org"]
         call: "POST /webhooks", omit: "secret", done: "{secret}", hint: "The signing secret of {name} is shown only now.";
     /// Remove a webhook
-    "webhook remove NAME" ["shop"] call: "DELETE /webhooks/{name}", ask: "Remove the webhook {name}?", done: "{name}: removed";
+    "webhook remove NAME" ["shop"] call: "DELETE /webhooks/{name}", ask: "Remove the webhook {name}?",
+        done: "{name}: removed\n{warnings*}";
+    /// Send the event `test` to a webhook
+    "webhook test NAME" ["shop"] call: "POST /webhooks/{name}/test", done: "{name}: accepted the event";
+    /// Send the events of a period again. They are kept for a day
+    "webhook replay NAME" ["shop --start 2027-01-31T08:00:00Z"]
+        call: "POST /webhooks/{name}/replay", done: "{name}: {events} events are sent again";
 
     /// The audit log of administrative changes
     "audit";
@@ -357,10 +373,11 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "archive export" ["juliet@example.org"] uses: "GET /accounts/{jid}/export";
     "archive erase" ["juliet@example.org"]
         uses: "DELETE /accounts/{jid}/archive, DELETE /rooms/{jid}/archive", ask: "Erase all archived messages of {address}?";
-    /// Check the records of a journal. `muster webhook add --journal` starts one
+    /// Check and export the records of a journal. `muster webhook add --journal` starts one
     "journal";
     "journal heads" ["vault"];
-    "journal verify" ["vault records.json", "vault 2027.json --since heads-2026.json --heads heads-2027.json"];
+    "journal verify" ["vault files:", "vault 2027.json --since heads-2026.json --heads heads-2027.json"];
+    "journal export" ["vault files: --user juliet@example.org --start 2027-01-01T00:00:00Z --html"];
     "backup" ["/var/backups/muster.backup", "/var/backups --keep 7"];
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";

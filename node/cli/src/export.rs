@@ -16,6 +16,7 @@ use super::user::open_store;
 use super::{ConfigFile, Failure, block_on, output, to_failure};
 use muster_admin::archives::{ArchiveError, Archives};
 use muster_admin::export::{self, MIGRATOR_FILE, Report};
+use muster_runtime::audit_log::record_command;
 
 const LEFT_OUT: &str = "XEP-0227 has no place for rooms and their archives, the publish-subscribe service, uploaded files, \
 shared groups, archive preferences, push registrations, invitations, login tokens and passwords of devices.";
@@ -58,6 +59,8 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         return Err(to_failure(format!("{unknown} is not a domain of this server")));
     }
     domains.retain(|name| wanted.is_empty() || wanted.contains(name));
+    block_on(record_command(&config, &*archives.storage, "export", &domains.join(" ")))?
+        .map_err(to_failure)?;
     let progress = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     let on_account = || {
         progress.inc(1);

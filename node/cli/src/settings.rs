@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use muster_actors::storage::Storage;
 use muster_proto::machine::Timestamp;
+use muster_proto::revisions::{Revision, Subject};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ use super::remote::{Remote, Response};
 use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::cluster_settings;
+use muster_admin::cluster_settings::{self, History, ListedRevision};
 use muster_config::cluster_keys::{self, Values};
 use muster_config::{Config, FILE_SUFFIX, Source};
 use muster_runtime::secrets::load_server_secret;
@@ -57,14 +58,14 @@ pub(super) enum Command {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// List the last revisions with their authors and changes
-    History(ConfigFile),
+    /// List the last revisions of keys, rules and domains, with their authors and changes
+    History(HistoryOptions),
     /// Revert a revision, as a new revision
     Undo {
-        /// The number of the revision. Default: the last one
+        /// The number of the revision. Default: the last one that is not undone
         revision: Option<u64>,
         #[command(flatten)]
-        file: ConfigFile,
+        options: HistoryOptions,
     },
 }
 
@@ -75,6 +76,22 @@ pub(super) struct ChangeOptions {
     dry_run: bool,
     #[command(flatten)]
     file: ConfigFile,
+}
+
+#[derive(Args)]
+pub(super) struct HistoryOptions {
+    /// Use only the revisions of this domain
+    #[arg(long)]
+    domain: Option<String>,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+impl HistoryOptions {
+    fn path(&self, route: &str) -> String {
+        let query = self.domain.as_ref().map(|name| format!("?domain={}", muster_proto::uri::encode(name)));
+        format!("/settings/{route}{}", query.unwrap_or_default())
+    }
 }
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
@@ -93,15 +110,22 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let changes = with_contents(cluster_keys::flatten(tables), super::backup::parent(&path))?;
             options.patch(changes, path.file_name().map(|name| name.to_string_lossy().into_owned()))
         }
-        Command::History(file) => history(&file.load()?),
-        Command::Undo { revision, file } => {
-            let remote = |node: &Remote| node.post("/settings/undo", &json!({ "revision": revision }));
-            report(
-                &call(&file.load()?, remote, async |editor| {
-                    editor.change(AUTHOR, &Edit::Undo(revision)).await
-                })?,
-                false,
-            )
+        Command::History(options) => history(&options),
+        Command::Undo { revision, options } => {
+            let remote = |node: &Remote| node.post(&options.path("undo"), &json!({ "revision": revision }));
+            let direct = async |editor: Editor<'_>| match History::read(&editor, options.domain.as_deref())
+                .await?
+                .find(revision)?
+            {
+                Revision { subject: Subject::Keys, number, .. } => {
+                    editor.change(AUTHOR, &Edit::Undo(number)).await
+                }
+                other => Err(SettingsError::Conflict(format!(
+                    "the undo of revision {} needs a running node",
+                    other.number
+                ))),
+            };
+            report(&call(&options.file.load()?, remote, direct)?, false)
         }
     }
 }
@@ -200,7 +224,7 @@ pub(super) fn confirm_removal_of_source() -> Result<(), Failure> {
 
 fn print_changes(changes: &[SettingChange]) {
     let text = |value: &Value| if value.is_null() { "(unset)".to_owned() } else { value.to_string() };
-    changes.iter().for_each(|it| say!("  {}: {} -> {}", it.key, text(&it.old), text(&it.new)));
+    changes.iter().for_each(|it| say!("  {}: {} -> {}", it.key.escape_debug(), text(&it.old), text(&it.new)));
 }
 
 fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
@@ -282,17 +306,18 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
     Ok(())
 }
 
-fn history(config: &Config) -> Result<(), Failure> {
-    let remote = |node: &Remote| node.get("/settings/revisions");
-    let history = call(config, remote, async |editor| Ok(cluster_settings::history(&editor.read().await?)))?;
+fn history(options: &HistoryOptions) -> Result<(), Failure> {
+    let remote = |node: &Remote| node.get(&options.path("revisions"));
+    let history = call(&options.file.load()?, remote, async |editor| {
+        Ok(History::read(&editor, options.domain.as_deref()).await?.list())
+    })?;
     output::print(&history, || {
         for revision in &history.revisions {
-            say!(
-                "Revision {}, {}, by {}",
-                revision.number,
-                muster_proto::datetime::stamp(Timestamp(revision.at)),
-                revision.author
-            );
+            let ListedRevision { number, author, domain, .. } = revision;
+            let at = muster_proto::datetime::stamp(Timestamp(revision.at));
+            let domain = domain.as_ref().map(|name| format!(", in {name}")).unwrap_or_default();
+            let undoes = revision.undoes.map(|number| format!(", undoes {number}")).unwrap_or_default();
+            say!("Revision {number}, {at}, by {author}{domain}{undoes}");
             print_changes(&revision.changes);
         }
     });

@@ -97,7 +97,8 @@ pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Fail
 
 pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
-    with_users(config, async |users| password_links::create(&users, &jid, OPERATOR).await).map(|it| json!(it))
+    with_users(config, async |users| password_links::create(&users, &jid, OPERATOR, None).await)
+        .map(|it| json!(it))
 }
 
 pub(super) fn print_link(link: &Value) {
@@ -114,7 +115,8 @@ pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failur
 
 pub(super) fn invite(config: &Config, input: &Value) -> Result<Value, Failure> {
     let new: NewInvitation = serde_json::from_value(input.clone()).map_err(to_failure)?;
-    with_users(config, async |users| invitations::create(&users.host, &new, None).await).map(|it| json!(it))
+    with_users(config, async |users| invitations::create(&users.host, &new, None, None).await)
+        .map(|it| json!(it))
 }
 
 pub(super) fn list(config: &Config, input: &Value) -> Result<Value, Failure> {

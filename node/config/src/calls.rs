@@ -1,8 +1,7 @@
 //! STUN and TURN servers for calls.
 
-use std::path::PathBuf;
-
 use muster_proto::stun_turn::{CallServer, CallServers};
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
@@ -15,7 +14,7 @@ pub struct Calls {
     /// URIs of STUN and TURN servers.
     pub servers: Vec<String>,
     /// The file of the secret that the TURN servers share with this server.
-    pub secret_file: Option<PathBuf>,
+    pub secret_file: Option<SecretSource>,
 }
 
 impl Calls {

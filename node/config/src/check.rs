@@ -16,7 +16,7 @@ use super::key_file;
 use super::peers;
 use super::proxies;
 use super::receivers;
-use super::secret::{self, read_secret};
+use super::secret::{self, SecretSource, read_secret};
 use super::sections::{Kind, Listener, ListenerTls, Sections};
 use super::upload;
 
@@ -43,7 +43,7 @@ fn node(sections: &Sections, errors: &mut ConfigErrors) {
         errors.at("node.id", "must be 1 to 63 of a-z, 0-9, - and .", "for example \"muster-0\"");
     }
     if sections.auth.secret_file.is_none() && sections.cluster.key_file.is_none() {
-        let generated = sections.node.data.join(secret::GENERATED);
+        let generated = sections.node.data.join(super::GENERATED_SECRET);
         // A missing file is generated at the start. The command line may run as a user who cannot read the file.
         secret_file("node.data", &std::fs::File::open(&generated).is_ok().then_some(generated), 16, errors);
     }
@@ -356,15 +356,15 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
 
 pub(super) fn secret_file(
     path: &str,
-    file: &Option<std::path::PathBuf>,
+    file: &Option<impl Clone + Into<SecretSource>>,
     bytes_min: usize,
     errors: &mut ConfigErrors,
 ) {
-    let Some(file) = file else { return };
-    match read_secret(file) {
+    let Some::<SecretSource>(file) = file.clone().map(Into::into) else { return };
+    match file.read() {
         Ok(secret) if secret.len() < bytes_min => {
-            let message = format!("{} has {} bytes, fewer than {bytes_min}", file.display(), secret.len());
-            errors.at(path, message, format!("run: openssl rand -hex 32 > {}", file.display()));
+            let message = format!("{file} has {} bytes, fewer than {bytes_min}", secret.len());
+            errors.at(path, message, format!("run: openssl rand -hex 32 > {file}"));
         }
         Ok(_) => {}
         Err(error) => errors.at(path, error.to_string(), secret::fix(&error)),

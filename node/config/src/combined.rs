@@ -1,8 +1,5 @@
 //! Combines the keys of a node with those of its cluster. The code that checks a file checks the result.
 
-use std::collections::HashMap;
-use std::io::Write;
-use std::path::Path;
 use std::sync::Arc;
 
 use muster_proto::federation::Rules;
@@ -10,19 +7,18 @@ use muster_proto::options::{Domain, Options};
 use muster_proto::upload::Upload;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tempfile::TempPath;
 
 use super::cluster_keys::{self, Values};
 use super::error::ConfigErrors;
 use super::{Auth, Config, ConfigIssue, FILE_SUFFIX, load};
 
-/// Private files with secrets of the cluster, by their content. The last clone removes a file.
-#[derive(Clone, Default)]
-pub(super) struct SecretFiles(HashMap<Vec<u8>, Arc<TempPath>>);
+/// The keys of the cluster in a node's file, with the content of their secrets.
+#[derive(Clone, PartialEq)]
+pub struct FileValues(pub Values);
 
-impl std::fmt::Debug for SecretFiles {
+impl std::fmt::Debug for FileValues {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("SecretFiles")
+        self.0.keys().fmt(formatter)
     }
 }
 
@@ -42,8 +38,11 @@ impl Config {
         self.options.domains.configured().map(|domain| domain.name.clone()).collect()
     }
 
-    /// The settings of the cluster that the file and the environment contain, with the present content of their secrets.
+    /// The settings of the cluster that the file and the environment contain, with the content of their secrets.
     pub fn cluster_values(&self) -> Result<Values, String> {
+        if let Some(accepted) = &self.file_values {
+            return Ok(accepted.0.clone());
+        }
         let read = |(key, value): (String, Value)| match key.strip_suffix(FILE_SUFFIX).zip(value.as_str()) {
             Some((secret, path)) => std::fs::read(path)
                 .map(|bytes| (secret.to_owned(), cluster_keys::content(bytes)))
@@ -53,18 +52,13 @@ impl Config {
         self.written.of_cluster().into_iter().map(read).collect()
     }
 
-    /// The beginning of the names of this node's `SecretFiles`.
-    pub fn secret_prefix(&self) -> String {
-        format!(".setting_{}_", self.node.id)
-    }
-
     /// This configuration with other settings of the cluster. The keys of domains that the node does not have are ignored.
     ///
     /// # Errors
     /// One line for each mistake, with its key and its fix.
     pub fn combine(&self, values: &Values) -> Result<Combined, Vec<String>> {
-        let (own, mut files) = (json!(self.written.of_node()), SecretFiles::default());
-        let tables = self.with_values(own.clone(), values, &mut files).map_err(|error| vec![error])?;
+        let own = json!(self.written.of_node());
+        let tables = self.with_values(own.clone(), values).map_err(|error| vec![error])?;
         let (new, mut issues) = self.read_tables(&tables)?;
         if !issues.is_empty() {
             // For example, a certificate is just being replaced.
@@ -72,7 +66,7 @@ impl Config {
             issues.retain(|issue| !unrelated.contains(issue));
         }
         if !issues.is_empty() {
-            return Err(issues.iter().map(|issue| describe(issue, &tables, &files)).collect());
+            return Err(issues.iter().map(|issue| describe(issue, &tables)).collect());
         }
         let (old, options) = (self.clone(), new.options);
         let domains = options.domains.iter().map(|domain| Domain::clone(&domain)).collect();
@@ -103,7 +97,6 @@ impl Config {
             webhooks: new.webhooks,
             redis_streams: new.redis_streams,
             filters: new.filters,
-            secret_files: files,
             ..old
         };
         Ok(Combined { config, domains, rules })
@@ -116,12 +109,7 @@ impl Config {
     }
 
     /// Adds flat keys to the tables of a file. Only known keys pass, so no value becomes the path of a file.
-    fn with_values(
-        &self,
-        mut tables: Value,
-        values: &Values,
-        files: &mut SecretFiles,
-    ) -> Result<Value, String> {
+    fn with_values(&self, mut tables: Value, values: &Values) -> Result<Value, String> {
         let (domains, written) = (self.domain_names(), self.written.of_cluster());
         for (key, value) in values {
             let (definition, name) = cluster_keys::find(key).ok_or_else(|| cluster_keys::refusal(key))?;
@@ -136,40 +124,17 @@ impl Config {
             let (mut field, mut value) = (definition.field.clone(), value.clone());
             if definition.is_secret {
                 field.push_str(FILE_SUFFIX);
+                let bytes = value.as_str().map(Vec::from).or_else(|| Vec::<u8>::deserialize(&value).ok());
+                let bytes = bytes.ok_or_else(|| format!("{key}: must be text"))?;
+                // A source of accounts reads the operator's own file at each login.
                 let own = written.get(&format!("{key}{FILE_SUFFIX}")).and_then(Value::as_str);
-                value = self.file_with(&value, own, files).map_err(|why| format!("{key}: {why}"))?.into();
+                let own = own.filter(|_| field.starts_with("accounts."));
+                let own = own.filter(|path| std::fs::read(path).is_ok_and(|found| found == bytes));
+                value = own.map_or_else(|| bytes.into(), Value::from);
             }
             *field.split('.').fold(table, |table, step| &mut table[step]) = value;
         }
         Ok(tables)
-    }
-
-    /// The path of a file with this content. It is the operator's `own` file if that has the content.
-    fn file_with(
-        &self,
-        content: &Value,
-        own: Option<&str>,
-        files: &mut SecretFiles,
-    ) -> Result<String, String> {
-        let text = content.as_str().map(Vec::from);
-        let bytes = text.or_else(|| Vec::<u8>::deserialize(content).ok()).ok_or("must be text")?;
-        if let Some(own) = own.filter(|own| std::fs::read(own).is_ok_and(|found| found == bytes)) {
-            return Ok(own.to_owned());
-        }
-        let create = |directory: &Path| {
-            let mut file = tempfile::Builder::new().prefix(&self.secret_prefix()).tempfile_in(directory)?;
-            file.write_all(&bytes).map(|()| Arc::new(file.into_temp_path()))
-        };
-        let file = match files.0.get(&bytes).or(self.secret_files.0.get(&bytes)).filter(|file| file.exists())
-        {
-            Some(known) => known.clone(),
-            // A command can run before the data directory exists.
-            None => create(&self.node.data)
-                .or_else(|_| create(&std::env::temp_dir()))
-                .map_err(|error| format!("cannot be written to node.data: {}", error.kind()))?,
-        };
-        files.0.insert(bytes, file.clone());
-        Ok(file.to_string_lossy().into_owned())
     }
 }
 
@@ -185,7 +150,7 @@ fn entry<'a>(list: &'a mut Value, name: &str) -> &'a mut Value {
 }
 
 /// An error in terms of flat keys.
-fn describe(issue: &ConfigIssue, tables: &Value, files: &SecretFiles) -> String {
+fn describe(issue: &ConfigIssue, tables: &Value) -> String {
     let (path, message) = issue.message.split_once(": ").unwrap_or_default();
     let mut steps: Vec<_> = path.trim_end_matches(FILE_SUFFIX).split('.').collect();
     if let [list, index, ..] = &mut steps[..]
@@ -194,8 +159,5 @@ fn describe(issue: &ConfigIssue, tables: &Value, files: &SecretFiles) -> String 
     {
         *index = name;
     }
-    let text = format!("{}: {message} ({})", steps.join("."), issue.fix);
-    files.0.values().fold(text, |text, file| {
-        text.replace(&format!(" > {}", file.display()), "").replace(&*file.to_string_lossy(), "the value")
-    })
+    format!("{}: {message} ({})", steps.join("."), issue.fix.replace(" > the value", ""))
 }

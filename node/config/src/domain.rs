@@ -114,7 +114,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
     for (index, domain) in sections.domain.iter().enumerate() {
         let path = format!("domain.{index}");
         domain.accounts.check(&format!("{path}.accounts"), errors);
-        let push = domain.push.check(&path, &|_| None, errors);
+        let push = domain.push.check(&path, errors);
         let Some(domain) = check_one(domain, &path, sections.upload.store != Store::Off, errors) else {
             continue;
         };

@@ -22,7 +22,6 @@ pub mod push;
 mod receivers;
 pub mod reference;
 mod rules;
-mod secret;
 mod sections;
 mod server_secret;
 mod service;
@@ -45,18 +44,19 @@ pub use acme::Acme;
 pub use acme::is_public_name;
 pub use admin::Admin;
 pub use calls::Calls;
-pub use combined::Combined;
+pub use combined::{Combined, FileValues};
 pub use domain::CertificateFiles;
 pub use domain::Domain as DomainSettings;
 pub use error::{ConfigError, ConfigIssue};
 pub use key_file::KeyFile;
+use muster_secret as secret;
 pub use node_id::host_name;
 pub use peers::{Certificates, Component, Federation, Peer};
 pub use receivers::signing_key;
 pub use receivers::{RedisStream, Webhook, receivers};
 pub use rules::{Filter, OnFailure};
 pub use secret::trimmed;
-pub use secret::{SecretError, read_secret};
+pub use secret::{SecretError, SecretSource, read_secret};
 pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
 pub use server_secret::ServerSecret;
 pub use service::Service;
@@ -73,6 +73,9 @@ use muster_proto::federation::Federation as Federated;
 use muster_proto::options::{Limits, Options};
 use muster_proto::registries::Registries;
 
+/// The name of the secret that a node generates in its data directory.
+const GENERATED_SECRET: &str = "server.secret";
+
 /// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -82,7 +85,8 @@ pub struct Config {
     pub settings: Vec<Setting>,
     /// The settings that differ from the defaults, for a node that joins.
     pub written: WrittenSettings,
-    secret_files: combined::SecretFiles,
+    /// The result of [`Config::cluster_values`] that a running node has accepted.
+    pub file_values: Option<FileValues>,
     /// The identity of this node.
     pub node: Node,
     /// The domains, the limits and the other options of the protocol.
@@ -204,7 +208,7 @@ impl Config {
             file: file.to_path_buf(),
             settings,
             written,
-            secret_files: Default::default(),
+            file_values: None,
             node: sections.node,
             options: Options {
                 registries: Registries::new(domains.into()),
@@ -283,7 +287,7 @@ impl Config {
 
     /// The file in which a node without a configured secret keeps its own.
     pub fn generated_secret_file(&self) -> PathBuf {
-        self.node.data.join(secret::GENERATED)
+        self.node.data.join(GENERATED_SECRET)
     }
 
     /// The resource limits for users.

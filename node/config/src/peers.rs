@@ -7,6 +7,7 @@ use jid::BareJid;
 use muster_proto::external::partition::PARTITIONS_MAX;
 use muster_proto::federation::{self as options, IpNet, Route, Rule, Rules};
 use muster_proto::options::{Rights, Unconfirmed};
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::check::host_port;
@@ -118,7 +119,7 @@ pub struct Component {
     /// The domain.
     pub name: String,
     /// The file of the secret with which a component authenticates. It is the same on every node.
-    pub secret_file: Option<PathBuf>,
+    pub secret_file: Option<SecretSource>,
     /// Its permissions to act for accounts and for the server.
     pub rights: Rights,
     /// The handling of unconfirmed stanzas after a connection is lost.

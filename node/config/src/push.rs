@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_proto::push::{Provider, Service};
+use muster_secret::SecretSource;
 use openssl::bn::BigNumContext;
 use openssl::ec::{EcKey, PointConversionForm};
 use openssl::error::ErrorStack;
@@ -14,7 +15,7 @@ use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
-use super::{is_confidential, read_secret};
+use super::is_confidential;
 
 /// The keys of each service whose value is the content of a file.
 pub const SECRETS: [&str; 2] = ["key", "ca"];
@@ -37,31 +38,31 @@ pub(super) struct Push {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Apns {
-    key_file: Option<PathBuf>,
+    key_file: Option<SecretSource>,
     key_id: String,
     team_id: String,
     topics: Vec<String>,
     content: bool,
     url: String,
-    ca_file: Option<PathBuf>,
+    ca_file: Option<SecretSource>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Fcm {
-    key_file: Option<PathBuf>,
+    key_file: Option<SecretSource>,
     content: bool,
     url: String,
-    ca_file: Option<PathBuf>,
+    ca_file: Option<SecretSource>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct WebPush {
-    key_file: Option<PathBuf>,
+    key_file: Option<SecretSource>,
     contact: String,
     content: bool,
-    ca_file: Option<PathBuf>,
+    ca_file: Option<SecretSource>,
 }
 
 /// The key file that Google issues.
@@ -81,22 +82,15 @@ impl Push {
         let apns = self.apns.iter_mut().flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
         let fcm = self.fcm.iter_mut().flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
         let webpush = self.webpush.iter_mut().flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
-        apns.chain(fcm).chain(webpush).flatten()
+        apns.chain(fcm).chain(webpush).flatten().filter_map(SecretSource::path_mut)
     }
 
-    /// Checks the services of the domain at `path`. `stored` gives the content of a key without a file, such as `apns.key`.
-    pub(super) fn check(
-        &self,
-        path: &str,
-        stored: &dyn Fn(&str) -> Option<Vec<u8>>,
-        errors: &mut ConfigErrors,
-    ) -> Vec<Arc<Provider>> {
-        let read = |service: Service, key: &Option<PathBuf>, ca: &Option<PathBuf>| {
-            let stored = |key: &str| stored(&format!("{}.{key}", service.name()));
-            let key =
-                key.as_deref().map(read_secret).transpose().map_err(|it| ("key_file", it.to_string()))?;
-            let key = key.or_else(|| stored("key")).ok_or_else(|| mistake("key_file", "is missing"))?;
-            let ca = ca.as_ref().map(|file| std::fs::read(file).unwrap_or_default()).or_else(|| stored("ca"));
+    /// Checks the services of the domain at `path`.
+    pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) -> Vec<Arc<Provider>> {
+        let read = |service: Service, key: &Option<SecretSource>, ca: &Option<SecretSource>| {
+            let key = key.as_ref().ok_or_else(|| mistake("key_file", "is missing"))?;
+            let key = key.read().map_err(|it| ("key_file", it.to_string()))?;
+            let ca = ca.as_ref().map(|file| file.read_public().unwrap_or_default());
             let has_certificates = |pem: &[u8]| X509::stack_from_pem(pem).is_ok_and(|all| !all.is_empty());
             require(ca.as_deref().is_none_or(has_certificates), "ca_file", "has no readable certificate")?;
             Ok::<_, Mistake>(Provider { service, key, ca, ..Provider::default() })

@@ -1,16 +1,14 @@
 //! `[[webhook]]` and `[[redis_stream]]`: the receivers of events.
 
-use std::path::{Path, PathBuf};
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jid::BareJid;
 use muster_actors::redis_stream;
 use muster_proto::events::{EventKind, Receiver, journal};
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
-use super::read_secret;
 
 /// The minimum length of a webhook's key, in bytes.
 const KEY_BYTES_MIN: usize = 24;
@@ -22,10 +20,10 @@ muster_proto::with_defaults! {
     pub struct Webhook {
         /// Its name, for the log and the queue of its events.
         pub name: String,
-        /// The URL to which events are posted.
+        /// The URL to which events are posted. A journal can name `files:`, or `s3:` and the URL of a bucket.
         pub url: String,
         /// The file of the key that signs events, in base64.
-        pub secret_file: Option<PathBuf>,
+        pub secret_file: Option<SecretSource>,
         /// The kinds of events to send.
         pub events: Vec<EventKind>,
         /// The accounts, rooms and domains whose events are sent; `*` means all.
@@ -34,8 +32,10 @@ muster_proto::with_defaults! {
         pub batch_max: usize = 1,
         /// Whether it is a journal. Then `events` is empty.
         pub journal: bool = false,
-        /// The number of waiting records at which a journal refuses messages.
+        /// The number of waiting records that the senders of a journal share.
         pub queue_max: u64 = journal::QUEUE_MAX,
+        /// Whether the store keeps accepted events for a day, for a replay.
+        pub replay: bool = true,
     }
 }
 
@@ -45,18 +45,18 @@ impl Webhook {
     /// # Errors
     /// The file is not named, cannot be read, or holds a short key.
     pub fn key(&self) -> Result<Vec<u8>, String> {
-        signing_key(self.secret_file.as_deref())
+        signing_key(self.secret_file.as_ref())
     }
 }
 
 /// See [`Webhook::key`].
-pub fn signing_key(file: Option<&Path>) -> Result<Vec<u8>, String> {
+pub fn signing_key(file: Option<&SecretSource>) -> Result<Vec<u8>, String> {
     let file = file.ok_or("is missing")?;
-    let text = read_secret(file).map_err(|error| error.to_string())?;
+    let text = file.read().map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&text).trim().to_owned();
     let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(&text)).unwrap_or_default();
     if key.len() < KEY_BYTES_MIN {
-        return Err(format!("{} does not hold {KEY_BYTES_MIN} bytes in base64", file.display()));
+        return Err(format!("{file} does not hold {KEY_BYTES_MIN} bytes in base64"));
     }
     Ok(key)
 }
@@ -71,7 +71,7 @@ muster_proto::with_defaults! {
         /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
         pub url: String,
         /// File of the password.
-        pub password_file: Option<PathBuf>,
+        pub password_file: Option<SecretSource>,
         /// The key of the stream.
         pub key: String = "muster:events".into(),
         /// The approximate maximum number of events in the stream. Redis removes older ones.
@@ -89,7 +89,7 @@ impl RedisStream {
     /// # Errors
     /// The URL or the password file is unusable. The text never contains the password.
     pub fn client(&self) -> Result<redis_stream::RedisStream, String> {
-        let password = self.password_file.as_deref().map(read_secret).transpose();
+        let password = self.password_file.as_ref().map(SecretSource::read).transpose();
         let password = password.map_err(|error| error.to_string())?;
         let password = password.map(|password| String::from_utf8_lossy(&password).trim().to_owned());
         redis_stream::RedisStream::new(&self.url, password.as_deref(), &self.key, self.length_max)
@@ -125,7 +125,12 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
 }
 
 /// Checks the URL and the secret of a webhook or a filter. `entry` is the beginning of their keys.
-pub(super) fn check_endpoint(entry: &str, url: &str, secret: Option<&Path>, errors: &mut ConfigErrors) {
+pub(super) fn check_endpoint(
+    entry: &str,
+    url: &str,
+    secret: Option<&SecretSource>,
+    errors: &mut ConfigErrors,
+) {
     let path = |key: &str| format!("{entry}.{key}");
     if !super::urls::is_confidential(url) {
         let fix = "write an address with https://, or http:// and localhost";
@@ -147,7 +152,11 @@ pub(super) fn is_plain_name(name: &str) -> bool {
 pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], errors: &mut ConfigErrors) {
     for (index, webhook) in webhooks.iter().enumerate() {
         let path = |key: &str| format!("webhook.{index}.{key}");
-        check_endpoint(&format!("webhook.{index}"), &webhook.url, webhook.secret_file.as_deref(), errors);
+        let url = match webhook.url.as_str() {
+            "files:" if webhook.journal => "https://localhost",
+            url => url.strip_prefix("s3:").filter(|_| webhook.journal).unwrap_or(url),
+        };
+        check_endpoint(&format!("webhook.{index}"), url, webhook.secret_file.as_ref(), errors);
         if !(1..=100).contains(&webhook.batch_max) {
             errors.at(&path("batch_max"), "must be between 1 and 100", "1 sends each event alone");
         }

@@ -1,9 +1,8 @@
 //! `[[filter]]` and `[[block_list]]`: the outside services that delivery rules can name.
 
-use std::path::PathBuf;
-
 use jid::BareJid;
 use muster_proto::rules::{ALL_DOMAINS, Rule};
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
@@ -24,7 +23,7 @@ muster_proto::with_defaults! {
         /// The URL to which messages are posted.
         pub url: String,
         /// The file of the key that signs requests, in base64.
-        pub secret_file: Option<PathBuf>,
+        pub secret_file: Option<SecretSource>,
         /// The time limit for an answer, in milliseconds.
         pub timeout_ms: u64 = 1_000,
         /// The effect of a missing or unreadable answer.
@@ -71,7 +70,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     check_names("filter", &Vec::from_iter(sections.filter.iter().map(|it| &it.name)), errors);
     check_names("block_list", &Vec::from_iter(sections.block_list.iter().map(|it| &it.name)), errors);
     for (index, filter) in sections.filter.iter().enumerate() {
-        check_endpoint(&format!("filter.{index}"), &filter.url, filter.secret_file.as_deref(), errors);
+        check_endpoint(&format!("filter.{index}"), &filter.url, filter.secret_file.as_ref(), errors);
         if !(1..=TIMEOUT_MS_MAX).contains(&filter.timeout_ms) {
             errors.at(
                 &format!("filter.{index}.timeout_ms"),

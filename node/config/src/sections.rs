@@ -335,7 +335,6 @@ impl Sections {
             &mut self.federation.ca,
             &mut self.auth.secret_file,
             &mut self.upload.secret_key_file,
-            &mut self.calls.secret_file,
             &mut self.cluster.key_file,
             &mut self.cluster.members_file,
             &mut self.cluster.ca,
@@ -349,9 +348,10 @@ impl Sections {
         let keys = keys.chain(self.filter.iter_mut().filter_map(|filter| filter.secret_file.as_mut()));
         let passwords = self.redis_stream.iter_mut().filter_map(|stream| stream.password_file.as_mut());
         let of_domains = self.domain.iter_mut().flat_map(|domain| [&mut domain.certificate, &mut domain.key]);
-        let keys = keys.chain(passwords).chain(of_domains.flatten());
+        let keys = keys.chain(passwords).chain(secrets).chain(&mut self.calls.secret_file);
+        let keys = keys.filter_map(super::SecretSource::path_mut).chain(of_domains.flatten());
         let admin = self.admin.paths().into_iter().flatten();
-        for path in optional.into_iter().flatten().chain(given).chain(secrets).chain(admin).chain(keys) {
+        for path in optional.into_iter().flatten().chain(given).chain(admin).chain(keys) {
             *path = directory.join(&*path);
         }
         self.domain.iter_mut().for_each(|domain| domain.accounts.resolve_paths(directory));

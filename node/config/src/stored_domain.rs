@@ -101,20 +101,17 @@ pub fn sources_from_json(table: Value) -> Result<AccountSources, String> {
     describe(errors).map(|()| sources)
 }
 
-/// Reads and checks the table `push`. `secret` gives the content of a key such as `apns.key`.
+/// Reads and checks the table `push`.
 ///
 /// # Errors
 /// One error for each unusable service.
-pub fn push_from_json(
-    table: Value,
-    secret: &dyn Fn(&str) -> Option<Vec<u8>>,
-) -> Result<Vec<Arc<Provider>>, String> {
+pub fn push_from_json(table: Value) -> Result<Vec<Arc<Provider>>, String> {
     let mut push: Push = serde_json::from_value(table).map_err(|error| format!("push: {error}"))?;
     if push.files().next().is_some() {
         return Err("push: the nodes read no files; give the contents as key and ca".into());
     }
     let mut errors = ConfigErrors::new(Path::new(""));
-    let providers = push.check(PATH, secret, &mut errors);
+    let providers = push.check(PATH, &mut errors);
     describe(errors).map(|()| providers)
 }
 

@@ -34,6 +34,17 @@ impl StoredToken {
     }
 }
 
+/// The id by which links name the token with this digest.
+pub fn id(digest: &str) -> String {
+    StoredToken::digest(digest)
+}
+
+/// The digests of the tokens in a file.
+pub fn digests(file: &Path) -> Vec<String> {
+    let text = String::from_utf8(read_secret(file).unwrap_or_default()).unwrap_or_default();
+    lines(&text).filter_map(|(_, line)| Some(StoredToken::digest(parse(line).ok()?.secret))).collect()
+}
+
 /// Parses `all`, or names with commas between them.
 pub fn scopes(names: &str) -> Result<Vec<Scope>, String> {
     let scope = |name: &str| {

@@ -48,7 +48,7 @@ pub trait Backend: Send + Sync {
     fn system(&self) -> Option<System>;
 
     /// The domains and limits.
-    fn options(&self) -> &Options;
+    fn options(&self) -> Arc<Options>;
 
     /// Builds the routes for one thread of a listener.
     fn routes(self: Arc<Self>, listener: Arc<HttpListener>) -> LocalBoxFuture<'static, Result<Routes, ()>>;

@@ -57,7 +57,7 @@ impl CallLimits {
             Call::CheckSession(_) => &self.session_checks,
         };
         let domain = if let Call::LogIn(_, account, ..) = call { account.domain().as_str() } else { "" };
-        Some((limit.accepted.try_acquire(domain.to_owned())?, limit.running.acquire(domain).await))
+        Some((limit.accepted.try_acquire(domain.to_owned())?, limit.running.acquire(domain.into()).await))
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
         assert!(waiting.iter_mut().all(|admitted| admitted.now_or_never().is_none()));
 
         assert!(try_admit(&login).is_none() && try_admit(&http(None)).is_some());
-        assert!(try_admit(&http(Some(KnownCaller::Token("ci".into(), vec![], None)))).is_some());
+        assert!(try_admit(&http(Some(KnownCaller::Token("ci".into(), vec![], None, None)))).is_some());
         assert!(try_admit(&Call::CheckSession(String::new())).is_some());
         running.pop();
         assert!(waiting.remove(0).now_or_never().unwrap().is_some());

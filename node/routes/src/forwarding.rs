@@ -148,7 +148,7 @@ async fn ask_home<P: HomePage>(
     body: String,
 ) -> Result<Option<P>, ApiError> {
     let Some(account) = P::account(request, system, &body) else { return Ok(None) };
-    let Some(home) = other_home(system.options(), &account).map_err(ApiError::unavailable)? else {
+    let Some(home) = other_home(&system.options(), &account).map_err(ApiError::unavailable)? else {
         return Ok(None);
     };
     let page: P = send(system, home, &page_call::<P>(request, body, &account)).await?.page()?;
@@ -215,7 +215,7 @@ impl Responder {
         if shared.system().is_none() {
             return Err("The other site is starting. Please try again.".into());
         }
-        let options = system.options();
+        let options = &*system.options();
         if !options.is_among(from, call.senders(options)) {
             audit!(
                 options,

@@ -34,7 +34,7 @@ pub(super) struct RegistrationForm {
 
 /// Finds the invitation at the domain after the `@`, or else at a domain of the configuration file.
 async fn find(system: &System, text: &str) -> Result<(Token, Invitation), HttpResponse> {
-    let (options, (text, name)) = (system.options(), text.split_once('@').unwrap_or((text, "")));
+    let (options, (text, name)) = (&*system.options(), text.split_once('@').unwrap_or((text, "")));
     let named = jid::BareJid::new(name).ok().and_then(|name| options.domain(name.as_str()));
     for domain in named.into_iter().chain(options.domains.configured().filter(|_| name.is_empty())) {
         if let Some(token) = Token::parse(text, &domain.name)

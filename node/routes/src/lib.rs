@@ -84,7 +84,7 @@ impl Backend for Shared {
         self.system()
     }
 
-    fn options(&self) -> &Options {
+    fn options(&self) -> Arc<Options> {
         self.options()
     }
 

@@ -1,5 +1,6 @@
 //! The start page, and the layout and the theme of all pages.
 
+pub(super) use muster_runtime::escape::html as escaped;
 use std::path::Path;
 
 use actix_web::http::StatusCode;
@@ -68,19 +69,6 @@ pub(super) async fn theme(request: HttpRequest) -> HttpResponse {
 /// `/logo.svg`.
 pub(super) async fn logo(request: HttpRequest) -> HttpResponse {
     static_file::respond(&request, "logo.svg", include_bytes!("../../web/logo.svg"), false, POLICY)
-}
-
-/// Escapes text for use in a page.
-pub(super) fn escaped(text: &str) -> String {
-    let escape = |c: char| match c {
-        '&' => "&amp;".to_owned(),
-        '<' => "&lt;".to_owned(),
-        '>' => "&gt;".to_owned(),
-        '"' => "&quot;".to_owned(),
-        '\'' => "&#39;".to_owned(),
-        _ => c.to_string(),
-    };
-    text.chars().map(escape).collect()
 }
 
 /// The name of the organisation that has a domain, as HTML.

@@ -128,7 +128,7 @@ pub(super) struct DomainQuery {
 
 /// The domains that a page serves: the one that its query or its host names, or else those of the configuration file.
 pub(super) fn page_domains(request: &HttpRequest, system: &System, named: Option<&str>) -> Vec<String> {
-    let (options, host) = (system.options(), listener::host_name(listener::host(request.head())));
+    let (options, host) = (&*system.options(), listener::host_name(listener::host(request.head())));
     let host = host.and_then(|host| options.domains.at_web_host(&host)).filter(|domain| domain.is_stored);
     match named.and_then(|name| options.domain(name)).or(host) {
         Some(domain) => vec![domain.name.clone()],
@@ -285,7 +285,7 @@ async fn finish(
     }
     let user = user.map_err(|error| failed(&flow.domain, &url, &error))?;
     let origin = forwarding::origin(request);
-    let home = other_home(system.options(), &user.account);
+    let home = other_home(&system.options(), &user.account);
     // The first login of a user creates the account at this site.
     let has_home = system.options().foreign_home(&user.account).is_some();
     let account = user.account.clone();

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use muster_actors::System;
 use muster_actors::tasks::Tasks;
+use muster_actors::{NodeHasToken, System, TokenLookup};
 use muster_proto::options::Options;
 
-use super::api::{Access, SentMessages};
+use super::api::Access;
 use muster_admin::AdminState;
 use muster_admin::doctor::Doctor;
-use muster_config::{Config, Node};
+use muster_config::{Config, Node, tokens};
 use muster_runtime::certificates::Certificates;
 use muster_runtime::domains::StoredDomains;
 use muster_runtime::settings::StoredSettings;
@@ -24,14 +24,13 @@ pub struct Shared {
     system: OnceLock<System>,
     started: Instant,
     heartbeat_ms: AtomicU64,
+    token_lookup: Arc<TokenLookup>,
     /// The background tasks. Some start before the actors.
     pub tasks: Tasks,
     /// The file with the node's token for the admin API.
     pub(crate) token_file: std::path::PathBuf,
     /// Authorisation of API requests.
     pub(crate) access: Access,
-    /// The idempotency keys of messages that the API has sent.
-    pub(crate) sent: SentMessages,
     /// The state that this node keeps for administrators.
     pub admin: Arc<AdminState>,
     /// The certificates of the domains.
@@ -54,14 +53,19 @@ impl Shared {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
         let mut admin = AdminState::default();
         admin.sessions.settings = Some(stored_domains.settings.clone());
+        let (settings, file) = (stored_domains.settings.clone(), config.admin.tokens_file.clone());
+        let has_token = move |id: &str| {
+            settings.status().tokens.values().any(|it| tokens::id(&it.digest) == id)
+                || file.iter().flat_map(|it| tokens::digests(it)).any(|it| tokens::id(&it) == id)
+        };
         Self {
+            token_lookup: Arc::new(Box::new(has_token)),
             system: OnceLock::new(),
             started: Instant::now(),
             heartbeat_ms: AtomicU64::new(0),
             tasks: Tasks::default(),
             token_file: config.admin_token_file(),
             access: Access::new(config),
-            sent: SentMessages::default(),
             admin: Arc::new(admin),
             settings: stored_domains.settings.clone(),
             doctor: Doctor::new(certificates.clone(), stored_domains.clone()),
@@ -74,13 +78,14 @@ impl Shared {
 
     /// Makes the started actors available to the HTTP threads.
     pub fn set_system(&self, system: System) {
+        system.requests().register::<NodeHasToken>(&self.token_lookup);
         // The system is set once in the life of a node.
         let _ = self.system.set(system);
     }
 
-    /// The domains and limits. Before the actors have started, they are those of the file.
-    pub(crate) fn options(&self) -> &Options {
-        self.system.get().map_or(&self.stored_domains.config.options, System::options)
+    /// The domains and limits. Until the store has answered, they are those of the file.
+    pub(crate) fn options(&self) -> Arc<Options> {
+        self.system.get().map_or_else(|| self.settings.options(), System::options)
     }
 
     /// The actors, if they have started.

@@ -3,23 +3,25 @@
 //! The node's own log stays the complete record: a killed node loses its queue, and the store keeps only recent entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_actors::System;
 use muster_actors::tasks::Next;
+use muster_actors::{ShareKey, Shares, System};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::audit::SITE_CERTIFICATE;
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::options::Options;
+use muster_proto::share::Share;
 use muster_proto::site::SiteId;
-use muster_proto::store::{FieldRange, Query, Store, StoreError, table};
+use muster_proto::store::{FieldRange, Store, StoreError, table};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-// queue: Audit entries that wait for the store | {QUEUED_MAX} | FIFO | by its task | Further entries are only in the log of the node, and one entry says so.
+// queue: Audit entries that wait for the store | {QUEUED_MAX}, in shares | FIFO | by its task | Further entries are only in the log of the node, and one entry says so.
 
 table! {
     /// The entries of each of the [`PARTITIONS`], by id.
@@ -27,23 +29,31 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged]
 }
 
-/// Each partition has its own limits. So strangers and tenants cannot displace the changes of the cluster's administrators.
-const PARTITIONS: [&str; 4] = ["audit/cluster", "audit/domains", "audit/access", "audit/content"];
-/// The number of stored entries of a partition.
+/// Changes, accesses and reads: first of the cluster's administrators, then of all others. Branch sites have the last partition.
+const PARTITIONS: [&str; 7] = [
+    "audit/cluster",
+    "audit/access",
+    "audit/content",
+    "audit/domains",
+    "audit/domain-access",
+    "audit/domain-content",
+    "audit/sites",
+];
+/// The number of entries that a full partition keeps. It is trimmed after each further [`BATCH`].
 const ENTRIES_MAX: u64 = 10_000;
 /// The age at which an entry is removed.
 const AGE_MILLIS_MAX: u64 = 90 * 24 * 3_600 * 1_000;
 /// The length at which a stored value is cut.
 pub(super) const VALUE_CHARS_MAX: usize = 4_096;
 /// The number of entries that wait for the store.
-const QUEUED_MAX: usize = 4_096;
+const QUEUED_MAX: usize = 16_384;
 /// The number of entries in one request to the store.
 const BATCH: usize = 500;
 /// The number of batches that one search examines.
 const SEARCHED_BATCHES_MAX: usize = 10;
 
 /// A process has one logger, so it has one queue.
-static QUEUE: Mutex<Queue> = Mutex::new(Queue::new());
+static QUEUE: LazyLock<Mutex<Queue>> = LazyLock::new(Mutex::default);
 
 /// An entry of the audit log.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -69,9 +79,25 @@ pub struct AuditPage {
     next: Option<String>,
 }
 
+/// The share of the author of an entry. A stranger chooses the name in a failed login, so its IP address counts.
+fn author(fields: &BTreeMap<String, String>) -> ShareKey {
+    let field = |name: &str| fields.get(name).map(String::as_str);
+    if field("right") == Some("false") || field("error").is_some() {
+        return Share { domain: "all strangers", account: field("peer").unwrap_or_default() }.into();
+    }
+    let account = field("who").or(field("requester")).or(field("account")).unwrap_or_default();
+    let domain = field("token_domain").or(account.split_once('@').map(|it| it.1)).unwrap_or_default();
+    Share { domain, account }.into()
+}
+
+/// The [`author`] at the end of an id.
+fn author_in(id: &str) -> ShareKey {
+    let mut hashes = id.rsplit('-').map(|it| u64::from_str_radix(it, 16).unwrap_or_default());
+    ShareKey(hashes.next().unwrap_or_default(), hashes.next().unwrap_or_default())
+}
+
 impl AuditEntry {
     fn partition(&self, options: &Options) -> &'static str {
-        let [cluster, domains, access, content] = PARTITIONS;
         let field = |name: &str| self.fields.get(name).map(String::as_str);
         let account = field("who").or(field("requester")).and_then(|who| BareJid::new(who).ok());
         let has_fewer_rights = account.filter(|it| it.node().is_some()).is_some_and(|account| {
@@ -81,23 +107,20 @@ impl AuditEntry {
             site != options.site_name(None) && site != options.site_name(SiteId::PRIMARY)
         });
         // Logins have the field `right`, and failed joins have `error`. Changes by users name no administrator.
-        if field("right").or(field("error")).is_some()
-            || (field("account").is_some() && field("who").is_none())
-            || field("credential") == Some(SITE_CERTIFICATE)
-            || field("status") == Some("403")
+        let is_of_user = field("right").or(field("error")).is_some()
+            || (field("account").is_some() && field("who").is_none());
+        let is_access = is_of_user
+            || field("status").is_some_and(|status| status.starts_with('4'))
             || field("path").is_some_and(|path| {
                 ["/v1/messages", "/v1/session"].iter().any(|end| path.ends_with(end))
                     || path.contains("/conversations/")
-            })
-        {
-            access
-        } else if field("method") == Some("GET") {
-            content
-        } else if has_fewer_rights || field("token_domain").is_some() || is_of_other_site {
-            domains
-        } else {
-            cluster
+            });
+        if is_of_other_site || field("credential") == Some(SITE_CERTIFICATE) {
+            return PARTITIONS[6];
         }
+        let is_read = field("method") == Some("GET") || self.event == "access to content";
+        let class = if is_access { 1 } else { 2 * usize::from(is_read) };
+        PARTITIONS[class + 3 * usize::from(is_of_user || has_fewer_rights || field("token_domain").is_some())]
     }
 
     fn contains(&self, lowercase: &str) -> bool {
@@ -107,30 +130,30 @@ impl AuditEntry {
 }
 
 /// The entries that wait for the store, oldest first.
+#[derive(Default)]
 struct Queue {
+    shares: Shares,
     entries: VecDeque<AuditEntry>,
     /// Orders the entries of one millisecond.
     sequence: u32,
 }
 
 impl Queue {
-    const fn new() -> Self {
-        Self { entries: VecDeque::new(), sequence: 0 }
-    }
-
-    /// Adds an entry. A full queue ends with an entry that reports the gap.
+    /// Adds an entry. Beyond the share of its author, one waiting entry reports the gap.
     fn push(&mut self, at: u64, node: &str, mut fields: BTreeMap<String, String>) {
         const GAP: &str =
             "later entries are only in the log of this node, because too many waited for the store";
         let mut event = fields.remove("message").unwrap_or_default();
-        if self.entries.len() >= QUEUED_MAX {
-            if self.entries.back().is_some_and(|last| last.event == GAP) {
+        if !self.shares.admits(author(&fields), QUEUED_MAX) {
+            (event, fields) = (GAP.to_owned(), [("error".to_owned(), "a share is full".to_owned())].into());
+            if self.shares.held(author(&fields))[1] > 0 {
                 return;
             }
-            (event, fields) = (GAP.to_owned(), BTreeMap::new());
         }
+        let key = author(&fields);
+        self.shares.add(key, 1);
         self.sequence = self.sequence.wrapping_add(1);
-        let id = format!("{:016x}{:08x}-{node}", !at, !self.sequence);
+        let id = format!("{:016x}{:08x}-{node}-{:x}-{:x}", !at, !self.sequence, key.1, key.0);
         self.entries.push_back(AuditEntry { id, at, node: node.to_owned(), event, fields });
     }
 }
@@ -144,11 +167,32 @@ pub(super) fn record(node: &str, line: &str) {
     QUEUE.lock().push(at, node, fields);
 }
 
+/// Stores the entry of a command that reads content directly from the store.
+pub async fn record_command(
+    config: &muster_config::Config,
+    store: &(impl Store + ?Sized),
+    command: &str,
+    subject: &str,
+) -> Result<(), StoreError> {
+    let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_default();
+    let fields = [
+        ("message", "access to content"),
+        ("credential", "command line"),
+        ("who", &user),
+        ("command", command),
+        ("subject", subject),
+    ];
+    let (mut queue, fields) = (Queue::default(), fields.map(|(name, it)| (name.to_owned(), it.to_owned())));
+    queue.push(muster_actors::now().0, &config.node.id, fields.into());
+    let writes = queue.entries.iter().map(|it| AUDIT_LOG.set(it.partition(&config.options), &it.id, it));
+    store.write(writes.collect()).await
+}
+
 /// Stores new entries and removes old ones, as long as the node runs.
 pub fn start(system: &System) {
     let (writer, expirer) = (system.clone(), system.clone());
     system.tasks().every("audit-log", Duration::from_millis(200), async move || {
-        store_queue(&QUEUE, &writer.accounts(), writer.options()).await?;
+        store_queue(&QUEUE, &writer.accounts(), &writer.options()).await?;
         Ok(Next::Interval)
     });
     system.on_owner().every("audit-expiry", Duration::from_secs(3_600), async move || {
@@ -164,7 +208,8 @@ pub fn start(system: &System) {
 /// Tries for a second to store the entries that wait on this node. The task reports a failure, and repeats the write.
 pub async fn flush(system: &System) {
     let store = system.accounts();
-    let _ = tokio::time::timeout(Duration::from_secs(1), store_queue(&QUEUE, &store, system.options())).await;
+    let _ =
+        tokio::time::timeout(Duration::from_secs(1), store_queue(&QUEUE, &store, &system.options())).await;
 }
 
 /// An entry leaves the queue only after its write, so a failed or cancelled call loses nothing.
@@ -180,21 +225,35 @@ async fn store_queue(queue: &Mutex<Queue>, store: &impl Store, options: &Options
             store.write(writes).await?;
             trim(store, partition).await?;
         }
-        queue.lock().entries.retain(|entry| !ids.contains(&entry.id));
+        let Queue { entries, shares, .. } = &mut *queue.lock();
+        while let Some(entry) = entries.pop_front_if(|entry| ids.contains(&entry.id)) {
+            shares.add(author_in(&entry.id), -1);
+        }
         if ids.len() < BATCH {
             return Ok(());
         }
     }
 }
 
-/// Removes the oldest entries above the limit. It reads them before it counts, so two nodes do not both remove the excess.
+/// Removes the entries above the limit: each time the oldest one of the largest share. Two nodes choose the same entries.
 async fn trim(store: &impl Store, partition: &str) -> Result<(), StoreError> {
-    let range = FieldRange { limit: 2 * BATCH, ..FieldRange::default() };
-    let oldest = store.query(Query::NamesBackwards(AUDIT_LOG.key(partition), range)).await?;
-    let mut ids = AUDIT_LOG.decode_names(partition, oldest)?;
-    let excess = AUDIT_LOG.count(partition).read(store).await?.saturating_sub(ENTRIES_MAX);
-    ids.truncate(usize::try_from(excess).unwrap_or(usize::MAX));
-    remove(store, partition, &ids).await
+    if AUDIT_LOG.count(partition).read(store).await? < ENTRIES_MAX + BATCH as u64 {
+        return Ok(());
+    }
+    let (mut shares, mut by_author) = (Shares::default(), BTreeMap::<_, Vec<_>>::new());
+    let mut pages = AUDIT_LOG.pages(partition, BATCH);
+    while let Some(ids) = pages.next_names(store).await? {
+        for id in ids {
+            shares.add(author_in(&id), 1);
+            by_author.entry(author_in(&id)).or_default().push(id);
+        }
+    }
+    let excess = (ENTRIES_MAX as usize..by_author.values().map(Vec::len).sum()).filter_map(|_| {
+        let largest = shares.largest()?;
+        shares.add(largest, -1);
+        by_author.get_mut(&largest)?.pop()
+    });
+    remove(store, partition, &Vec::from_iter(excess)).await
 }
 
 /// Removes the entries up to this time.
@@ -258,8 +317,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tenant_displaces_only_entries_of_tenants_and_a_gap_is_reported() {
-        let (options, queue) = (muster_proto::testing::options(), Mutex::new(Queue::new()));
+    async fn an_author_displaces_only_its_own_entries_and_a_gap_is_reported() {
+        let (options, queue) = (muster_proto::testing::options(), Mutex::new(Queue::default()));
         let store = AccountService::of_store(Arc::new(Memory::default()), options.clone(), None);
         let push = |at, who: &str| queue.lock().push(at, "a", [("who".to_owned(), who.to_owned())].into());
         let times = async |search: &str, limit| {
@@ -272,17 +331,20 @@ mod tests {
             times
         };
         push(1, "node token");
-        for at in 2..5 {
+        push(1, "calm@capulet.lit");
+        for at in 2..6 {
             (0..QUEUED_MAX + 9).for_each(|_| push(at, "admin@capulet.lit"));
+            push(at, "calm@montague.lit");
             store_queue(&queue, &store, &options).await.unwrap();
         }
+        assert_eq!(times("calm@", 9).await, [5, 4, 3, 2, 1]);
         let all = times("", 1_000).await;
-        assert_eq!(all.len() as u64, ENTRIES_MAX + 4);
+        assert!((ENTRIES_MAX..ENTRIES_MAX + BATCH as u64).contains(&(all.len() as u64 - 5)));
         assert!(all.iter().rev().is_sorted());
         assert_eq!(times("Node Token", 1).await, [1]);
         for partition in PARTITIONS {
             expire(&store, partition, 2).await.unwrap();
         }
-        assert_eq!(times("too many waited", 1).await, [4, 3]);
+        assert_eq!(times("too many waited", 1).await, [5, 4, 3]);
     }
 }

@@ -183,10 +183,10 @@ impl Task {
 
     /// Each step runs one pass.
     fn passes(task: Arc<Assignment<Self>>, system: System) -> impl AsyncFnMut() -> Outcome {
-        let node = Responsible { task, host: system.accounts(), system };
         let (mut kept, mut last_full_pass) = (None, Instant::now());
-        let outage = Outage::of("synchronisation", &node.task.work.domain);
+        let outage = Outage::of("synchronisation", &task.work.domain);
         async move || {
+            let node = Responsible { task: task.clone(), host: system.accounts(), system: system.clone() };
             let Assignment { work: task, is_revoked, .. } = &*node.task;
             // A panic drops the synchroniser, whose copy of the records may be wrong then.
             let (mut synchroniser, directory) =

@@ -1,11 +1,11 @@
 //! Sends the questions of delivery rules to their filters.
 //!
-//! Each filter has a circuit breaker on each node. Only slow failures open it: a quick failure delays no message, and a sender
-//! could provoke it on purpose. While the breaker is open, messages get the result of `on_failure` at once, and a task sends probes.
+//! Each filter has a circuit breaker on each node. Only a slow failure of a probe opens it, because a sender could provoke
+//! the failure of a message. While the breaker is open, messages get the result of `on_failure` at once, and a task sends probes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
@@ -13,9 +13,10 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use jid::Jid;
 use muster_actors::tasks::Next;
-use muster_actors::{FairSemaphore, System};
+use muster_actors::{FairSemaphore, RefusalCause, System};
 use muster_metrics::Outage;
 use muster_proto::rules::ask::{FilterAnswer, Question, changed};
+use muster_proto::share::Share;
 use muster_proto::stanza::{MessageType, Stanza};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -24,18 +25,16 @@ use super::http_client::{HttpClient, Limits, signed_post};
 use super::settings::StoredSettings;
 use muster_config::{Filter, OnFailure, signing_key};
 
-// queue: Requests to a filter | {REQUESTS_MAX} at once; {QUEUE_TIME_MAX} of waiting | senders in turn | a probe every {PROBE_INTERVAL} after {SLOW_FAILURES_MAX} slow failures | The message is refused.
+// queue: Requests to a filter | {REQUESTS_MAX} at once, in shares; {QUEUE_TIME_MAX} of waiting | senders in turn | a probe every {PROBE_INTERVAL} after {FAILURES_MAX} failures | The message is refused.
 
 /// The number of open requests from one node to one filter. Each needs a thread.
-const REQUESTS_MAX: usize = 128;
-/// The share of one account or one other server.
-const SENDER_REQUESTS_MAX: usize = 32;
+const REQUESTS_MAX: usize = 256;
 /// A message that waits longer for its request is refused. It never passes, or a flood would switch the filter off.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The size of an answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// The number of consecutive slow failures that open the breaker.
-const SLOW_FAILURES_MAX: u32 = 3;
+/// The number of consecutive failures after which probes begin.
+const FAILURES_MAX: u32 = 3;
 /// The pause between probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -56,7 +55,9 @@ struct Service {
     settings: Filter,
     client: HttpClient,
     permits: FairSemaphore,
-    slow_failures: AtomicU32,
+    failures: AtomicU32,
+    /// Whether the breaker is open.
+    is_down: AtomicBool,
     outage: Outage,
 }
 
@@ -70,10 +71,10 @@ pub fn start(system: &System, settings: Arc<StoredSettings>) {
     }));
     system.tasks().every("filter-probes", PROBE_INTERVAL, async move || {
         let config = filters.settings.config();
-        filters.services.lock().retain(|_, it| config.filters.contains(&it.settings));
-        let down = Vec::from_iter(filters.services.lock().values().filter(|it| it.is_down()).cloned());
-        let probe = Stanza::message(MessageType::Chat);
-        join_all(down.iter().map(|it| it.post(rand::random(), "", &probe))).await;
+        let is_used = |it: &Filter| config.filters.contains(it) && config.options.rules.asks_filter(&it.name);
+        filters.services.lock().retain(|_, it| is_used(&it.settings));
+        let failing = Vec::from_iter(filters.services.lock().values().filter(|it| it.is_failing()).cloned());
+        join_all(failing.iter().map(|it| it.probe())).await;
         Ok(Next::Interval)
     });
 }
@@ -93,8 +94,9 @@ impl Filters {
         let service = Arc::new(Service {
             settings: settings.clone(),
             client: HttpClient::new(&settings.url, None, limits),
-            permits: FairSemaphore::new(REQUESTS_MAX, SENDER_REQUESTS_MAX),
-            slow_failures: AtomicU32::new(0),
+            permits: FairSemaphore::shared(REQUESTS_MAX),
+            failures: AtomicU32::new(0),
+            is_down: AtomicBool::new(false),
             outage: Outage::of("filter", &settings.name),
         });
         services.insert(settings.name.clone(), service.clone());
@@ -113,21 +115,19 @@ impl Filters {
                     "a rule refuses messages, because the settings lack its filter"
                 );
             }
+            RefusalCause::Filter.report(&filter);
             return FilterAnswer::Unavailable;
         };
         let fallback = match service.settings.on_failure {
             OnFailure::Refuse => FilterAnswer::Unavailable,
             OnFailure::Pass => FilterAnswer::Pass,
         };
-        let sender =
-            message.from.as_ref().map_or("", |from| match config.options.host(from.domain().as_str()) {
-                Some(_) => from.as_bare_str(),
-                None => from.domain().as_str(),
-            });
+        let sender = Share::of(message.from.as_ref().map_or("", Jid::as_bare_str), &config.options).into();
         let permit = match service.is_down() {
             true => None,
             false => tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender)).await.ok(),
         };
+        let began = Instant::now();
         let (result, answer) = match &permit {
             _ if service.is_down() => ("skipped", fallback),
             None => ("overloaded", FilterAnswer::Unavailable),
@@ -148,18 +148,41 @@ impl Filters {
                 Err(error) => (service.failed(&error), fallback),
             },
         };
+        if service.is_failing() && service.is_slow(began) && !service.is_down() {
+            service.probe().await;
+        }
+        if matches!(answer, FilterAnswer::Unavailable) {
+            RefusalCause::Filter.report(&filter);
+        }
         muster_filter_messages_total(filter, result).increment(1);
         answer
     }
 }
 
 impl Service {
-    /// Whether the breaker is open.
     fn is_down(&self) -> bool {
-        self.slow_failures.load(Ordering::Relaxed) >= SLOW_FAILURES_MAX
+        self.is_failing() && self.is_down.load(Ordering::Relaxed)
     }
 
-    /// Sends one request, and updates the breaker. No error contains a part of the answer.
+    fn is_failing(&self) -> bool {
+        self.failures.load(Ordering::Relaxed) >= FAILURES_MAX
+    }
+
+    fn is_slow(&self, began: Instant) -> bool {
+        2 * began.elapsed() >= Duration::from_millis(self.settings.timeout_ms)
+    }
+
+    /// Sends an empty message, and updates the breaker.
+    async fn probe(&self) {
+        let began = Instant::now();
+        let has_failed = self.post(rand::random(), "", &Stanza::message(MessageType::Chat)).await.is_err();
+        self.is_down.store(has_failed && self.is_slow(began), Ordering::Relaxed);
+        if has_failed && self.settings.on_failure == OnFailure::Refuse {
+            RefusalCause::Filter.report(&self.settings.name);
+        }
+    }
+
+    /// Sends one request, and counts consecutive failures. No error contains a part of the answer.
     async fn post(&self, identity: u64, rule: &str, message: &Stanza) -> Result<FilterAnswer, String> {
         let xml = message.without_internal().to_xml();
         // Another content gets another id, so a filter can cache its answers.
@@ -176,8 +199,7 @@ impl Service {
             "body": text_of(message),
             "xml": String::from_utf8_lossy(&xml),
         });
-        let (json, key) = (json.to_string().into_bytes(), signing_key(self.settings.secret_file.as_deref())?);
-        let began = Instant::now();
+        let (json, key) = (json.to_string().into_bytes(), signing_key(self.settings.secret_file.as_ref())?);
         let response = self.client.exchange(signed_post(&self.settings.url, &key, &id, &json), json).await;
         let answer = match response {
             Ok(it) if it.status().is_success() => serde_json::from_slice(it.body())
@@ -185,10 +207,11 @@ impl Service {
             Ok(it) => Err(format!("HTTP status {}", it.status().as_u16())),
             Err(error) => Err(error.to_string()),
         };
-        if answer.is_err() && 2 * began.elapsed() >= Duration::from_millis(self.settings.timeout_ms) {
-            self.slow_failures.fetch_add(1, Ordering::Relaxed);
+        if answer.is_err() {
+            self.failures.fetch_add(1, Ordering::Relaxed);
         } else {
-            self.slow_failures.store(0, Ordering::Relaxed);
+            self.failures.store(0, Ordering::Relaxed);
+            self.is_down.store(false, Ordering::Relaxed);
         }
         answer
     }

@@ -23,7 +23,7 @@ pub fn start(system: System) {
             .options()
             .domains
             .iter()
-            .filter(|it| sweep::is_needed(system.options(), &it.name))
+            .filter(|it| sweep::is_needed(&system.options(), &it.name))
             .map(|domain| domain.name.clone())
             .collect()
     };

@@ -1,7 +1,5 @@
 //! Loads and reloads the secrets that state machines use. All other code reads the file of a secret when it needs the secret.
 
-use std::path::Path;
-
 use muster_cluster::{Keyring, Secret};
 use muster_proto::options::Options;
 use muster_proto::secret::derive;
@@ -9,7 +7,7 @@ use muster_proto::upload::Bucket;
 
 use super::credentials::{CredentialError, files};
 use super::setup::{SetupError, auth_secret};
-use muster_config::{Config, KeyFile, ServerSecret, read_secret, trimmed};
+use muster_config::{Config, KeyFile, SecretSource, ServerSecret, trimmed};
 
 /// Reads the secrets that belong to the node, at its start.
 pub(crate) fn load(config: &Config) -> Result<(), SetupError> {
@@ -31,14 +29,16 @@ pub fn reload(config: &Config, options: &Options) {
 }
 
 /// Reads a secret. A file that another program is writing can be empty.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, SetupError> {
-    let secret = Some(trimmed(read_secret(path)?)).filter(|secret| !secret.is_empty());
-    secret.ok_or_else(|| SetupError::KeyFile(format!("{} is empty", path.display())))
+pub(super) fn read(source: &SecretSource) -> Result<Vec<u8>, SetupError> {
+    let secret = Some(trimmed(source.read()?)).filter(|secret| !secret.is_empty());
+    secret.ok_or_else(|| SetupError::KeyFile(format!("{source} is empty")))
 }
 
 pub(super) fn load_access_key(config: &Config, bucket: &Bucket) -> Result<(), SetupError> {
     if let (Some(id), Some(file)) = (&config.upload.access_key, &config.upload.secret_key_file) {
-        bucket.access_key.replace(vec![(id.clone(), String::from_utf8_lossy(&read(file)?).into_owned())]);
+        bucket
+            .access_key
+            .replace(vec![(id.clone(), String::from_utf8_lossy(&read(&file.into())?).into_owned())]);
     }
     Ok(())
 }

@@ -152,7 +152,7 @@ pub fn link_certificates(config: &Config) -> Result<Option<TlsMaterial>, SetupEr
 fn component(component: &muster_config::Component) -> Result<Component, SetupError> {
     Ok(Component {
         name: BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string()),
-        secret: secrets::read(&component.secret_file.clone().unwrap_or_default())?.into(),
+        secret: secrets::read(&component.secret_file.clone().unwrap_or_else(|| "".into()))?.into(),
         rights: component.rights.clone(),
         unconfirmed: component.unconfirmed,
         partitions: component.partitions.unwrap_or(1),

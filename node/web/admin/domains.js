@@ -4,6 +4,7 @@ import { call, get, may, session, whoAmI } from "./api.js";
 import { h, update } from "./dom.js";
 import { list } from "./list.js";
 import { action, ask, attempt, confirm, facts } from "./parts.js";
+import { history } from "./settings.js";
 import { count, date } from "./words.js";
 
 const STATES = { active: "active", suspended: "suspended", removing: "being erased" };
@@ -22,7 +23,8 @@ const quotaFields = (domain) => [
   { label: "Megabytes of files at most", name: "megabytes", step: "any", value: domain?.upload_bytes.max && domain.upload_bytes.max / MEGABYTE },
 ].map((field) => ({ ...field, type: "number", min: 0, placeholder: "Default" }));
 
-export function domains(main, name) {
+export function domains(main, name, view) {
+  if (view === "history") return history(main, name);
   return name ? domain(main, name) : all(main);
 }
 
@@ -136,6 +138,7 @@ function domain(main, name) {
         ["Files", usage(one.upload_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
         ["Memory of groups", usage(one.group_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
         ["Certificate", certificate(one.certificate)]),
+      h("p", null, h("a", { href: `#${at(name)}/history` }, "History of changes")),
       h("p", { class: "soft" }, `Services: ${one.services.join(", ")}`));
   }
   return { look, every: 5_000 };

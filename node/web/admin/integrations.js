@@ -3,19 +3,19 @@
 import { call } from "./api.js";
 import { h, update } from "./dom.js";
 import { list } from "./list.js";
-import { action, ask, confirm, heading, showLink } from "./parts.js";
+import { action, ask, attempt, confirm, heading, say, showLink } from "./parts.js";
 import { report } from "./settings.js";
-import { date, items } from "./words.js";
+import { age, ago, count, date, items, plural } from "./words.js";
 
 const SCOPES = {
   read: "read: see everything except secrets and messages", accounts: "accounts: manage users and groups", rooms: "rooms: manage rooms",
   messages: "messages: send messages", content: "content: read messages", nodes: "nodes: drain and remove nodes",
 };
 const EVENTS = ["message", "message_sent", "room_message", "room_private_message", "joined", "left", "affiliation", "account", "group_member",
-  "connected", "disconnected", "available", "unavailable", "subscription", "push_needed"];
+  "connected", "disconnected", "available", "unavailable", "subscription", "push_needed", "refused"];
 
 /** The page for one kind. `body` makes the request from the form, and `usage` says what to do with the secret. */
-function page(main, { kind, title, intro, columns, cells, fields, body, usage, removal: [verb, effect] }) {
+function page(main, { kind, title, intro, columns, cells, fields, body, usage, buttons, removal: [verb, effect] }) {
   const path = `/${kind}s`;
   async function remove(name) {
     const outcome = await confirm(`${verb} the ${kind} ${name}?`, effect, verb, "DELETE", `${path}/${encodeURIComponent(name)}`);
@@ -37,7 +37,7 @@ function page(main, { kind, title, intro, columns, cells, fields, body, usage, r
     row: (one) => [
       h("th", { scope: "row", class: "long" }, one.name),
       cells(one).map((text) => h("td", { class: "long name" }, text)),
-      h("td", { class: "actions" }, action("nodes", verb, () => remove(one.name), "danger", one.name)),
+      h("td", { class: "actions" }, buttons?.(one.name, () => shown.refresh()), action("nodes", verb, () => remove(one.name), "danger", one.name)),
     ],
   });
   update(main, heading(title, action("nodes", `Create a ${kind}`, add, "main")), h("p", { class: "soft" }, intro), shown.body);
@@ -56,9 +56,30 @@ export const tokens = (main) => page(main, {
   removal: ["Revoke", "Programs that use it are refused at once."],
 });
 
+async function replay(name) {
+  const time = (text) => (text ? new Date(text).toISOString() : null);
+  const done = await ask({
+    title: `Replay events to ${name}`, text: "Your service gets the events of this period again. Events are kept for a day.", button: "Replay",
+    fields: [{ label: "From", name: "start", type: "datetime-local", required: true }, { label: "Until", name: "end", type: "datetime-local", hint: "Leave it empty for now." }],
+    work: ({ start, end }) => call("POST", `/webhooks/${name}/replay`, { start: time(start), end: time(end) }),
+  });
+  if (done) say(`${plural(done.events, "event")} will be sent again.`);
+}
+
+const delivery = ({ state, waiting, rejected, lag_seconds: lag }) => [
+  h("strong", { class: state === "ok" ? "" : "error" }, state),
+  waiting > 0 && h("div", null, `${count(waiting)} waiting, ${count(rejected)} rejected, lag ${age(lag)}`),
+];
+
 export const webhooks = (main) => page(main, {
   kind: "webhook", title: "Webhooks", intro: "A webhook sends events, such as messages and logins, to your own service. The page Settings changes an existing one.",
-  columns: ["URL", "Events", "Addresses"], cells: (one) => [one.url, one.events.join(", "), one.addresses.join(", ")],
+  columns: ["URL", "Events", "Addresses", "State", "Last error"],
+  cells: (one) => [one.url, h("span", { class: "words" }, one.journal ? "journal" : one.events.join(", ")), one.addresses.join(", "), h("div", null, delivery(one)),
+    one.error ? `${one.error.text} (${ago(one.error.at / 1000)})` : "none"],
+  buttons: (name, refresh) => [
+    action("nodes", "Test", () => attempt(() => call("POST", `/webhooks/${name}/test`), "Your service has accepted the test event.").then(refresh), "", name),
+    action("nodes", "Replay", () => replay(name).then(refresh), "", name),
+  ],
   fields: [
     { label: "URL", name: "url", type: "url", required: true, placeholder: "https://helpdesk.example.org/events" },
     { label: "Events", name: "events", choices: Object.fromEntries(EVENTS.map((name) => [name, name])), value: [] },

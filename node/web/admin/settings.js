@@ -3,11 +3,13 @@
 import { call, get, may } from "./api.js";
 import { h, update } from "./dom.js";
 import { action, ask, heading, say, table, views } from "./parts.js";
+import { PAGES, described } from "./setting-pages.js";
 import { date } from "./words.js";
 
+const isWord = (entry) => typeof entry === "string" && !/[,[]/.test(entry);
 /** A value as the API accepts it in text. */
-const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value));
-const written = (value) => (value === null ? "none" : asText(value) || "empty");
+const asText = (value) => (typeof value === "string" ? value : Array.isArray(value) && value.every(isWord) ? value.join(", ") : JSON.stringify(value));
+const written = (value) => (value === null ? "none" : typeof value === "boolean" ? (value ? "yes" : "no") : asText(value) || "empty");
 
 /** The value of a setting. A size has the largest unit that keeps it exact. */
 function withUnit({ key, value }) {
@@ -16,12 +18,12 @@ function withUnit({ key, value }) {
   return unit ? `${value / unit[1]}${unit[0]}` : value;
 }
 
-const head = (view, ...buttons) => [
-  heading("Settings", buttons),
+const head = (view, title = "Settings", ...buttons) => [
+  heading(title, buttons),
   views("Settings", `#/settings${view}`, ["#/settings", "Cluster"], ["#/settings/history", "History"], ["#/settings/nodes", "Nodes"]),
 ];
 
-export const settings = (main, view) => (view === "history" ? history : view === "nodes" ? ofNodes : ofCluster)(main);
+export const settings = (main, view) => (view === "history" ? history(main) : view === "nodes" ? ofNodes(main) : ofCluster(main, view));
 
 /** Reports the outcome of a change, with the nodes that do not use it. */
 export function report({ failed, changes, warnings }, done) {
@@ -30,28 +32,30 @@ export function report({ failed, changes, warnings }, done) {
   else say(changes?.length === 0 ? "Nothing has changed." : done);
 }
 
-/** A searchable list of settings by section. `values` draws one setting, and `isAll` also shows those that are not set. */
-function catalogue(main, { path, top, intro, isSet, isAll, values }) {
+/**
+ * A searchable list of settings by section. Without a search it has those that are `isHere`, and a checkbox adds the rare ones.
+ * `start` replaces that list. `values` draws one setting, and `buttons` the actions of a section.
+ */
+function catalogue(main, { path, top, intro, describe, isHere = () => true, isUsual, start, values, buttons }) {
   let seen = null;
   const search = h("input", { type: "search", placeholder: "Find a setting", "aria-label": "Find a setting", autocomplete: "off", spellcheck: "false", oninput: draw });
-  const everything = h("input", { type: "checkbox", checked: isAll, onchange: draw });
+  const rare = h("input", { type: "checkbox", onchange: draw });
   const [notes, body] = [h("div"), h("div")];
-  /** `listener.0` becomes `listener 1`. */
-  const title = (name) => name.replace(/\.(\d+)$/, (_, index) => ` ${Number(index) + 1}`);
 
   function draw() {
     const wanted = search.value.trim().toLowerCase();
-    const shown = seen.settings.filter((one) => `${one.key} ${one.description ?? ""}`.toLowerCase().includes(wanted) && (everything.checked || wanted || isSet(one)));
-    const sections = Map.groupBy(shown, ({ key }) => key.slice(0, key.lastIndexOf(".")));
+    const fits = (one) => wanted.split(/\s+/).every((word) => [one.key, one.label, one.section, one.description].join(" ").toLowerCase().includes(word));
+    const shown = seen.settings.map(describe).filter((one) => (wanted ? fits(one) : isHere(one) && (rare.checked || isUsual(one))));
+    shown.sort((one, other) => one.rank - other.rank);
     const entry = (one) => h("div", { "data-key": one.key },
-      h("dt", null, one.key.split(".").at(-1), one.description && h("small", null, one.description)), values(one, seen));
+      h("dt", null, one.label, one.description && h("small", null, one.description.replaceAll("`", ""))), values(one, seen));
+    const sections = [...Map.groupBy(shown, ({ section }) => section)].map(([name, entries]) => h("section", { "data-key": name },
+      h("div", { class: "title" }, h("h2", null, name), !wanted && buttons?.(entries, seen)), h("dl", { class: "settings" }, entries.map(entry))));
     update(notes, h("p", { class: "soft" }, intro(seen)), h("ul", { class: "warnings" }, seen.notes?.map((note) => h("li", null, note))));
-    update(body, shown.length
-      ? [...sections].map(([name, entries]) => h("section", { "data-key": name }, h("h2", null, title(name)), h("dl", { class: "settings" }, entries.map(entry))))
-      : h("p", { class: "empty" }, wanted ? `No setting matches “${wanted}”.` : "All settings have their defaults."));
+    update(body, start && !wanted ? start() : shown.length ? sections : h("p", { class: "empty" }, wanted ? `No setting matches “${wanted}”.` : "Nothing is set up here yet."));
   }
 
-  update(main, top, notes, h("div", { class: "tools" }, search, h("label", { class: "check" }, everything, "show defaults")), body);
+  update(main, top, notes, h("div", { class: "tools" }, search, !start && h("label", { class: "check" }, rare, "Show rare settings")), body);
   async function look() {
     seen = await get(path);
     draw();
@@ -66,7 +70,7 @@ const parseChanges = (text) => Object.fromEntries(text.split("\n").filter((line)
   return [key, value.replace(/^"(.*)"$/, "$1") || null];
 }));
 
-function ofCluster(main) {
+function ofCluster(main, name) {
   /** With a revision, the API refuses the change if somebody else has changed a setting meanwhile. */
   async function edit(dialog, changes, revision) {
     const outcome = await ask({ button: "Save", ...dialog, work: (values) => call("PATCH", "/settings", { changes: changes(values), revision }) });
@@ -74,17 +78,25 @@ function ofCluster(main) {
     await page.look();
   }
 
+  const text = (one) => (one.is_secret || one.value === null ? "" : asText(withUnit(one)));
+  const field = (one) => ({
+    label: one.label, name: one.key, spellcheck: "false", rows: one.is_secret && 3, value: text(one), options: typeof one.value === "boolean" && { true: "yes", false: "no" },
+  });
+
   const change = (one, revision) => edit({
-    title: one.key, text: one.description,
+    title: one.label, text: one.description,
     fields: [{
-      label: one.is_secret ? "New secret" : "Value", name: "value", spellcheck: "false", required: one.is_secret, rows: one.is_secret && 3,
-      value: one.is_secret || one.value === null ? "" : asText(withUnit(one)), options: typeof one.value === "boolean" && { true: "true", false: "false" },
-      hint: !one.is_secret && `Default: ${written(one.default)}.${/bytes|seconds|days/.test(one.key) ? " You can write a unit, as in 50MB or 10m." : ""}`,
+      ...field(one), label: one.is_secret ? "New secret" : "Value", name: "value", required: one.is_secret,
+      hint: `Key: ${one.key}. Default: ${written(one.default)}.${/bytes|seconds|days/.test(one.key) ? " You can write a unit, as in 50MB or 10m." : ""}`,
     }],
   }, ({ value }) => ({ [one.key]: value }), revision);
 
+  /** The settings of a directory or a push service are valid only together. */
+  const setUp = (all, revision) => edit({ title: all[0].section, fields: all.map(field) },
+    (values) => Object.fromEntries(all.filter((one) => values[one.key] !== text(one)).map(({ key }) => [key, values[key] || null])), revision);
+
   const reset = (one, revision) =>
-    edit({ title: `Reset ${one.key}?`, text: `The default is ${written(one.default)}.`, button: "Reset" }, () => ({ [one.key]: null }), revision);
+    edit({ title: `Reset “${one.label}”?`, text: `The default is ${written(one.default)}.`, button: "Reset" }, () => ({ [one.key]: null }), revision);
 
   const changeSeveral = () => edit({
     title: "Add or change settings", text: "Use this for keys that need each other, such as those of a directory. They are checked together.",
@@ -94,14 +106,19 @@ function ofCluster(main) {
     }],
   }, ({ lines }) => parseChanges(lines));
 
-  const isSet = ({ source }) => source !== "default";
+  const current = PAGES[name];
+  const link = ([name, { title, text }]) => h("li", null, h("a", { href: `#/settings/${name}` }, title, h("small", { class: "below" }, text)));
   const page = catalogue(main, {
-    path: "/settings", top: head("", action("nodes", "Add or change settings", changeSeveral)), isSet, isAll: true,
-    intro: () => "All nodes share these settings. A change needs no restart, and you can undo it in the history.",
+    path: "/settings", top: head("", current?.title, action("nodes", "Add or change settings", changeSeveral)), describe: described,
+    isHere: (one) => one.page === name, isUsual: (one) => one.isCommon || one.source !== "default",
+    start: !current && (() => h("ul", { class: "topics" }, Object.entries(PAGES).map(link))),
+    intro: () => (current ? [current.text, " ", h("a", { href: "#/settings" }, "All settings")] : "All nodes share these settings. A change needs no restart, and you can undo it in the history."),
+    buttons: (all, { revision }) => current.isGrouped && action("nodes", "Set up", () => setUp(all, revision), "", all[0].section),
     values: (one, { revision }) => h("dd", null,
-      h("span", null, h("code", null, written(withUnit(one))), " ", isSet(one) ? h("span", { class: "badge" }, `revision ${one.revision}`) : h("small", null, "default")),
+      h("span", null, h("code", null, written(withUnit(one))), " ",
+        one.source === "default" ? h("small", null, "default") : h("span", { class: "badge" }, one.revision ? `revision ${one.revision}` : "from the node's file")),
       may("nodes") && h("span", { class: "buttons" },
-        isSet(one) && action("nodes", "Reset", () => reset(one, revision), "quiet", one.key),
+        one.revision && action("nodes", "Reset", () => reset(one, revision), "quiet", one.key),
         action("nodes", "Change", () => change(one, revision), "", one.key))),
   });
   return page;
@@ -109,8 +126,10 @@ function ofCluster(main) {
 
 function ofNodes(main) {
   const source = ({ source, place }) => (place ? `${source}, ${place}` : source);
+  /** `listener.0` becomes `listener 1`. */
+  const describe = (one) => ({ ...one, rank: 0, label: one.key.split(".").at(-1), section: one.key.replace(/\.[^.]*$/, "").replace(/\.(\d+)$/, (_, index) => ` ${Number(index) + 1}`) });
   return catalogue(main, {
-    path: "/cluster/settings", top: head("/nodes"), isSet: ({ values }) => values.some(({ source }) => source !== "default"),
+    path: "/cluster/settings", top: head("/nodes"), describe, isUsual: ({ values }) => values.some(({ source }) => source !== "default"),
     intro: ({ files }) => ["A node needs these settings to start. To change one, edit ",
       [...new Set(Object.values(files))].map((file, index) => [index ? ", " : "", h("code", null, file)]), " and restart the node."],
     values: ({ values }) => values.map((of, index) => h("dd", { "data-key": index }, h("code", null, written(of.value)),
@@ -118,12 +137,19 @@ function ofNodes(main) {
   });
 }
 
-function history(main) {
-  const value = (value) => (value === null ? "default" : h("code", null, written(value)));
+const SUBJECTS = { keys: "Settings", rules: "Delivery rules", domain: "Hosting", commands: "Notices and lists" };
+/** The number of changes that a row shows, and the characters of one value. */
+const CHANGES_MAX = 20, CHARS_MAX = 300;
+
+/** The revisions of the cluster, or of one domain. */
+export function history(main, domain) {
+  const query = domain ? `?domain=${encodeURIComponent(domain)}` : "";
+  const short = (text) => (text.length > CHARS_MAX ? `${text.slice(0, CHARS_MAX)}…` : text);
+  const value = (value) => (value === null ? "not set" : h("code", null, short(written(value))));
   async function undo({ number, changes }) {
     const outcome = await ask({
-      title: `Undo revision ${number}?`, text: `A new revision restores the earlier values of ${changes.map(({ key }) => key).join(", ")}.`,
-      button: "Undo", work: () => call("POST", "/settings/undo", { revision: number }),
+      title: `Undo revision ${number}?`, text: `A new revision restores the earlier values of ${short(changes.map(({ key }) => key).join(", "))}.`,
+      button: "Undo", work: () => call("POST", `/settings/undo${query}`, { revision: number }),
     });
     if (outcome) report(outcome, `Revision ${number} was undone.`);
     await look();
@@ -132,12 +158,14 @@ function history(main) {
     h("th", { scope: "row" }, String(one.number)),
     h("td", { class: "state-cell" }, date(one.at / 1000)),
     h("td", { class: "wide" }, one.author),
-    h("td", { class: "wide" }, one.changes.map((change) => h("div", null, `${change.key}: `, h("span", { class: "soft" }, value(change.old), " → "), value(change.new)))),
-    h("td", { class: "actions" }, action("nodes", "Undo", () => undo(one), "", `revision ${one.number}`)));
+    h("td", { class: "wide" }, h("div", { class: "soft" }, SUBJECTS[one.subject], one.domain && ` of ${one.domain}`, one.undoes && `, undoes revision ${one.undoes}`),
+      one.changes.slice(0, CHANGES_MAX).map((change) => h("div", null, `${change.key}: `, h("span", { class: "soft" }, value(change.old), " → "), value(change.new))),
+      one.changes.length > CHANGES_MAX && `and ${one.changes.length - CHANGES_MAX} more`),
+    h("td", { class: "actions" }, one.is_undone ? "undone" : action("accounts", "Undo", () => undo(one), "", `revision ${one.number}`)));
 
   async function look() {
-    const { revisions } = await get("/settings/revisions");
-    update(main, head("/history"), revisions.length
+    const { revisions } = await get(`/settings/revisions${query}`);
+    update(main, domain ? heading(`History of ${domain}`) : head("/history"), revisions.length
       ? table("Revisions", ["Revision", "Time", "Author", "Changes", ""], revisions.map(row))
       : h("p", { class: "empty" }, "No setting has been changed."));
   }

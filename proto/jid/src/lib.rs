@@ -17,6 +17,7 @@ pub use address::{BareJid, FullJid, Jid, Part};
 pub use domainpart::dns_name;
 pub use error::{Error, JidPart};
 pub use resourcepart::opaque;
+pub use unicode::fold_text;
 pub use untrusted::{is_untrusted, untrusted};
 
 #[cfg(test)]

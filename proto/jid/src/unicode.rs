@@ -10,6 +10,15 @@ pub(crate) const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizer
 /// Compatibility composition: also maps width variants, ligatures and superscripts to ordinary characters.
 pub(crate) const NFKC: ComposingNormalizerBorrowed<'static> = ComposingNormalizer::new_nfkc();
 
+/// Any text in a form that ignores case, compatibility variants and invisible characters (Unicode §3.13, D147).
+pub fn fold_text(text: &str) -> String {
+    let visible = text.chars().filter(|c| c.is_ascii() || !is_ignorable(*c));
+    let decomposition = icu_normalizer::DecomposingNormalizer::new_nfkd();
+    let lower = decomposition.normalize_iter(visible).flat_map(char::to_lowercase);
+    // The upper case merges letters that share a capital, such as ß and ss.
+    NFC.normalize_iter(lower.flat_map(char::to_uppercase).flat_map(char::to_lowercase)).collect()
+}
+
 pub(crate) fn category(c: char) -> GeneralCategory {
     CodePointMapData::<GeneralCategory>::new().get(c)
 }

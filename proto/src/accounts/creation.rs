@@ -68,6 +68,11 @@ pub async fn invitation(
         let owner = host.exists(&token.owner).await?;
         owner.filter(|owner| !owner.disabled).ok_or(AccountError::NoInvitation)?;
     }
+    if let Some(issuer) = open.as_ref().and_then(|it| it.api_token.as_ref())
+        && !host.has_token(issuer).await?
+    {
+        return Err(AccountError::NoInvitation);
+    }
     open.ok_or(AccountError::NoInvitation)
 }
 

@@ -73,7 +73,11 @@ pub(super) async fn discard(host: &impl AccountEnvironment, account: &BareJid) -
 }
 
 /// Deletes the queued files that are due. The first failure ends the call, and that file stays in the queue.
+/// During a legal hold all files stay there, because a held message can link to the file of any account.
 pub(super) async fn delete_due(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
+    if host.options().holds_files() {
+        return Ok(());
+    }
     let (start, mut pages) = (host.clocks(), DISCARDED_FILES.pages(domain, PAGE_SIZE));
     let has_bucket = host.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some());
     while let Some(names) = pages.next_names(host).await? {

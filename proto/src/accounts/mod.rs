@@ -37,6 +37,7 @@ pub use self::removal::{
     removed_at,
 };
 pub use self::retirement::retired_address;
+pub use self::rights::configure;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
 use crate::machine::{Clocks, Order, Timestamp, store_error, unknown_outcome};
@@ -83,6 +84,13 @@ pub trait AccountEnvironment: Store {
     /// Frees the name of a purged account for the other sites, if that is possible now.
     fn release_name(&self, _address: &BareJid) -> impl Future<Output = ()> {
         async {}
+    }
+    /// Whether an API token still exists. Only a node knows.
+    fn has_token(
+        &self,
+        _token: &crate::authorization::IssuingToken,
+    ) -> impl Future<Output = Result<bool, StoreError>> {
+        async { Ok(false) }
     }
     /// Queries the store of another site. Only a node can.
     fn query_site(&self, _site: SiteId, _query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
@@ -148,7 +156,8 @@ pub enum Operation {
     /// Closes and purges the account.
     Remove,
     /// Sets a field of the [settings](crate::runtime_settings::Settings) of the address's domain to this JSON, or removes it.
-    Configure(String, Option<String>),
+    /// The last value is the draft of the revision.
+    Configure(String, Option<String>, Box<crate::revisions::Revision>),
     /// Removes a closed account of another site from its groups and from the administrators.
     RevokeRights,
 }
@@ -302,8 +311,8 @@ impl Operation {
             }
             Self::Close => removal::close(host, account).await,
             Self::Purge => removal::purge(host, account).await,
-            Self::Configure(field, json) => {
-                rights::configure(host, account.domain().as_str(), &field, json).await
+            Self::Configure(field, json, mut draft) => {
+                configure(host, account.domain().as_str(), &field, json, &mut draft).await
             }
             Self::RevokeRights => rights::revoke_all(host, account).await,
             Self::Remove => {

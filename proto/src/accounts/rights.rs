@@ -4,21 +4,47 @@ use std::collections::BTreeSet;
 
 use jid::BareJid;
 
-use super::lock::Lock;
+use super::lock::{Lock, with_lock};
 use super::{AccountEnvironment, AccountError, Message, Outcome};
 use crate::groups;
+use crate::revisions::{Revision, Stored, Subject};
 use crate::runtime_settings::{NodeBroadcast, SETTINGS};
 use crate::store::{Codec, StoreError};
 
-/// Stores or removes a field of the settings of a domain, and tells the nodes of all sites.
-pub(super) async fn configure(
+/// Stores or removes a field of the settings of a domain, completes the draft of its revision, and tells the nodes of all sites.
+pub async fn configure(
+    host: &impl AccountEnvironment,
+    domain: &str,
+    field: &str,
+    json: Option<String>,
+    draft: &mut Revision,
+) -> Outcome {
+    (draft.subject, draft.domain) = (Subject::Commands, Some(domain.to_owned()));
+    let is_tenant = draft.is_tenant;
+    let write = async {
+        let old = SETTINGS.raw().get(domain, field).read(host).await?;
+        let value =
+            |json| (field.to_owned(), Stored::Plain(serde_json::from_slice(json).unwrap_or_default()));
+        let values = [old.as_deref(), json.as_deref().map(str::as_bytes)]
+            .map(|it| it.map(value).into_iter().collect());
+        let mut writes = draft.writes(host, domain, values).await?;
+        if !writes.is_empty() {
+            writes.push(SETTINGS.set_or_remove(domain, field, json.as_ref()));
+            host.write(writes).await?;
+        }
+        Outcome::Ok(())
+    };
+    // With the lock, a tenant competes only once for the number of the next revision.
+    if is_tenant { with_lock(host, domain, write).await? } else { write.await }?;
+    announce(host, domain, field, json).await
+}
+
+async fn announce(
     host: &impl AccountEnvironment,
     domain: &str,
     field: &str,
     json: Option<String>,
 ) -> Outcome {
-    let write = SETTINGS.set_or_remove(domain, field, json.as_ref());
-    host.write(vec![write]).await?;
     let changed = NodeBroadcast::Changed(domain.into(), field.into(), json.map(Into::into));
     host.deliver(vec![Message::Broadcast(changed)]).await.then_some(()).ok_or(AccountError::Unconfirmed)
 }
@@ -65,7 +91,9 @@ async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid,
     let lock = Lock::take(host, domain).await?;
     let removed = async {
         let Some(json) = others().await? else { return Ok(()) };
-        match configure(host, domain, FIELD, Some(json)).await {
+        // This makes no revision, because an undo would give the role to the next user of the name.
+        host.write(vec![SETTINGS.set(domain, FIELD, &json)]).await?;
+        match announce(host, domain, FIELD, Some(json)).await {
             // A node or a site that does not confirm reads the settings later.
             Err(AccountError::Unconfirmed) => Ok(()),
             outcome => outcome,

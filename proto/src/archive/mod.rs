@@ -35,7 +35,7 @@ pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
 pub use retention::{ARCHIVE_SIZE, CHECKED_EVERY, StoredSize, enforce_limits};
 pub(crate) use retention::{Limits, check_limits};
-pub use search::{ArchiveQuery, LongSearch, form, result};
+pub use search::{ArchiveQuery, LongSearch, SENDER_ID, form, result};
 
 crate::store::table! {
     /// The messages of an account.
@@ -103,6 +103,20 @@ pub trait Archiving: Machine {
 
     /// The long search of the requester. `None`: too many users are searching.
     fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch>;
+}
+
+/// The id of a message for programs: the id that its sender gave it, or else its id in the archive.
+pub fn message_id<'a>(of_sender: Option<&'a str>, archive_id: &'a str) -> &'a str {
+    of_sender.filter(|id| is_message_id(id)).unwrap_or(archive_id)
+}
+
+/// Whether programs get this id of a sender. It must not resemble the id of an entry, and must not change the path of a URL.
+pub fn is_message_id(id: &str) -> bool {
+    const ENTRY_DIGITS: usize = 16;
+    (1..=imported::ID_BYTES_MAX).contains(&id.len())
+        && !id.starts_with('.')
+        && !id.contains(|it: char| it.is_control() || "/\\?#%".contains(it))
+        && (id.len() != ENTRY_DIGITS || id.parse::<u64>().is_err())
 }
 
 /// The next id of an archive.

@@ -37,6 +37,10 @@ const SHORT_BYTES_MAX: usize = 4 * 1024 * 1024;
 const GROUPCHAT: &str = "include-groupchat";
 /// The form field for words (XEP-0431 §3).
 const FULL_TEXT: &str = "{urn:xmpp:fulltext:0}fulltext";
+/// The form field for the id that the sender gave a message. Only nodes can use it.
+pub const SENDER_ID: &str = "sender-id";
+/// A search for that id reads so many entries. With a match, it ends before it becomes long.
+const SENDER_ID_ENTRIES_MAX: usize = 100_000;
 
 /// A query, and the part of the result that has been found.
 pub struct ArchiveQuery {
@@ -45,6 +49,7 @@ pub struct ArchiveQuery {
     queryid: Option<String>,
     with: Option<Jid>,
     words: Option<Arc<Search>>,
+    sender_id: Option<String>,
     /// Only entries with higher ids.
     after: Option<u64>,
     /// Only entries with lower ids.
@@ -132,6 +137,7 @@ impl ArchiveQuery {
             queryid,
             with: None,
             words: None,
+            sender_id: None,
             after: None,
             before: None,
             dates: None,
@@ -172,6 +178,9 @@ impl ArchiveQuery {
                 "with" => self.with = form.jids("with")?.unwrap_or_default().pop(),
                 FULL_TEXT if env.options.archive_search || env.options.is_node_request(&self.iq) => {
                     self.words = Some(full_text::search(field.first())?.into())
+                }
+                SENDER_ID if env.options.is_node_request(&self.iq) => {
+                    self.sender_id = Some(field.first().to_owned())
                 }
                 "start" => start = Some(time(field)?.0),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
@@ -363,7 +372,10 @@ impl ArchiveQuery {
                 || env.options.rules.is_empty()
                 || self.visible(id, xml, machine, env).is_some_and(|it| it.children().next().is_some())
         };
-        self.with.as_ref().is_none_or(is_with)
+        self.sender_id
+            .as_ref()
+            .is_none_or(|id| conversation::attribute(xml, "id").is_some_and(|it| it == *id))
+            && self.with.as_ref().is_none_or(is_with)
             && self.words.as_ref().is_none_or(|words| words.matches(xml) && is_shown())
             && self
                 .dates
@@ -430,7 +442,7 @@ impl ArchiveQuery {
                 }
                 self.found.push((id, xml));
             }
-            match is_last {
+            match is_last || self.ends_search_for_id() {
                 true if self.max == 0 => step.route(self.count_result(self.count)),
                 true => self.finish(true, machine, step),
                 false if self.may_continue(machine, step) => self.read(machine, step),
@@ -440,6 +452,11 @@ impl ArchiveQuery {
                 }
             }
         });
+    }
+
+    fn ends_search_for_id(&self) -> bool {
+        let entries_max = if self.found.is_empty() { SENDER_ID_ENTRIES_MAX } else { SHORT_ENTRIES_MAX };
+        self.sender_id.is_some() && (self.found.len() >= self.max || self.read.0 >= entries_max)
     }
 
     /// The next read is larger if these entries were small.

@@ -194,7 +194,7 @@ fn jingle_content(iq: &Stanza) -> Content {
 
 impl Class<'_> {
     /// The name of a message's content in events.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         let has =
             |name, ns| self.stanza.facts.contains(Facts::AMENDMENT) && self.stanza.child(name, ns).is_some();
         match self.content {

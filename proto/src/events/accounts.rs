@@ -3,7 +3,7 @@
 use jid::BareJid;
 use serde_json::{Value, json};
 
-use super::{EventKind, Receiver, journal, message, occupancy, of_operation, sessions, write};
+use super::{EventKind, Receiver, backlog, journal, message, occupancy, of_operation, sessions, write};
 use crate::accounts::{self, AccountEnvironment};
 use crate::classify::{Content, classify};
 use crate::hooks::{Cx, Event};
@@ -66,7 +66,8 @@ pub(crate) fn on_stale_presence(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     }
 }
 
-fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
+/// Writes the event of an arrived stanza. A feature calls this if it passes the content on in another form.
+pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return };
     let (options, delivery) = (cx.step.env.options, cx.delivery);
     let filter = |it: &Receiver| {
@@ -122,7 +123,7 @@ impl Receiver {
 /// # Errors
 /// `resource-constraint`: a queue is full.
 pub fn admit_sent(account: &BareJid, stanza: &Stanza, options: &Options) -> Result<(), StanzaError> {
-    let state = journal::queue_state(account, options, |it| it.takes_sent(stanza));
+    let state = backlog::queue_state(account, (account, stanza), options, |it| it.takes_sent(stanza));
     if state >= QueueState::Full { Err(journal::refusal()) } else { Ok(()) }
 }
 
@@ -132,11 +133,16 @@ pub(crate) fn admit_received(
     stanza: &Stanza,
     options: &Options,
 ) -> Result<(), StanzaError> {
+    let Some(from) = &stanza.from else { return Ok(()) };
+    let state =
+        backlog::queue_state(account, (from, stanza), options, |it| it.takes_received(stanza, options));
     let limit = match stanza.kind {
+        _ if state < QueueState::Full || options.conference(from.domain().as_str()).is_some() => {
+            QueueState::Overfull
+        }
         Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => QueueState::Full,
         _ => QueueState::Overfull,
     };
-    let state = journal::queue_state(account, options, |it| it.takes_received(stanza, options));
     if state >= limit { Err(journal::refusal()) } else { Ok(()) }
 }
 

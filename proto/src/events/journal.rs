@@ -2,22 +2,21 @@
 //!
 //! A *record* is an event with a number and the hash of the previous record. Each address has its own *chain* of records.
 //! The owner of the address replicates the *head* of the chain, and stores it in one batch with each record.
+//! Records and heads have different signatures, so an attacker with only the store cannot make a head from a record.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use jid::BareJid;
-use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{EventKind, LastEvent, Members, Receiver, members};
 use crate::hooks::{FeatureChange, States};
-use crate::options::Options;
 use crate::sasl::Hash;
+use crate::secret::derive;
 use crate::stanza::{Condition, ErrorType, StanzaError};
-use crate::store::{QueueState, Reply, StoreError, Write, table};
+use crate::store::{Reply, StoreError, Write, table};
 
 table! {
     /// The heads of an address, by the name of the journal. A later account or room with this address continues the chains.
@@ -28,8 +27,26 @@ table! {
 /// The default of [`Receiver::journal_max`].
 pub const QUEUE_MAX: u64 = 1_000_000;
 
-/// The number of waiting records of each journal, as this node has last read it.
-pub type Backlogs = Arc<RwLock<BTreeMap<String, u64>>>;
+/// A key that signs records and heads.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SigningKey([u8; 32]);
+
+impl SigningKey {
+    /// The key of a server secret.
+    pub fn of(server_secret: &[u8]) -> Self {
+        Self(derive(server_secret, "journal"))
+    }
+
+    /// The signature of the record with this hash.
+    pub(super) fn sign(&self, hash: &str) -> String {
+        HEXLOWER.encode(&Hash::Sha256.hmac(&self.0, hash.as_bytes()))
+    }
+
+    /// See [`Head::signature`].
+    pub(super) fn sign_head(&self, journal: &str, address: &str, head: &Head) -> String {
+        self.sign(&format!("head {journal} {address} {} {} {}", head.chain, head.number, head.hash))
+    }
+}
 
 /// The last record of a chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,23 +60,39 @@ pub struct Head {
     /// The position of the record in its queue. It keeps the order after a clock was set back.
     #[serde(default)]
     pub id: u64,
+    /// The signature of the head. It never leaves the store, and the next record has only its hash.
+    #[serde(default)]
+    pub signature: String,
 }
 
 impl Head {
     /// Makes an event the next record.
-    pub(super) fn append(&mut self, journal: &str, id: u64, event: &mut Members) {
+    pub(super) fn append(
+        &mut self,
+        journal: &str,
+        address: &str,
+        id: u64,
+        key: SigningKey,
+        event: &mut Members,
+    ) {
         let (chain, number) = (if self.number == 0 { id } else { self.chain }, self.number.saturating_add(1));
         event.extend(members(
             json!({ "journal": journal, "chain": chain, "number": number, "previous": self.hash }),
         ));
-        *self = Self { chain, number, hash: hash(event), id };
-        event.insert("hash".into(), self.hash.clone().into());
+        event.insert("previous_head".into(), digest(self.signature.as_bytes()).into());
+        (self.chain, self.number, self.hash, self.id) = (chain, number, hash(event), id);
+        self.signature = key.sign_head(journal, address, self);
+        event.extend(members(json!({ "hash": self.hash, "signature": key.sign(&self.hash) })));
     }
 }
 
-/// The hash of a record without its member `hash`. A record has only text, integers and null, so this JSON is that of RFC 8785.
+/// The hash of a record without `hash` and `signature`. A record has only text, integers and null, so this JSON is that of RFC 8785.
 pub(super) fn hash(record: &Members) -> String {
-    HEXLOWER.encode(&Hash::Sha256.digest(&serde_json::to_vec(record).expect("a record is plain data")))
+    digest(&serde_json::to_vec(record).expect("a record is plain data"))
+}
+
+pub(super) fn digest(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&Hash::Sha256.digest(bytes))
 }
 
 impl Receiver {
@@ -92,20 +125,6 @@ pub(crate) fn after_takeover(
 ) -> Option<Vec<Write>> {
     let last = states.get::<LastEvent>().filter(|last| repeated_writes > 0 && !last.heads.is_empty())?;
     Some(last.heads.iter().map(|(name, head)| JOURNAL_HEADS.set(address, name, head)).collect())
-}
-
-/// The worst state among the journals of an address that pass `filter`.
-pub(crate) fn queue_state(
-    address: &BareJid,
-    options: &Options,
-    filter: impl Fn(&Receiver) -> bool,
-) -> QueueState {
-    let state = |receiver: &Receiver| {
-        let (max, waiting) = (receiver.journal_max?, *options.journal_backlogs.read().get(&receiver.name)?);
-        let state = if waiting / 2 >= max { QueueState::Overfull } else { QueueState::Full };
-        (waiting >= max && receiver.covers(address, options) && filter(receiver)).then_some(state)
-    };
-    options.receivers.iter().filter_map(state).max().unwrap_or_default()
 }
 
 /// The error for a stanza that a full journal cannot take (RFC 6120 §8.3.3.18).

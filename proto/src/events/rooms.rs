@@ -3,12 +3,33 @@
 use jid::{BareJid, Jid};
 use serde_json::{Value, json};
 
-use super::{EventKind, Receiver, message, occupancy, write};
+use super::{EventKind, Receiver, backlog, message, occupancy, write};
 use crate::machine::{Machine, Step};
+use crate::options::Options;
 use crate::room::affiliations::Affiliation;
 use crate::room::occupants::{Occupant, Occupants};
 use crate::room::{Change, Room};
-use crate::stanza::Stanza;
+use crate::stanza::{Kind, Stanza};
+use crate::store::QueueState;
+
+/// The state of the journals for a stanza to a room. The records of requests and of hosts can count for the room itself.
+pub(crate) fn queue_state(room: &Room, stanza: &Stanza, options: &Options) -> QueueState {
+    let state = |sender: &Jid| backlog::queue_state(&room.address, (sender, stanza), options, |_| true);
+    match (&stanza.from, stanza.kind) {
+        (Some(from), Kind::Presence(_)) => state(from),
+        (Some(from), Kind::Message(_)) if from.node().is_some() => {
+            // The accounts of occupants record the messages of a room outside their journal.
+            let is_recorded = |it: &Receiver| {
+                !it.covers(&room.address, options)
+                    && room.occupants.iter().any(|one| it.covers(&one.user, options))
+            };
+            let occupant = options.receivers.first().and_then(|_| room.occupants.by_session(from));
+            let inside = occupant.map(|it| backlog::state_of(&it.jid, stanza, options, is_recorded));
+            state(from).max(inside.unwrap_or_default())
+        }
+        (from, _) => from.as_ref().map(state).unwrap_or_default().max(state(&room.address)),
+    }
+}
 
 /// Writes an event of a room for the receivers that want it and pass `filter`.
 pub(crate) fn emit(

@@ -5,35 +5,33 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::journal::{Head, hash};
+use super::journal::{Head, SigningKey, digest, hash};
 use super::members;
 
 /// The members that place a record in its chain.
 #[derive(Debug, Deserialize)]
-pub struct Link {
-    /// The account or the room.
-    pub address: String,
-    /// See [`Head::chain`].
-    pub chain: u64,
-    /// See [`Head::number`].
-    pub number: u64,
-    /// The hash of the record before it.
-    pub previous: String,
-    /// Its own hash.
-    pub hash: String,
+struct Link {
+    address: String,
+    chain: u64,
+    number: u64,
+    previous: String,
+    hash: String,
+    at: u64,
 }
 
-/// Collects records and heads. It keeps two hashes of each record in memory.
+/// Collects records and heads. It keeps two hashes of each record in memory. The default checks no signature.
 #[derive(Default)]
 pub struct Verifier {
+    /// The name of the journal, and all keys that the server has ever used.
+    signer: Option<(String, Vec<SigningKey>)>,
     chains: BTreeMap<(String, u64), Chain>,
     problems: Vec<String>,
 }
 
 #[derive(Default)]
 struct Chain {
-    /// The previous and the own hash of each record, by its number.
-    records: BTreeMap<u64, (String, String)>,
+    /// The previous hash, the own hash and the time of each record, by its number.
+    records: BTreeMap<u64, (String, String, u64)>,
     /// The records up to this head need not be present.
     start: Head,
     heads: Vec<Head>,
@@ -46,13 +44,27 @@ pub struct Report {
     pub records: usize,
     /// The number of chains.
     pub chains: usize,
-    /// One sentence for each chain with records after its last head. No head proves that the server has written those.
+    /// One sentence for each chain with records that are newer than the heads. Its end can be missing.
     pub uncovered: Vec<String>,
     /// One sentence for each missing range and each changed record.
     pub problems: Vec<String>,
 }
 
 impl Verifier {
+    /// A verifier that accepts only records of this journal, with the signature of one of these keys.
+    pub fn new(journal: &str, keys: Vec<SigningKey>) -> Self {
+        Self { signer: Some((journal.to_owned(), keys)), ..Self::default() }
+    }
+
+    fn is_signed(&self, fits: impl Fn(&str, &SigningKey) -> bool) -> bool {
+        self.signer.as_ref().is_none_or(|(journal, keys)| keys.iter().any(|key| fits(journal, key)))
+    }
+
+    /// Whether the server has written this stored head.
+    pub fn is_authentic(&self, address: &str, head: &Head) -> bool {
+        self.is_signed(|journal, key| key.sign_head(journal, address, head) == head.signature)
+    }
+
     fn chain(&mut self, address: &str, chain: u64) -> &mut Chain {
         self.chains.entry((address.to_owned(), chain)).or_default()
     }
@@ -65,16 +77,27 @@ impl Verifier {
                 return self.problems.push(format!("the event {} is no record: {error}", record["event_id"]));
             }
         };
-        let (mut record, Link { address, chain, number, previous, hash: own }) = (members(record), link);
-        record.remove("hash");
+        let Link { address, chain, number, previous, hash: own, at } = link;
+        let is_signed = self
+            .is_signed(|journal, key| record["journal"] == journal && record["signature"] == key.sign(&own));
+        let before = Head { chain, number: number.saturating_sub(1), hash: previous, ..Head::default() };
+        let follows_head = number == 1
+            || self.is_signed(|journal, key| {
+                record["previous_head"] == digest(key.sign_head(journal, &address, &before).as_bytes())
+            });
+        let mut record = members(record);
+        record.retain(|name, _| name != "hash" && name != "signature");
         // A chain begins with the number 1.
-        let (is_changed, hashes) = (number == 0 || hash(&record) != own, (previous, own));
+        let (is_changed, hashes) =
+            (number == 0 || !is_signed || hash(&record) != own, (before.hash, own, at));
         let differs =
             *self.chain(&address, chain).records.entry(number).or_insert_with(|| hashes.clone()) != hashes;
         if is_changed {
             self.problems.push(format!("{address}: record {number} was changed"));
         } else if differs {
             self.problems.push(format!("{address}: record {number} exists in two versions"));
+        } else if !follows_head {
+            self.problems.push(format!("{address}: the stored head was changed before record {number}"));
         }
     }
 
@@ -91,16 +114,22 @@ impl Verifier {
         }
     }
 
-    /// Checks all chains.
-    pub fn finish(self) -> Report {
+    /// Checks all chains. The heads must cover all records before the time `covered_until`.
+    pub fn finish(self, covered_until: u64) -> Report {
         let mut report = Report { chains: self.chains.len(), problems: self.problems, ..Report::default() };
-        for ((address, _), chain) in self.chains {
+        let mut last_address = None;
+        for ((address, _), chain) in &self.chains {
+            if last_address.replace(address) == Some(address) {
+                report
+                    .problems
+                    .push(format!("{address}: a second chain begins, because the stored head was lost"));
+            }
             let end = chain.heads.iter().map(|head| head.number).fold(chain.start.number, u64::max);
             report.records += chain.records.len();
-            let last = chain.records.keys().next_back().filter(|last| **last > end);
-            report.uncovered.extend(
-                last.map(|last| format!("{address}: no head covers the records {} to {last}", end + 1)),
-            );
+            if let Some((first, (.., at))) = chain.records.range(end.saturating_add(1)..).next() {
+                let list = if *at < covered_until { &mut report.problems } else { &mut report.uncovered };
+                list.push(format!("{address}: no head covers the records from {first} on"));
+            }
             report.problems.extend(chain.problems(end).iter().map(|problem| format!("{address}: {problem}")));
         }
         report
@@ -114,7 +143,7 @@ impl Chain {
             false => format!("records {first} to {last} are missing"),
         };
         let (mut problems, mut last, mut last_hash) = (vec![], self.start.number, &self.start.hash);
-        for (&number, (previous, hash)) in self.records.iter().filter(|it| *it.0 > self.start.number) {
+        for (&number, (previous, hash, _)) in self.records.iter().filter(|it| *it.0 > self.start.number) {
             if number - last > 1 {
                 problems.push(missing(last + 1, number - 1));
             } else if previous != last_hash {

@@ -17,7 +17,7 @@ use crate::{author, ns};
 
 /// Sends the approval form to the owners of the node.
 pub(super) fn request_approval<C: NodeContainer>(
-    session: &C,
+    session: &mut C,
     name: &str,
     subscriber: &Jid,
     step: &mut Step<'_, C>,
@@ -33,8 +33,15 @@ pub(super) fn request_approval<C: NodeContainer>(
     let mut request =
         Stanza::message(MessageType::Normal).with_from(session.address().clone()).with(&form.to_element());
     author::add(&mut request, subscriber);
-    for owner in owners(session, node).take(notify::NOTIFIED_OWNERS_MAX) {
-        step.route(request.clone().with_to(owner.clone()));
+    let all: Vec<_> = owners(session, node).take(notify::NOTIFIED_OWNERS_MAX).cloned().collect();
+    for owner in &all {
+        let mut request = request.clone().with_to(owner.clone());
+        if *owner != all[0] {
+            author::add_inviter(&mut request, &all[0]);
+        }
+        if session.account_mut(step).is_none_or(|(account, step)| account.may_send(&request, step)) {
+            step.route(request);
+        }
     }
 }
 

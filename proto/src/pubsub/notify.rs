@@ -231,19 +231,21 @@ impl Notifications {
 
     fn deliver(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         self.subscribers.append(&mut self.strangers);
+        let subscribed: Vec<_> = self.subscribers.extract_if(.., |jid| session.is_own(jid)).collect();
         for event in std::mem::take(&mut self.events) {
             // A stranger must not end a disconnected session.
             let is_full = self.is_from_stranger && session.has_full_queue(step);
-            if is_full {
-                self.subscribers.retain(|jid| !session.is_own(jid));
-            }
             let own: Vec<_> = session
-                .available()
+                .resources
+                .iter()
+                .filter(|client| client.is_available() || subscribed.iter().any(|it| *it == client.jid))
                 .filter(|client| !is_full || client.managed.as_ref().is_none_or(|it| it.is_attached()))
                 .map(|client| (client.sid, client.jid.clone()))
                 .collect();
-            let convert = if self.is_for_all_clients { for_subscriber } else { for_interested };
             for (sid, jid) in own {
+                let wants_all =
+                    self.is_for_all_clients || subscribed.iter().any(|it| it.is_bare() || *it == jid);
+                let convert = if wants_all { for_subscriber } else { for_interested };
                 session.deliver(sid, convert(event.clone()).with_to(jid), step);
             }
             self.fan_out(&event, step);

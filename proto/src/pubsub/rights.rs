@@ -94,7 +94,14 @@ pub(super) fn may_read_as<C: NodeContainer>(
     user: &Jid,
     item: Option<&Item>,
 ) -> Result<(), StanzaError> {
-    match affiliation(session, env, node, user) {
+    let mut own = affiliation(session, env, node, user);
+    // An administrative role counts only with the scope `content`. A bare address has no role.
+    if own == Affiliation::Owner
+        && !env.options.reads_content(&Requester::of(user), session.address().domain().as_str())
+    {
+        own = affiliation(session, env, node, &user.to_bare());
+    }
+    match own {
         Affiliation::Outcast | Affiliation::PublishOnly => {
             return Err(Condition::Forbidden.text("You may not read this."));
         }
@@ -124,6 +131,17 @@ pub(super) fn may_read_as<C: NodeContainer>(
         Access::Whitelist => {
             Err(error(Condition::NotAllowed, "closed-node", "Only listed users can read this."))
         }
+    }
+}
+
+/// Audits the request of an administrator whose own affiliation does not permit reading a node of a service.
+pub(super) fn audit_role<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, name: &str, user: &Jid) {
+    let (user, service) = (Requester::of(user), cx.session.address());
+    if cx.session.is_service()
+        && cx.step.options.administers(&user, service.domain().as_str())
+        && may_read(cx.session, cx.step, node, &user.account).is_err()
+    {
+        cx.step.options.audit_access(&user, service, &format!("node {name}"));
     }
 }
 

@@ -64,16 +64,10 @@ pub(super) fn subscribe<C: NodeContainer>(
     let delivers = options.map(options::delivers).transpose()?.flatten();
     let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
     let answer = |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
-    // Users are notified of their own nodes without a subscription (XEP-0163 §4.3).
-    if cx.session.is_user(&jid) {
-        // The session would deliver a routed answer after the last item.
-        let result = iq.result(Some(&answer(Subscription::Subscribed)));
-        match (cx.sid, cx.session.account_mut(cx.step)) {
-            (Some(sid), Some((account, step))) => account.deliver(sid, result, step),
-            _ => cx.step.route(result),
-        }
-        last::to_subscriber(cx.session, &name, &jid, SendLast::OnSubscription, cx.step);
-        return Ok(IqAnswer::Deferred);
+    let sid = cx.sid.filter(|_| cx.session.is_user(&jid));
+    // Some clients subscribe to a node of their user before it exists. Their capabilities then select the events (XEP-0163 §4.3).
+    if cx.session.is_user(&jid) && cx.session.node(&name).is_none() {
+        return Ok(IqAnswer::Result(Some(answer(Subscription::Subscribed))));
     }
     let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
@@ -82,6 +76,7 @@ pub(super) fn subscribe<C: NodeContainer>(
             Condition::Forbidden.text("You cannot subscribe a client that has more rights than yours.")
         );
     }
+    super::rights::audit_role(cx, node, &name, sender(iq)?);
     let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.step, node, &jid)) {
         (Some(Subscription::Pending), _) => {
             let text = "The owner has not answered your request yet.";
@@ -116,7 +111,11 @@ pub(super) fn subscribe<C: NodeContainer>(
         if let Err(error) = saved {
             return step.refuse(&iq, error);
         }
-        step.route(answer);
+        // The session would deliver a routed answer after the last item.
+        match (sid, session.account_mut(step)) {
+            (Some(sid), Some((account, step))) => account.deliver(sid, answer, step),
+            _ => step.route(answer),
+        }
         match (state, is_new) {
             (Subscription::Pending, _) => approval::request_approval(session, &name, &jid, step),
             (_, true) => approval::on_subscriptions_changed(session, &name, &[(jid, Some(state))], step),
@@ -137,10 +136,10 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
     let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
-    if cx.session.is_user(&jid) {
+    let node = cx.session.node(&name);
+    if cx.session.is_user(&jid) && node.is_none_or(|node| !node.subscribers.contains_key(&jid)) {
         return Ok(IqAnswer::Result(None));
     }
-    let node = cx.session.node(&name);
     if !node.ok_or_else(|| not_found(&name))?.subscribers.contains_key(&jid) {
         return Err(options::not_subscribed().of_type(ErrorType::Cancel));
     }

@@ -5,7 +5,7 @@ use super::affiliations::Affiliation;
 use super::occupants::Occupant;
 use crate::authorization::Requester;
 use crate::machine::Env;
-use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 
 impl Room {
     /// The occupants of a user, except those that have entered with a stronger credential.
@@ -18,15 +18,47 @@ impl Room {
         self.occupants_of(user, env).next().is_some()
     }
 
-    /// Whether a user is in the room, administers it, or could enter it without a password.
-    pub fn shows_content(&self, user: &Requester, env: &Env<'_>) -> bool {
-        let least = match (&self.config.password, self.config.members_only) {
+    /// The affiliation that decides on content. An administrative role counts only with the scope `content`.
+    pub(super) fn reader_affiliation(&self, user: &Requester, env: &Env<'_>) -> Affiliation {
+        let reads_all = env.options.reads_content(user, self.address.domain().as_str())
+            || env.options.is_host_address(user);
+        if reads_all { Affiliation::Owner } else { self.own_affiliation(user) }
+    }
+
+    /// The lowest affiliation that reads from outside.
+    fn reader_affiliation_min(&self) -> Affiliation {
+        match (&self.config.password, self.config.members_only) {
             (Some(_), _) => Affiliation::Admin,
             (None, true) => Affiliation::Member,
             (None, false) => Affiliation::None,
-        };
-        self.affiliation(user, env) >= least && !self.decide_admission(user, env).stops()
+        }
+    }
+
+    /// [`Room::shows_content`] for a user with this affiliation.
+    pub(super) fn admits(&self, affiliation: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
+        affiliation >= self.reader_affiliation_min() && !self.decide_admission(user, env).stops()
             || self.is_inside(user, env)
+    }
+
+    /// Whether a user is in the room, administers it, or could enter it without a password.
+    pub fn shows_content(&self, user: &Requester, env: &Env<'_>) -> bool {
+        self.admits(self.reader_affiliation(user, env), user, env)
+    }
+
+    /// Audits each join and each request of an administrator whose own affiliation does not permit reading.
+    pub fn audit_role(&self, stanza: &Stanza, env: &Env<'_>) {
+        let is_request = stanza.is_request() && stanza.to.as_ref().is_some_and(|to| to.is_bare());
+        let from = stanza.from.as_ref().filter(|_| is_request || stanza.facts.contains(Facts::MUC));
+        if let Some(user) = from.map(Requester::of)
+            && self.own_affiliation(&user) < self.reader_affiliation_min()
+            && env.options.administers(&user, self.address.domain().as_str())
+        {
+            env.options.audit_access(
+                &user,
+                &self.address,
+                stanza.payload.as_ref().map_or("join", |it| &it.ns),
+            );
+        }
     }
 
     /// Whether a user can read the name, the description and the picture. A public room shows them to everybody.

@@ -116,7 +116,7 @@ impl Room {
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous room members can read
     /// the member lists (§9.5, §10.5, §10.8).
     pub(super) fn may_list(&self, list: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
-        self.shows_content(user, env)
+        self.admits(self.affiliation(user, env), user, env)
             && self.is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
     }
 
@@ -164,7 +164,7 @@ impl Room {
 
     /// Applies permitted items after the store has written them.
     pub(super) fn store_and_apply(&mut self, items: Vec<Item>, iq: Stanza, step: &mut Step<'_, Self>) {
-        let writes = if self.config.persistent { self.affiliation_writes(&items) } else { vec![] };
+        let writes = if self.config.persistent { self.affiliation_writes(&items, &iq, step) } else { vec![] };
         self.store_then(writes, iq, step, move |room, iq, step| room.apply_items(items, iq, step));
     }
 
@@ -232,7 +232,11 @@ impl Room {
             if let Some(user) = self.new_member(&item).filter(|_| are_few) {
                 self.invite_new_member(user, iq, step);
             }
-            let absent = self.apply_item(item, (actor.as_ref(), version.clone()), &mut updates, step);
+            let managed = item.user().filter(|_| step.options.is_node_request(iq)).cloned();
+            let entry = self.entry(&item, iq, step);
+            let absent = self.apply_item(item, entry, (actor.as_ref(), version.clone()), &mut updates, step);
+            // Only local members get a nickname. The affiliation does not depend on it.
+            managed.iter().for_each(|user| drop(self.assign_nick(user, step)));
             if let Some((user, old)) = absent.filter(|_| are_few) {
                 self.broadcast_absent_affiliation(&user, old, version, step);
             }
@@ -246,13 +250,13 @@ impl Room {
     }
 
     /// The writes that store the new affiliations.
-    pub(super) fn affiliation_writes(&self, items: &[Item]) -> Vec<Write> {
-        let write = |item: &Item| Some(self.entry_writes(item.user()?, self.entry(item).as_ref()));
+    pub(super) fn affiliation_writes(&self, items: &[Item], iq: &Stanza, env: &Env<'_>) -> Vec<Write> {
+        let write = |item: &Item| Some(self.entry_writes(item.user()?, self.entry(item, iq, env).as_ref()));
         items.iter().filter_map(write).flatten().collect()
     }
 
     /// The entry of a user after an item; `None` removes the entry.
-    fn entry(&self, item: &Item) -> Option<Entry> {
+    fn entry(&self, item: &Item, iq: &Stanza, env: &Env<'_>) -> Option<Entry> {
         let Item::Affiliation { user, affiliation, nick, reason, self_registered } = item else {
             return None;
         };
@@ -260,11 +264,18 @@ impl Room {
         // Outcasts have no reserved nickname (§9.1). An empty nickname removes the reservation (§9.5).
         let nick =
             nick.clone().or(old).filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
+        let by = iq.from.as_ref().filter(|from| !env.options.is_host_address(from)).map(Jid::to_bare);
+        let granted_by =
+            match self.affiliations.get(user).filter(|old| old.affiliation >= Affiliation::Member) {
+                Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
+                _ => by.filter(|_| *affiliation >= Affiliation::Member),
+            };
         let entry = Entry {
             affiliation: *affiliation,
             nick,
             reason: reason.clone(),
             self_registered: *self_registered,
+            granted_by,
         };
         (*affiliation != Affiliation::None).then_some(entry)
     }
@@ -273,11 +284,11 @@ impl Room {
     fn apply_item(
         &mut self,
         item: Item,
+        entry: Option<Entry>,
         (actor, version): (Option<&String>, Option<String>),
         updates: &mut Vec<OccupantUpdate>,
         step: &mut Step<'_, Self>,
     ) -> Option<(BareJid, Affiliation)> {
-        let entry = self.entry(&item);
         match item {
             Item::Role { nick, role, reason } => {
                 let occupant = self.occupants.by_nickname(&nick).cloned()?;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Room;
 use super::config::Config;
+use super::nick_index::comparable;
 use super::occupants::Occupant;
 use crate::authorization::Requester;
 use crate::machine::Env;
@@ -50,6 +51,9 @@ pub struct Entry {
     /// The user became a member by registering a nickname (XEP-0045 §7.10). This membership ends when the room is restricted.
     #[serde(default)]
     pub self_registered: bool,
+    /// The user who has granted the membership. `None`: the API or an import has.
+    #[serde(default)]
+    pub granted_by: Option<BareJid>,
 }
 
 /// All affiliations except `none`, by bare JID. An outcast can also be a domain.
@@ -145,12 +149,23 @@ impl Room {
         }
     }
 
+    /// The other user, or the other domain, that has made a user a member. See [`crate::author::add_inviter`].
+    pub fn inviter_of(&self, member: &BareJid, env: &Env<'_>) -> Option<BareJid> {
+        match self.affiliations.get(member).filter(|_| !self.is_granted(member))?.granted_by.as_ref() {
+            Some(inviter) => (inviter != member).then(|| inviter.clone()),
+            None => {
+                let domain = env.options.conference(self.address.domain().as_str())?;
+                (domain.name != member.domain().as_str()).then(|| BareJid::stored(&domain.name).ok())?
+            }
+        }
+    }
+
     /// The address of a member who is not in the room, found by address or registered nickname.
     pub fn absent_member(&self, name: &str) -> Option<BareJid> {
         let jid = Jid::new(name).ok()?;
         let user = match jid.resource() {
             Some(nick) if jid.to_bare() == self.address => {
-                self.reserved_for(&Nickname::new(nick.as_str())).first()?.clone()
+                self.reserved_for(&comparable(nick.as_str())).first()?.clone()
             }
             _ => jid.into_bare(),
         };
@@ -165,7 +180,11 @@ impl Room {
 
     /// Whether the nickname is reserved for another user.
     pub(super) fn is_reserved(&self, nick: &Nickname, user: &BareJid) -> bool {
-        self.reserved_for(nick).iter().any(|other| other != user)
+        let mut holders = self.reserved_for(nick).iter().chain(self.keepers_of(nick)).peekable();
+        match holders.peek() {
+            Some(_) => holders.any(|other| other != user),
+            None => self.is_name_of_other_member(nick, user),
+        }
     }
 
     /// The users for whom the nickname is reserved.

@@ -35,12 +35,14 @@ impl Room {
         if !is_begun {
             self.commit(Change::Created { config: initial, locked: true }, step);
         }
-        if let Some(Ok(owner)) = requested.attr("owner").map(jid::BareJid::new) {
+        let owner = requested.attr("owner").and_then(|owner| jid::BareJid::new(owner).ok());
+        if let Some(owner) = &owner {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
-            self.set_affiliation(&owner, Some(entry), step);
+            self.set_affiliation(owner, Some(entry), step);
         }
         self.store_then(self.writes_for_whole_room(&config), iq, step, move |room, iq, step| {
             room.reconfigure(config, None, step);
+            owner.iter().for_each(|owner| drop(room.assign_nick(owner, step)));
             step.route(iq.result(None));
         });
     }

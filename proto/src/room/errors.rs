@@ -1,6 +1,6 @@
 //! Errors that several requests to a room share. Clients show their texts to people.
 
-use crate::stanza::{Condition, StanzaError};
+use crate::stanza::{Condition, ErrorType, StanzaError};
 
 /// The room does not exist. A locked room gives the same answer (XEP-0045 §7.2.10).
 pub(super) fn no_room() -> StanzaError {
@@ -29,5 +29,5 @@ pub(super) fn malformed(what: &str) -> StanzaError {
 
 /// The lists of the room are full.
 pub(super) fn lists_full() -> StanzaError {
-    Condition::ResourceConstraint.text("The lists of this room are full.")
+    Condition::ResourceConstraint.text("The lists of this room are full.").of_type(ErrorType::Cancel)
 }

@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 
-use super::affiliations::Entry;
+use super::affiliations::{Affiliation, Entry};
 use super::{Change, Room};
 use crate::hooks::{FeatureChange, RoomCx, RoomEvent, State};
 use crate::machine::{Env, Machine, Step};
@@ -23,6 +23,9 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         self.commit(Change::Affiliation(user.clone(), entry), step);
+        if self.own_affiliation(user) < Affiliation::Member {
+            self.release_nicks(user, step);
+        }
         self.notify_features(&RoomEvent::AffiliationChanged(user), step);
     }
 

@@ -135,7 +135,8 @@ impl Room {
         {
             return step.refuse(&stanza, error);
         }
-        let entry = Entry { affiliation: Affiliation::Member, ..Entry::default() };
+        let granted_by = stanza.from.as_ref().map(Jid::to_bare);
+        let entry = Entry { affiliation: Affiliation::Member, granted_by, ..Entry::default() };
         let writes = strangers.iter().filter(|_| self.config.persistent);
         let writes = writes.flat_map(|user| self.entry_writes(user, Some(&entry))).collect();
         self.store_then(writes, stanza, step, move |room, stanza, step| {

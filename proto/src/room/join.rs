@@ -10,6 +10,7 @@ use super::broadcast::{Audience, Notice, status, unavailable};
 use super::config::{Config, Whois};
 use super::errors::no_room;
 use super::history::{HistoryRequest, delay};
+use super::nick_index::comparable;
 use super::occupants::{Occupant, OccupantSession};
 use super::{Change, Room};
 use crate::authorization::Requester;
@@ -112,7 +113,8 @@ impl Room {
         if !self.exists {
             let config = Config::initial(step.options);
             self.commit(Change::Created { config, locked: true }, step);
-            let owner = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
+            let granted_by = Some(user.account.clone());
+            let owner = Entry { affiliation: Affiliation::Owner, granted_by, ..Entry::default() };
             self.set_affiliation(&user, Some(owner), step);
             self.await_configuration(step);
             self.look_up_quota(&user, step);
@@ -140,6 +142,7 @@ impl Room {
         }
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
         self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.date), step);
+        self.keep_chosen_nick(&occupant, step);
         self.notify_features(&RoomEvent::Joined(&occupant), step);
     }
 
@@ -197,7 +200,7 @@ impl Room {
         if affiliation == Affiliation::Outcast {
             return Err(Condition::Forbidden.text("You are banned from this room."));
         }
-        if self.config.members_only && affiliation < Affiliation::Member {
+        if self.config.members_only && self.reader_affiliation(&user, step) < Affiliation::Member {
             return Err(Condition::RegistrationRequired.text("Only members may enter this room."));
         }
         if let Some(password) = &self.config.password {
@@ -213,7 +216,13 @@ impl Room {
         }
         let admission = self.decide_admission(&user, step);
         if admission.stops() {
-            admission.count();
+            let join = Stanza::presence(PresenceType::Available).with(&el("x", ns::MUC));
+            let mut join = join.with_from(from.clone()).with_to(jid.clone());
+            _ = crate::events::refusals::enforce_at_room(
+                &admission,
+                &mut join,
+                &mut crate::hooks::RoomCx { room: self, step },
+            );
             return Err(admission.error());
         }
         self.nick_is_free(&nick, &user)?;
@@ -320,6 +329,7 @@ impl Room {
             step,
         );
         let Some(new) = self.occupants.by_session(from).cloned() else { return };
+        self.keep_chosen_nick(&new, step);
         new.sessions.iter().for_each(|session| self.update_kept_session(&session.jid, step));
         let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, step);
@@ -330,7 +340,7 @@ impl Room {
 /// The nickname in an occupant JID. It must contain visible characters.
 pub(super) fn nickname(jid: &FullJid) -> Result<Nickname, StanzaError> {
     jid.check_strict()?;
-    let nick = Nickname::new(jid.resource().as_str());
+    let nick = comparable(jid.resource().as_str());
     if nick.is_empty() { Err(no_nickname()) } else { Ok(nick) }
 }
 

@@ -84,11 +84,11 @@ impl Room {
                 (occupant.role, Jid::from(occupant.jid.clone()), self.author(&occupant.user, step))
             }
             // An administrator writes in the name of the room.
-            None if stanza.from.as_ref().is_some_and(is_server) => match self.server_sender(&stanza) {
+            None if stanza.from.as_ref().is_some_and(is_server) => match self.server_sender(&stanza, step) {
                 Ok(name) => (Role::Moderator, name, None),
                 Err(error) => return step.refuse(&stanza, error),
             },
-            None => return step.refuse(&stanza, not_inside()),
+            None => return self.groupchat_from_outside(stanza, step),
         };
         let is_subject = changes_subject(&stanza);
         let least = match (is_subject, self.config.change_subject) {
@@ -133,13 +133,24 @@ impl Room {
         }
     }
 
+    fn groupchat_from_outside(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        match self.absent_sender(&stanza, step) {
+            Ok(member) => {
+                self.absent_sender = Some(Box::new(member));
+                self.groupchat(stanza, step);
+                self.absent_sender = None;
+            }
+            Err(error) => step.refuse(&stanza, error),
+        }
+    }
+
     /// The sender that occupants see when the server itself writes: the room, or a name that no person has (XEP-0172).
-    fn server_sender(&self, stanza: &Stanza) -> Result<Jid, StanzaError> {
-        let (Some(nick), Some(server)) = (stanza.child("nick", ns::NICK), &stanza.from) else {
-            return Ok(self.address.clone().into());
-        };
-        let jid = self.address.with_resource_str(&nick.text())?;
-        self.nick_is_free(&nickname(&jid)?, &server.to_bare())?;
+    fn server_sender(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> Result<Jid, StanzaError> {
+        let room = self.address.clone();
+        let Some(nick) = stanza.child("nick", ns::NICK) else { return Ok(room.into()) };
+        let jid = room.with_resource_str(&nick.text())?;
+        self.nick_is_free(&nickname(&jid)?, &room)?;
+        self.keep_nick(&room, jid.resource().as_str(), step);
         Ok(jid.into())
     }
 

@@ -24,6 +24,7 @@ mod kept_sessions;
 mod key;
 mod leave;
 mod lost_sessions;
+mod members;
 mod message;
 pub(crate) mod moved;
 mod nick_index;
@@ -87,7 +88,7 @@ pub struct Room {
     config: Config,
     subject: Subject,
     affiliations: Affiliations,
-    occupants: Occupants,
+    pub(crate) occupants: Occupants,
     history: History,
     /// The state of features.
     pub features: States,
@@ -113,6 +114,9 @@ pub struct Room {
     budget: budget::Budget,
     #[serde(skip)]
     granted: shared_groups::Granted,
+    /// The sender of the present message, if a member writes from outside. It exists only within a step.
+    #[serde(skip)]
+    absent_sender: Option<Box<Occupant>>,
 }
 
 /// The subject.
@@ -198,6 +202,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<kept_sessions::KeptSessions>(),
         StateKind::of::<key::RoomKey>(),
         StateKind::of::<lost_sessions::LostSessions>(),
+        StateKind::of::<members::KeptNicks>(),
         StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
         StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
@@ -235,6 +240,7 @@ impl Machine for Room {
             transient: Transient::default(),
             budget: budget::Budget::default(),
             granted: shared_groups::Granted::default(),
+            absent_sender: None,
         }
     }
 
@@ -379,7 +385,7 @@ impl Room {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, write_queue::refusal());
         }
-        if write_queue::refuses(journal::queue_state(&self.address, step.options, |_| true), &stanza) {
+        if write_queue::refuses(events::rooms::queue_state(self, &stanza, step.options), &stanza) {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, journal::refusal());
         }
@@ -491,12 +497,16 @@ impl Room {
 
     /// The occupant who sent a stanza.
     pub fn sender(&self, stanza: &Stanza) -> Option<&Occupant> {
-        self.occupants.by_session(stanza.from.as_ref()?)
+        self.absent_sender.as_deref().or_else(|| self.occupants.by_session(stanza.from.as_ref()?))
     }
 
     /// The occupant who wrote a message that the room sends.
     pub fn author_of(&self, message: &Stanza) -> Option<&Occupant> {
-        self.occupants.by_nickname(message.from.as_ref()?.resource()?.as_str())
+        let nick = message.from.as_ref()?.resource()?.as_str();
+        self.absent_sender
+            .as_deref()
+            .filter(|it| it.nick() == nick)
+            .or_else(|| self.occupants.by_nickname(nick))
     }
 
     /// Whether a user is in the room with any client.

@@ -127,7 +127,7 @@ impl Room {
         items.extend(self.revocations(&config, &items));
         let mut writes = self.config_writes(&config, step);
         if config.persistent {
-            writes.extend(self.affiliation_writes(&items));
+            writes.extend(self.affiliation_writes(&items, &iq, step));
             if let Some(settings) = &settings {
                 let json = self.features.json_after(&FeatureChange::new::<Settings>(settings));
                 writes.push(self.feature_write(Settings::NAME, json));

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use jid::BareJid;
-use jid::nickname::Nickname;
 
 use super::Room;
 use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::errors::{lists_full, no_occupant, owners_only};
+use super::nick_index::comparable;
 use crate::authorization::Requester;
 use crate::machine::Env;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -26,7 +26,7 @@ impl Room {
             Item::Role { nick, role, .. } => self.check_role_change(nick, *role, iq, user, env),
             Item::Affiliation { user: target, affiliation, nick, .. } => {
                 let requested =
-                    nick.as_ref().map(|nick| Nickname::new(nick)).filter(|requested| !requested.is_empty());
+                    nick.as_ref().map(|nick| comparable(nick)).filter(|requested| !requested.is_empty());
                 if requested.is_some_and(|requested| self.is_reserved(&requested, target)) {
                     return Err(Condition::Conflict.text("This nickname belongs to another user."));
                 }

@@ -13,6 +13,7 @@ use super::history::History;
 use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
 use super::lost_sessions::LostSessions;
+use super::members::KeptNicks;
 use super::{Room, Subject};
 use crate::archive::HISTORY;
 use crate::authorization::Requester;
@@ -370,9 +371,10 @@ impl Room {
         let states = self
             .features
             .to_json()
-            .filter(|(name, _)| *name != KeptSessions::NAME && *name != LostSessions::NAME);
+            .filter(|(name, _)| ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name));
         writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
         writes.extend(self.kept_session_writes());
+        writes.extend(self.kept_nick_writes());
         writes
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use jid::BareJid;
-use jid::nickname::Nickname;
 
 use super::Room;
 use super::admin::Item;
@@ -11,6 +10,7 @@ use super::affiliations::Affiliation;
 use super::config::Config;
 use super::errors::{lists_full, malformed};
 use super::join::nickname_taken;
+use super::nick_index::comparable;
 use crate::authorization::Requester;
 use crate::form::{Field, Form, FormKind};
 use crate::machine::{Env, Step};
@@ -82,7 +82,7 @@ impl Room {
         let form = Form::inside(&query)?.filter(|form| form.kind == FormKind::Submit);
         let form = form.ok_or_else(|| malformed("there is no submitted form in it"))?;
         let nick = self.normalize_nick(form.value(NICK).unwrap_or_default().trim())?;
-        let requested = Nickname::new(&nick);
+        let requested = comparable(&nick);
         if requested.is_empty() {
             return Err(malformed("it has no nickname"));
         }

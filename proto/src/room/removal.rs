@@ -29,6 +29,7 @@ impl Room {
             self.set_affiliation(&user, None, step);
         }
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
+        self.release_nicks(&user, step);
         self.forget_lost(&user, step);
         self.close_invitations_of(&user, step);
         if references::is_local(&user, step.options) {

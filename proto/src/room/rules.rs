@@ -114,7 +114,8 @@ impl Room {
             .any(|author| self.hides_author(&author, reader, env))
     }
 
-    fn hides_author(&self, author: &Jid, reader: &Jid, env: &Env<'_>) -> bool {
+    /// Whether a rule separates a reader from an author.
+    pub fn hides_author(&self, author: &Jid, reader: &Jid, env: &Env<'_>) -> bool {
         !env.options.is_host_address(reader) && self.decide_meeting(author, reader, env).stops()
     }
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use jid::BareJid;
+use jid::nickname::Nickname;
 
 use super::affiliations::Affiliation;
 use super::broadcast::Notice;
 use super::config::{Config, Whois};
+use super::nick_index::NickIndex;
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::accounts::references::is_local;
@@ -14,7 +16,7 @@ use crate::authorization::Requester;
 use crate::groups::MemberList;
 use crate::machine::{ClusterTime, Env, Machine, Step};
 use crate::ns;
-use crate::stanza::{Kind, PresenceType, Stanza};
+use crate::stanza::{Kind, MessageType, PresenceType, Stanza};
 
 /// The time after which a room looks at the groups again if it was writing a change, in milliseconds.
 const RETRY_MILLIS: u64 = 100;
@@ -27,6 +29,8 @@ pub(super) struct Granted {
     pub(super) lists: Vec<MemberList>,
     /// The number of their members that the member list shows.
     listed_max: usize,
+    /// The user names of those members. They are reserved only with `archive.inbox`.
+    names: Option<NickIndex>,
     /// The lists and the version of the affiliations that the occupants know, if the lists have changed since.
     announced: Option<(Vec<MemberList>, Option<String>)>,
     /// When the occupants must be compared with the lists.
@@ -39,6 +43,14 @@ impl Room {
     /// Whether a group makes this user a member.
     pub(super) fn is_granted(&self, user: &BareJid) -> bool {
         self.granted.lists.iter().any(|list| list.member(user).is_some())
+    }
+
+    /// Whether the nickname is the user name of members of the groups, and not that of `user`.
+    pub(super) fn is_name_of_other_member(&self, nick: &Nickname, user: &BareJid) -> bool {
+        let Granted { names: Some(names), lists, listed_max, .. } = &self.granted else { return false };
+        let all = lists.iter().flat_map(MemberList::addresses).take(*listed_max);
+        let users = names.users(nick, || all.filter_map(|it| Some((it.node()?.as_str(), it))));
+        !users.is_empty() && !users.contains(user)
     }
 
     /// The affiliation under which the lists of the room show a user.
@@ -93,6 +105,7 @@ impl Room {
     /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
     pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
         self.granted.listed_max = step.options.limits.room_affiliations_max;
+        self.granted.names = step.options.inbox.then(|| self.granted.names.take().unwrap_or_default());
         let generation = step.options.generation();
         let known = self.granted.generation.replace(generation);
         if known == Some(generation) {
@@ -101,6 +114,9 @@ impl Room {
         let lists = step.options.groups.of_room(&self.address);
         if known.is_some() && lists != self.granted.lists && self.granted.announced.is_none() {
             self.granted.announced = Some((self.granted.lists.clone(), self.version_if_wanted()));
+        }
+        if lists != self.granted.lists {
+            self.granted.names = step.options.inbox.then(NickIndex::default);
         }
         self.granted.lists = lists;
         match known {
@@ -181,7 +197,7 @@ impl Room {
         ended.iter().for_each(|user| self.set_affiliation(user, None, step));
     }
 
-    /// Whether a group grants this room, the room does not exist, and a user asks for it or wants to enter it.
+    /// Whether a group grants this room, the room does not exist, and a user asks for it or enters it, or the API writes to it.
     pub(super) fn creates_granted(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         if self.exists || self.granted.lists.is_empty() || self.writing.is_busy() {
             return false;
@@ -189,7 +205,8 @@ impl Room {
         let is_disco =
             stanza.is_request() && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::DISCO_INFO);
         let is_of_user = stanza.from.as_ref().is_some_and(|from| !env.options.is_host_address(from));
-        is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
+        let is_of_api = stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
+        is_of_api || is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
     }
 
     /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it, and could open it to all.

@@ -201,6 +201,14 @@ fn read_children(xml: &[u8], limits: &Limits) -> Option<Vec<Element>> {
 }
 
 impl Decision {
+    /// The rule that stops this stanza, or the first one that asks if a filter has stopped it.
+    pub(crate) fn refusing_rule(&self, stanza: &Stanza) -> Option<&super::Rule> {
+        let asking = self.matches.iter().map(|it| it.rule()).find(|rule| rule.asks().is_some());
+        let is_stopped =
+            || stanza.child(STOPPED, ns::INSPECTION).is_some_and(|it| it.attr("how") != Some("wait"));
+        asking.filter(|_| is_stopped()).or_else(|| self.stopped_by())
+    }
+
     /// The verdict on a message that a filter has stopped.
     pub(super) fn filter_verdict(&self, message: &Stanza) -> Option<Verdict> {
         self.matches.iter().find_map(|it| it.rule().asks())?;

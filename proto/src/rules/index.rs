@@ -1,16 +1,21 @@
 //! A list of rules with its index. Each condition selects a set of rules by lookup, and their intersection has the matches.
 //! So an evaluation visits no rule that does not match.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aho_corasick::{AhoCorasick, AhoCorasickKind};
+use aho_corasick::Anchored;
+use aho_corasick::automaton::Automaton;
+use aho_corasick::nfa::contiguous::NFA;
 use foldhash::fast::RandomState;
 
 use super::live::{Party, Traffic};
 use super::{ALL_DOMAINS, Pattern, RULES_MAX, Rule, text};
 use crate::groups::GroupId;
+
+/// The conditions of a domain's list that an evaluation can visit without a decision: counting rules, filters and block lists.
+const UNDECIDED_MAX: usize = 32;
 
 /// One bit for each position in a list.
 type Bits = [u64; RULES_MAX.div_ceil(64)];
@@ -54,7 +59,20 @@ pub struct RuleList {
     by_same_domain: [Bits; 2],
     without_text: Bits,
     /// The search for all texts, and the rules of each.
-    texts: Option<(AhoCorasick, Vec<SparseBits>)>,
+    texts: Option<(NFA, Vec<SparseBits>)>,
+}
+
+/// The numbers of the patterns in a text. The matches of a state are read once, so overlapping patterns do not multiply the cost.
+fn occurring(search: &NFA, text: &[u8]) -> HashSet<usize, RandomState> {
+    let mut state = search.start_state(Anchored::No).expect("an NFA supports unanchored searches");
+    let (mut seen, mut found) = (HashSet::<_, RandomState>::default(), HashSet::default());
+    for byte in text {
+        state = search.next_state(Anchored::No, state, *byte);
+        if search.is_match(state) && seen.insert(state) {
+            found.extend((0..search.match_len(state)).map(|it| search.match_pattern(state, it).as_usize()));
+        }
+    }
+    found
 }
 
 impl RuleList {
@@ -66,6 +84,10 @@ impl RuleList {
         if rules.len() > RULES_MAX {
             return Err(format!("a list may have {RULES_MAX} rules"));
         }
+        let undecided: usize = rules.iter().map(|it| it.on_list.len().max(usize::from(!it.decides()))).sum();
+        if owner != ALL_DOMAINS && undecided > UNDECIDED_MAX {
+            return Err(format!("a domain may use `count_only`, `ask` and `on_list` {UNDECIDED_MAX} times"));
+        }
         let mut list = Self { owner: owner.to_owned(), ..Self::default() };
         let (mut names, mut texts) = (BTreeSet::new(), HashMap::<String, SparseBits>::new());
         for (position, rule) in rules.iter().enumerate() {
@@ -73,12 +95,12 @@ impl RuleList {
                 return Err(format!("two rules have the name {:?}", rule.name));
             }
             list.add(position, rule).map_err(|problem| format!("rule {:?}: {problem}", rule.name))?;
-            rule.text.iter().for_each(|it| texts.entry(text::lowercase(it)).or_default().push(position));
+            rule.text.iter().for_each(|it| texts.entry(jid::fold_text(it)).or_default().push(position));
         }
         if !texts.is_empty() {
-            let mut builder = AhoCorasick::builder();
+            let mut builder = NFA::builder();
             // The other kinds of automaton are slower, or need many times the memory.
-            builder.ascii_case_insensitive(true).kind(Some(AhoCorasickKind::ContiguousNFA));
+            builder.ascii_case_insensitive(true);
             let search = builder.build(texts.keys()).map_err(|error| error.to_string())?;
             list.texts = Some((search, texts.into_values().collect()));
         }
@@ -173,9 +195,7 @@ impl RuleList {
         }
         let mut by_text = self.without_text;
         if let (Some((search, rules)), Some(stanza), 1..) = (&self.texts, traffic.stanza, needs_text) {
-            for hit in search.find_overlapping_iter(&*text::of(stanza)) {
-                rules[hit.pattern().as_usize()].add_to(&mut by_text);
-            }
+            occurring(search, &text::of(stanza)).into_iter().for_each(|it| rules[it].add_to(&mut by_text));
         }
         let mut positions = vec![];
         for word in 0..self.rules.len().div_ceil(64) {

@@ -42,6 +42,11 @@ impl LiveRules {
         self.0.asks.load(Ordering::Acquire)
     }
 
+    /// Whether a rule asks this filter.
+    pub fn asks_filter(&self, name: &String) -> bool {
+        self.0.lists.load().values().flat_map(|it| &it.rules).any(|it| it.asks() == Some(name))
+    }
+
     /// A number that rises with each change.
     pub(crate) fn generation(&self) -> u64 {
         self.0.generation.load(Ordering::Acquire)

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 pub use self::index::RuleList;
 pub use self::live::{Decision, LiveRules, Match, Traffic};
 pub(crate) use self::stanzas::{of_external, of_service};
-pub use self::stanzas::{of_incoming, of_outgoing, of_room};
-pub use self::stored::{RULE_REVISIONS, RULES, reload, store};
+pub use self::stanzas::{of_incoming, of_outgoing, of_room, stops_membership};
+pub use self::stored::{RULE_REVISIONS, RULES, reload, replace, reverted, store};
 use crate::groups::{GroupId, clean_name};
 
 /// The owner of the cluster's list. The owner of each other list is the name of a domain.
@@ -57,7 +57,7 @@ pub struct Rule {
     /// Whether both addresses belong to one hosted domain.
     #[serde(default, skip_serializing_if = "is_default")]
     pub same_domain: Option<bool>,
-    /// Parts of the text of a message or a contact request, in any case.
+    /// Parts of the text of a message or a presence, compared by [`jid::fold_text`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub text: Vec<String>,
     /// The names of [shared block lists](block_lists) that can have the sender of a stanza.
@@ -179,9 +179,27 @@ impl Rule {
         if [&self.name].into_iter().chain(&self.reason).any(|it| it.is_empty() || *it != clean_name(it)) {
             return Err("a name or a reason needs 1 to 255 bytes, without control characters".into());
         }
-        if self.text.iter().any(|text| text::lowercase(text).is_empty() || text.len() > TEXT_BYTES_MAX) {
+        if self.text.iter().any(|text| jid::fold_text(text).is_empty() || text.len() > TEXT_BYTES_MAX) {
             return Err(format!("each text needs 1 to {TEXT_BYTES_MAX} bytes"));
         }
-        Ok(())
+        self.contradiction().map_or(Ok(()), |why| Err(why.into()))
+    }
+
+    /// Why the rule cannot work for the traffic that it names.
+    fn contradiction(&self) -> Option<&'static str> {
+        use TrafficKind::{Call, Groupchat, Presence, Request, Room, Subscription};
+        let names = |kinds: &[TrafficKind]| self.kinds.iter().any(|it| kinds.contains(it));
+        let names_only =
+            |kinds: &[TrafficKind]| names(kinds) && self.kinds.iter().all(|it| kinds.contains(it));
+        let is_external = [&self.from, &self.to].iter().any(|side| **side == ["any:external"]);
+        if self.action == Action::Ask && names(&[Call, Subscription, Request, Presence, Room]) {
+            Some("the action `ask` works only for the kinds message, groupchat and invitation")
+        } else if !self.text.is_empty() && (names(&[Request, Room]) || names_only(&[Call])) {
+            Some("`text` does not work for the kinds call, request and room")
+        } else if self.contact.is_some() && names_only(&[Groupchat, Room]) {
+            Some("`contact` does not work for the kinds groupchat and room")
+        } else {
+            (self.same_domain == Some(true) && is_external).then_some("`same_domain` excludes any:external")
+        }
     }
 }

@@ -98,6 +98,17 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
     direct.and(authors.iter().map(of_author))
 }
 
+/// Whether the rules stop a message that an [inviter](author::add_inviter) would send directly, in place of `service`.
+///
+/// The message has passed only the filters for the service. So a rule that asks another filter stops it.
+pub fn stops_membership(session: &Session, direct: &Stanza, service: &Jid, env: &Env<'_>) -> bool {
+    let Some(traffic) = Traffic::of(direct, env.options) else { return false };
+    let traffic = Traffic { kinds: TrafficKind::Message.bit() | TrafficKind::Invitation.bit(), ..traffic };
+    let decision = session.decide(traffic, env);
+    let is_unasked = |filter| !Traffic { to: service, ..traffic }.decide(env.options).asks(filter);
+    decision.stops() || decision.matches.iter().filter_map(|it| it.rule().asks()).any(is_unasked)
+}
+
 /// Whether an occupant of another hosted domain's room sends the stanza. That room has not applied the receiver's list.
 pub(super) fn is_from_foreign_room(stanza: &Stanza, options: &Options) -> bool {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
@@ -199,7 +210,7 @@ impl Decision {
     /// Counts the matches, and gives the verdict for the stanza.
     ///
     /// The end of a subscription and the leave from a room always pass, so that both sides agree. A rule removes their content.
-    pub fn enforce(self, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
+    pub(crate) fn enforce(&self, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
         use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
         self.count();
         let of_rule = |rule: &Rule| {
@@ -217,6 +228,12 @@ impl Decision {
                     stanza.id = None;
                 }
                 return Verdict::Pass;
+            }
+            // Only the status is forbidden, and the receiver must see the sender go offline.
+            (Kind::Presence(Unavailable), _) if self.stopped_by().is_some_and(|it| !it.text.is_empty()) => {
+                stanza.set_children([]);
+                let rest = Traffic::of(stanza, env.options).map(|it| it.decide(env.options));
+                return if rest.is_some_and(|it| it.stops()) { Verdict::Drop } else { Verdict::Pass };
             }
             (Kind::Presence(kind), _) => {
                 kind == Subscribe || kind == Available && stanza.facts.contains(Facts::MUC)

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Rule, RuleList};
-use crate::accounts::AccountEnvironment;
-use crate::store::{CLUSTER, StoreError, table};
+use crate::accounts::{AccountEnvironment, Outcome, with_lock};
+use crate::revisions::{Revision, Snapshot, Stored, Subject};
+use crate::store::{CLUSTER, StoreError, Write, table};
 
 table! {
     /// The list of each domain, and that of [`ALL_DOMAINS`](super::ALL_DOMAINS).
@@ -23,10 +24,50 @@ const REFUSE_ALL: &[u8] = br#"[{"name":"damaged list","action":"refuse"}]"#;
 /// # Errors
 /// The store failed.
 pub async fn store(host: &impl AccountEnvironment, list: &RuleList) -> Result<(), StoreError> {
+    host.write(writes(host, list)).await
+}
+
+/// As [`store`], and completes the draft of the change's revision.
+///
+/// # Errors
+/// See [`Revision::writes`] and [`with_lock`].
+pub async fn replace(host: &impl AccountEnvironment, list: &RuleList, draft: &mut Revision) -> Outcome {
+    let domain = Some(&*list.owner).filter(|owner| *owner != super::ALL_DOMAINS);
+    (draft.subject, draft.domain) = (Subject::Rules, domain.map(str::to_owned));
+    let write = async {
+        let old = match RULES.get(CLUSTER, &list.owner).read(host).await {
+            Err(StoreError::Damaged(_)) => vec![],
+            old => old?.unwrap_or_default(),
+        };
+        let history = draft.writes(host, domain.unwrap_or(CLUSTER), [snapshot(&old), snapshot(&list.rules)]);
+        Ok(host.write([history.await?, writes(host, list)].concat()).await?)
+    };
+    with_lock(host, &format!("rules of {}", list.owner), write).await?
+}
+
+/// Each rule has a key, so a revision contains only the changed rules. The key `order` has their names.
+fn snapshot(rules: &[Rule]) -> Snapshot {
+    let order = ("order".to_owned(), rules.iter().map(|rule| &*rule.name).collect());
+    let rules = rules.iter().map(|rule| (format!("rule.{}", rule.name), serde_json::json!(rule)));
+    rules.chain([order]).map(|(key, value)| (key, Stored::Plain(value))).collect()
+}
+
+/// The list after the draft of an undo. The error is for administrators.
+pub fn reverted(rules: &[Rule], draft: &Revision) -> Result<Vec<Rule>, String> {
+    let values = draft.applied_to(snapshot(rules))?;
+    let value = |key: &str| values.get(key).map(Stored::shown).unwrap_or_default();
+    let rules = |names: Vec<String>| names.iter().map(|name| value(&format!("rule.{name}"))).collect();
+    serde_json::from_value(value("order"))
+        .map(rules)
+        .and_then(serde_json::from_value)
+        .map_err(|it| it.to_string())
+}
+
+fn writes(host: &impl AccountEnvironment, list: &RuleList) -> Vec<Write> {
     let rules = Some(&list.rules).filter(|rules| !rules.is_empty());
     let revision = rules.map(|_| format!("{:016x}", host.random()).into_bytes());
     let revision = RULE_REVISIONS.set_or_remove(CLUSTER, &list.owner, revision.as_ref());
-    host.write(vec![RULES.set_or_remove(CLUSTER, &list.owner, rules), revision]).await
+    vec![RULES.set_or_remove(CLUSTER, &list.owner, rules), revision]
 }
 
 /// Reads the changed lists into the copy of the node, and returns their owners. Without a change this takes one query.

@@ -162,6 +162,14 @@ impl Session {
         host.map_or(Destination::Other, Destination::Host)
     }
 
+    /// Checks a stanza that the account sends by itself to an address of the user's choice, as if a client had sent it.
+    pub fn may_send(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        let is_isolated = stanza.to.as_ref().is_some_and(|to| self.is_isolated_from(to, step));
+        let mut cx = Cx::new(self.address_kind(stanza.to.as_ref(), step), self, None, step);
+        !is_isolated
+            && cx.step.features.filter(Filter::FromClient, &mut cx, &mut stanza.clone()) == Verdict::Pass
+    }
+
     /// The kind of an address, for features.
     pub(super) fn address_kind(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
         match (self.destination(to, env), to) {

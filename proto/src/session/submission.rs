@@ -100,7 +100,10 @@ impl Session {
             }
             return false;
         };
-        let is_absent = message.kind == Kind::Message(MessageType::Groupchat) && message.from == stanza.from;
+        // A room of this server also takes the messages of absent members.
+        let is_absent = message.kind == Kind::Message(MessageType::Groupchat)
+            && message.from == stanza.from
+            && message.to.as_ref().is_none_or(|to| step.options.conference(to.domain().as_str()).is_none());
         let sent = if !self.exists {
             Err(Condition::ItemNotFound.text("The sender does not exist."))
         } else if is_absent {

@@ -185,5 +185,5 @@ pub(super) fn roster_full(env: &Env<'_>) -> StanzaError {
     let text = format!(
         "Your contact list is full: it may have {items} contacts, and {bytes} bytes of names and groups."
     );
-    Condition::ResourceConstraint.text(text)
+    Condition::ResourceConstraint.text(text).of_type(ErrorType::Cancel)
 }

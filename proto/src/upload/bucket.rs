@@ -81,17 +81,12 @@ impl Bucket {
 
     /// The URL for the deletion of a file.
     pub fn deletion_url(&self, location: &FileLocation, now: Timestamp) -> String {
-        let path = location.path();
-        self.sign(
-            &SignedRequest {
-                method: "DELETE",
-                path: &path,
-                seconds: DOWNLOAD_SECONDS,
-                headers: &[],
-                query: &[],
-            },
-            now,
-        )
+        self.signed_url("DELETE", &location.path(), &[], now)
+    }
+
+    /// The URL for a request of the server itself. The names in `query` are in lower case and in order.
+    pub fn signed_url(&self, method: &str, path: &str, query: &[(&str, &str)], now: Timestamp) -> String {
+        self.sign(&SignedRequest { method, path, seconds: DOWNLOAD_SECONDS, headers: &[], query }, now)
     }
 
     /// Signs a URL ("Authenticating Requests: Using Query Parameters" in the API reference of Amazon S3).

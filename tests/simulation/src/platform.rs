@@ -203,7 +203,7 @@ fn check_chains(records: Vec<Value>, stores: &[Store], oracle: &Oracle) {
             }
         });
     }
-    let report = verifier.finish();
+    let report = verifier.finish(0);
     if !report.problems.is_empty() || !report.uncovered.is_empty() || report.chains != addresses {
         oracle.fault(
             Invariant::InJournal,

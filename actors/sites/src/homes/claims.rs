@@ -58,7 +58,7 @@ impl Request for Claim {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
         homes.homes_loaded().await;
-        let (options, address) = (&homes.options, &self.address);
+        let (options, address) = (&homes.options.load(), &self.address);
         if self.creates
             && !options.trusts(from)
             && options.has_role(address)
@@ -147,7 +147,7 @@ impl Homes {
         Ok(match self.recorded_residence(address) {
             Some(residence) => residence,
             None if is_room => Residence::Unknown,
-            None if self.options.location(address) != Location::Here => Residence::Elsewhere,
+            None if self.options.load().location(address) != Location::Here => Residence::Elsewhere,
             None if is_adopting || self.progress.lock().is_complete(&table) => Residence::Here,
             None => Residence::Unknown,
         })

@@ -82,12 +82,12 @@ impl Homes {
     /// The other site that has the data of an account, also while the account moves.
     fn other_home(&self, account: &BareJid) -> Option<SiteId> {
         let sites = &self.options.sites;
-        sites.is_enabled().then(|| self.options.home(account)).filter(|home| *home != sites.me())
+        sites.is_enabled().then(|| self.options.load().home(account)).filter(|home| *home != sites.me())
     }
 
     /// The other sites that need a change for an account. During a move the copy can lack it, and only the old home knows the new one.
     fn possible_homes(&self, account: &BareJid) -> Vec<SiteId> {
-        match self.options.sites.table().filter(|_| self.options.is_moving(account)) {
+        match self.options.sites.table().filter(|_| self.options.load().is_moving(account)) {
             Some(table) => table.peers().map(|(site, _)| site).collect(),
             None => self.other_home(account).into_iter().collect(),
         }

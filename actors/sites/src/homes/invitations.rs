@@ -64,7 +64,7 @@ impl Request for RegisterInvited {
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
         let token = Token::parse(&self.token, self.account.domain().as_str())
             .ok_or("The invitation cannot be read.")?;
-        if !homes.options.trusts(from) && homes.options.is_reserved(&self.account) {
+        if !homes.options.load().trusts(from) && homes.options.load().is_reserved(&self.account) {
             return Err(homes.refuse_site(from, Self::NAME));
         }
         if let Err(error) = homes.accounts.check_reservation(&self.account, Some(&token)).await {
@@ -100,9 +100,9 @@ impl Request for RegisterReserved {
         }
         // Only the reservation shows that the invitation exists. It names no groups.
         let reserved = homes.accounts.check_reservation(&account, None).await;
-        if !homes.options.trusts(from) {
+        if !homes.options.load().trusts(from) {
             if !reserved.is_err_and(|error| error.condition == Condition::Conflict)
-                || homes.options.is_reserved(&account)
+                || homes.options.load().is_reserved(&account)
             {
                 return Err(homes.refuse_site(from, Self::NAME));
             }
@@ -151,7 +151,7 @@ impl Homes {
         self: &Arc<Self>,
         token: &Token,
     ) -> Result<(SiteId, Invitation), StanzaError> {
-        let (home, read) = (self.options.home(&token.owner), || ReadInvitation(token.path()));
+        let (home, read) = (self.options.load().home(&token.owner), || ReadInvitation(token.path()));
         if let Some(invitation) = self.sites.ask(home, read()).await? {
             return Ok((home, invitation));
         }

@@ -42,7 +42,7 @@ impl Request for ConfirmForgotten {
         if let Some(record) = self.lost {
             let is_known = homes.options.sites.homes().get(self.account.as_str()).is_some();
             let is_lost = is_known && homes.record_in_use(&self.account).is_none();
-            if !is_lost && !homes.options.trusts(from) {
+            if !is_lost && !homes.options.load().trusts(from) {
                 return Err(homes.refuse_site(from, Self::NAME));
             }
             homes.forget_lost(&self.account, record).await?;

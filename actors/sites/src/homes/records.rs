@@ -228,8 +228,8 @@ impl Homes {
         self.homes_loaded().await;
         let (me, count) = (self.options.sites.me(), kept.len());
         kept.retain(|entry| {
-            self.options.accepts_record(from, entry)
-                || (self.is_recovering() && self.options.accepts_lost_record(entry))
+            self.options.load().accepts_record(from, entry)
+                || (self.is_recovering() && self.options.load().accepts_lost_record(entry))
         });
         let are_all = kept.len() == count;
         for HomeEntry { address, record, .. } in &mut kept {
@@ -276,7 +276,7 @@ impl Homes {
     /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.
     async fn expect_copy(self: &Arc<Self>, address: &BareJid, old: HomeRecord) -> Result<bool, HomeError> {
         let until =
-            Timestamp(now().0.saturating_add(self.options.links.replay_seconds.saturating_mul(1_000)));
+            Timestamp(now().0.saturating_add(self.options.load().links.replay_seconds.saturating_mul(1_000)));
         let expect = |found: &StoredHome| {
             // Another node of this site can have stored the new record already.
             let is_new = found.record().is_some_and(|it| it.home != self.options.sites.me());

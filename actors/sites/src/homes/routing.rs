@@ -49,7 +49,7 @@ impl Homes {
     ) -> Vec<Jid> {
         let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<SiteId, Vec<Jid>>::new());
         for receiver in to {
-            match self.options.location(&receiver) {
+            match self.options.load().location(&receiver) {
                 Location::Here => here.push(receiver),
                 // The caller routes these stanzas one by one.
                 _ if self.has_unlocated_stanzas(&receiver) => here.push(receiver),
@@ -72,7 +72,7 @@ impl Homes {
             // The last presence of a client goes to its contacts and to its rooms at once. Only the latter wait.
             if self.options.sites.is_down(site) {
                 let count = to.len();
-                to.retain(|to| !Class::of(stanza, to, &self.options).is_transient());
+                to.retain(|to| !Class::of(stanza, to, &self.options.load()).is_transient());
                 self.logs.count_entries(
                     log_metrics::muster_site_entries_dropped_total,
                     site,

@@ -88,7 +88,9 @@ impl Homes {
         for contact in REQUESTS.all_names(account).read(&*self.storage).await? {
             states.entry(contact).or_default().pending_in = true;
         }
-        states.retain(|contact, _| is_local(contact, &self.options) && self.options.home(contact) == site);
+        states.retain(|contact, _| {
+            is_local(contact, &self.options) && self.options.load().home(contact) == site
+        });
         for (contact, state) in states {
             let stanza = comparison(account, &contact, state, None);
             let sent =

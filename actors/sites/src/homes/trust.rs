@@ -30,19 +30,19 @@ impl Homes {
             // A node without its records would regard every name as free.
             self.homes_loaded().await;
         }
-        self.options.is_among(from, senders).then_some(()).ok_or_else(|| self.refuse_site(from, name))
+        self.options.load().is_among(from, senders).then_some(()).ok_or_else(|| self.refuse_site(from, name))
     }
 
     /// Records a refusal, and returns its text.
     pub(crate) fn refuse_site(&self, from: SiteId, request: &str) -> String {
         audit!(self.options, from, SITE_CERTIFICATE, request, "a request of another site was refused");
-        self.options.site_refusal(from)
+        self.options.load().site_refusal(from)
     }
 
     /// Whether this site was recovered so recently that it depends on the facts of the branches.
     pub(crate) fn is_replaying(&self) -> bool {
         let recovered_at = self.options.sites.table().map_or(0, |table| Progress::generation(&table));
-        let until = recovered_at.saturating_add(self.options.links.replay_seconds);
+        let until = recovered_at.saturating_add(self.options.load().links.replay_seconds);
         recovered_at > 0 && (now().0 / 1_000 < until || self.is_recovering())
     }
 
@@ -53,7 +53,7 @@ impl Homes {
         content: &Content,
         delivery: &DeliveryContext,
     ) -> Result<bool, StoreError> {
-        let options = &self.options;
+        let options = &self.options.load();
         self.homes_loaded().await;
         let fits = options.accepts_size(from, content);
         if fits && options.accepts_content(from, content, self.is_replaying()) {

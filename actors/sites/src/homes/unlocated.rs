@@ -40,12 +40,13 @@ impl UnlocatedRoom {
 impl Homes {
     /// Routes a stanza at a site. The stanza passes no earlier one that waits for the record of its room.
     pub(crate) fn route_in_order(self: &Arc<Self>, stanza: Stanza, mut delivery: DeliveryContext) {
-        let Some(room) = stanza.to.as_ref().and_then(|to| Room::entity_for(to, None, &self.options)) else {
+        let Some(room) = stanza.to.as_ref().and_then(|to| Room::entity_for(to, None, &self.options.load()))
+        else {
             return self.router.route_again(stanza, delivery);
         };
         // The record is read first. If it arrives between both reads, the location follows it.
         let has_record = self.record_in_use(&room).is_some();
-        let location = self.options.location(&room);
+        let location = self.options.load().location(&room);
         if location == Location::Here {
             if !has_record {
                 let (reference, completion) = (self.note_unlocated(room), delivery.completion);
@@ -75,7 +76,7 @@ impl Homes {
 
     /// Whether a stanza for this receiver must pass [`Homes::route_in_order`].
     pub(crate) fn has_unlocated_stanzas(&self, to: &Jid) -> bool {
-        Room::entity_for(to, None, &self.options)
+        Room::entity_for(to, None, &self.options.load())
             .is_some_and(|room| self.unlocated.lock().get(&room).is_some_and(UnlocatedRoom::has_stanzas))
     }
 

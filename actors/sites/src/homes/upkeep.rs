@@ -45,7 +45,7 @@ impl Request for ForgetRecord {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
         homes.homes_loaded().await;
-        let (options, address) = (&homes.options, &self.0.address);
+        let (options, address) = (&homes.options.load(), &self.0.address);
         // Without its record, an administrator of a branch would count as one of the primary site.
         if !options.trusts(from) && (options.home_record(address).is_some() || options.has_role(address)) {
             return Ok(());

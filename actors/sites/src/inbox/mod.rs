@@ -424,14 +424,14 @@ impl InboxTask {
     async fn route(&self, entry: Received, age: Duration) -> io::Result<()> {
         let (local, Received { cursor, mut content, is_replay, .. }) = (&self.local, entry);
         if is_replay {
-            content.restrict_to_replay(&local.options);
+            content.restrict_to_replay(&local.options.load());
             HeldEntries::mark_replay(&mut content);
         }
         let written_at =
             Timestamp(now().0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
         let is_backlog = age >= BACKLOG_AGE_MIN;
         if is_backlog {
-            content.stamp(written_at, &local.options);
+            content.stamp(written_at, &local.options.load());
         }
         // A delivery tracker compares the lower half of the number, which wraps around.
         let source = KeySource::SiteLog { producer: cursor.producer, site: self.site.0.into() };
@@ -446,7 +446,7 @@ impl InboxTask {
         }
         match content {
             Content::Stanza(stanza)
-                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.options) =>
+                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.options.load()) =>
             {
                 let error = Refusal::Expired.error(local.options.sites.me(), &local.options);
                 local.router.route_error(&stanza, error, &delivery);

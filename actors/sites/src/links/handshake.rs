@@ -117,7 +117,7 @@ pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 impl Links {
     /// The facts about this node that must fit those of other sites.
     pub fn site_profile(&self) -> SiteProfile {
-        SiteProfile::new(&self.options, own_version(&self.requests))
+        SiteProfile::new(&self.options.load(), own_version(&self.requests))
     }
 
     fn greeting(&self) -> io::Result<Greeting> {

@@ -107,7 +107,7 @@ impl Links {
     /// Reads a list of all sites, or the data of an account at its home.
     pub(crate) async fn gather(self: Arc<Self>, read: Read) -> Result<Gathered, StoreError> {
         if let Some(account) = read.account() {
-            return self.read_at(self.options.home(&account), &read).await.map(Gathered::from);
+            return self.read_at(self.options.load().home(&account), &read).await.map(Gathered::from);
         }
         let ask = |site| self.read_at(site, &read).map(Result::ok).boxed_local();
         let (own, (others, unanswered)) =

@@ -36,6 +36,9 @@ impl Logs {
     /// Counts an entry that a link has not carried.
     pub(crate) fn count_refused_entry(&self, site: SiteId, refusal: Refusal) {
         muster_site_entries_refused_total(self.site_label(site), refusal.name()).increment(1);
+        if matches!(refusal, Refusal::Full | Refusal::Share | Refusal::Busy | Refusal::Down) {
+            muster_actors::RefusalCause::Site.report(&self.site_label(site));
+        }
     }
 }
 

@@ -21,7 +21,7 @@ impl Logs {
         mut content: Content,
         mut delivery: DeliveryContext,
     ) {
-        content.shorten_error(&self.options);
+        content.shorten_error(&self.options.load());
         // An order has no sender that could repeat it, so it follows the record of its receiver. Sites soon agree on that record.
         if let Content::Order { to, .. } = &content
             && self.options.sites.homes().get(to.as_str()).is_some_and(|record| record.home == site)
@@ -29,7 +29,7 @@ impl Logs {
             delivery.arrival = None;
         }
         let Some(sender) = content.sender() else { return delivery.completion.settle() };
-        let (class, is_down) = (content.class(&self.options), self.options.sites.is_down(site));
+        let (class, is_down) = (content.class(&self.options.load()), self.options.sites.is_down(site));
         let is_removed =
             self.options.sites.table().is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
         let refusal = match class {
@@ -47,7 +47,7 @@ impl Logs {
                 let (slot, encoded) = (Slot::of(sender.to_bare().as_str().as_bytes()).0, content.encode());
                 if encoded.len() <= CONTENT_BYTES_MAX {
                     let (partition, sender) =
-                        (Partition::of_slot(slot), hash64(self.options.quota_key(sender).as_bytes()));
+                        (Partition::of_slot(slot), hash64(self.options.load().quota_key(sender).as_bytes()));
                     return self
                         .append(Append { site, partition, class, slot, sender, content: encoded }, delivery);
                 }
@@ -102,7 +102,7 @@ impl Logs {
         if append.class.needs_repair() {
             self.note_loss(append);
         }
-        if let Some(error) = append.error(Refusal::Busy, &self.options) {
+        if let Some(error) = append.error(Refusal::Busy, &self.options.load()) {
             self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }

@@ -264,7 +264,7 @@ impl OutboxTask {
                 self.tell_outbox(Input::Confirmed(confirmed));
             }
             // A repair causes more traffic, so it waits for room in the outbox.
-            let limits = &self.logs.options.links;
+            let limits = &self.logs.options.load().links;
             let has_room = status.bytes <= limits.partition_bytes_max().min(limits.sender_bytes_max) / 2;
             if !status.lost_slots.is_empty()
                 && has_room

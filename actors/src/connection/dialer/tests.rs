@@ -140,7 +140,7 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
     let ((_silent, first), (closing, second), (last, third)) =
         (listener().await, listener().await, listener().await);
     let context = crate::testing::context(Features::new(vec![]), Limits::default()).await;
-    context.options.federation.replace(name_server(vec![first, second, third], Fault::None).await);
+    context.options.load().federation.replace(name_server(vec![first, second, third], Fault::None).await);
     let starttls = Arc::new(ClientListener::new(ListenerTls::StartTls, false, None));
     assert!(
         SocketRegistry::of(&context)

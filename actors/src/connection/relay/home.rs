@@ -57,10 +57,14 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
             return crate::runtime::metrics::connection_refused();
         };
         let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
-        let is_limited = client.is_rate_limited_at_home(&context.options);
+        let is_limited = client.is_rate_limited_at_home(&context.options.load());
         let listener = Arc::new(ClientListener::new(tls, is_limited, None));
-        if let Some(stream) = Stream::relayed(client.stream, visited, key_derivation::seed(), &context.env())
-        {
+        if let Some(stream) = Stream::relayed(
+            client.stream,
+            visited,
+            key_derivation::seed(),
+            &context.env(&context.options.load()),
+        ) {
             let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
             admit(&context, Connection { transport, listener, admission, attempt: None });
         }

@@ -1,5 +1,6 @@
 //! Runs operations on accounts ([`muster_proto::accounts`]) on a node, or on a store alone.
 
+pub mod api_tokens;
 mod bearer;
 mod device_passwords;
 pub mod operate;
@@ -16,6 +17,7 @@ use muster_proto::accounts::{
     AccountEnvironment, AccountError, Change, Message, Operation, Outcome, Selection, within_quota,
 };
 use muster_proto::audit;
+use muster_proto::authorization::IssuingToken;
 use muster_proto::machine::{Clocks, Read};
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
@@ -33,14 +35,16 @@ use crate::other_sites::{NameChange, NodeEvent};
 use crate::overload::planned::pause_after;
 use crate::router::entity_requests::until_safe;
 use crate::runtime::clock::local_clocks;
+use crate::runtime::live_options::BorrowedOptions;
 use crate::storage::Storage;
 
-/// Runs operations on accounts.
+/// Runs operations on accounts. It keeps the options that it has used, so a permanent task takes a new one for each step.
 pub struct AccountService {
     /// The accounts and the store.
     pub providers: Arc<AccountProviders>,
     files: Option<FileDeleter>,
     process: Process,
+    options: BorrowedOptions,
 }
 
 /// The process that runs an operation.
@@ -56,6 +60,7 @@ impl AccountService {
             providers: AccountProviders::of_store(storage),
             files,
             process: Process::CommandLine(Box::new(options)),
+            options: BorrowedOptions::default(),
         }
     }
 
@@ -89,7 +94,12 @@ impl NodeContext {
     /// The host of operations on this node.
     pub fn accounts(self: &Arc<Self>) -> AccountService {
         let files = self.removal_hooks.file_deleter.get().cloned();
-        AccountService { providers: self.providers.clone(), files, process: Process::Node(self.clone()) }
+        AccountService {
+            providers: self.providers.clone(),
+            files,
+            process: Process::Node(self.clone()),
+            options: BorrowedOptions::default(),
+        }
     }
 
     /// Runs an operation that an account has requested, and writes the audit log.
@@ -129,7 +139,7 @@ impl Store for AccountService {
 impl AccountEnvironment for AccountService {
     fn options(&self) -> &Options {
         match &self.process {
-            Process::Node(context) => &context.options,
+            Process::Node(context) => self.options.newest(&context.options),
             Process::CommandLine(options) => options,
         }
     }
@@ -210,6 +220,14 @@ impl AccountEnvironment for AccountService {
         {
             tracing::info!(%error, "the name of a removed account is released later");
         }
+    }
+
+    async fn has_token(&self, token: &IssuingToken) -> Result<bool, StoreError> {
+        let (node, request) = (self.node()?, || api_tokens::SiteHasToken(token.id.clone()));
+        // This site comes first, because its id changes when it joins others.
+        let me = self.options().sites.me();
+        Ok(node.sites.ask(me, request()).await?
+            || token.site != me && node.sites.ask(token.site, request()).await?)
     }
 
     async fn query_site(&self, site: SiteId, query: Query) -> Result<Reply, StoreError> {

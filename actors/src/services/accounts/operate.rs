@@ -43,7 +43,7 @@ impl Request for Operate {
     type Response = OperationResult;
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<OperationResult, String> {
-        if self.operation.location(&self.account, &context.options) != Location::Here {
+        if self.operation.location(&self.account, &context.options.load()) != Location::Here {
             return Err(is_moving(&self.account));
         }
         let change = self.operation.audited_change().unwrap_or("roles and groups");
@@ -71,7 +71,7 @@ impl NodeContext {
 
     /// Runs an operation at the site that has its data.
     pub(crate) async fn operate(self: &Arc<Self>, account: BareJid, operation: Operation) -> Outcome {
-        match operation.location(&account, &self.options) {
+        match operation.location(&account, &self.options.load()) {
             Location::Here => self.clone().operate_here(account, operation).await,
             Location::Moving => Err(AccountError::Site(is_moving(&account))),
             Location::At(site) => match self.sites.ask(site, Operate { account, operation }).await {

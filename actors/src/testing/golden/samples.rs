@@ -287,6 +287,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         nick: Some("witch".into()),
         reason: Some("why".into()),
         self_registered: false,
+        granted_by: None,
     };
     vec![
         Change::Destroyed,

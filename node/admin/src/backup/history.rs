@@ -42,7 +42,7 @@ pub struct BackupRun {
     error: Option<String>,
 }
 
-/// Adds a run to the list.
+/// Adds a run to the list and to the audit log.
 ///
 /// # Errors
 /// The store cannot be written.
@@ -66,8 +66,9 @@ pub async fn record(config: &Config, file: String, outcome: Result<&Summary, Str
     let write = async {
         let store = storage::open(&config.storage).await.map_err(|error| error.to_string())?;
         let written = BACKUP_RUNS.update(&*store, CLUSTER, add).await;
+        let audited = muster_runtime::audit_log::record_command(config, &*store, "backup", &run.file).await;
         store.close().await;
-        written.map(drop).map_err(|error| error.to_string())
+        written.and(audited).map_err(|error| error.to_string())
     };
     tokio::time::timeout(RECORD_TIME_MAX, write).await.map_err(|_| "the store does not answer".to_owned())?
 }

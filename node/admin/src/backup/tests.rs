@@ -116,7 +116,7 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "conversation-order",
             "conversation-totals",
             "crashes",
-            "file-settings",
+            "event-errors",
             "join-tokens",
             "journal-backlogs",
             "list-entries",
@@ -124,6 +124,7 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "list-terms",
             "lock",
             "room-occupants",
+            "sent-events",
             "stop-snapshots",
             "stops"
         ]

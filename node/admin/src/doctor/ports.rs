@@ -257,7 +257,7 @@ async fn open_stream(stream: &mut Stream, namespace: &str, to: &str) -> io::Resu
 
 /// Pings another domain by federation (XEP-0199). The rules of federation decide where the node may connect.
 pub async fn ping(system: &System, domain: BareJid) -> Finding {
-    let options = system.options();
+    let options = &*system.options();
     let failed = |why: &str, fix| {
         Check::Federation.finding(Severity::Error, format!("{domain} does not answer a ping: {why}"), fix)
     };

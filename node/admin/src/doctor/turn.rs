@@ -15,7 +15,7 @@ use tokio::net::UdpSocket;
 
 use super::network::{Stream, in_time};
 use super::{Check, Run, Severity};
-use muster_config::{read_secret, trimmed};
+use muster_config::trimmed;
 use muster_runtime::certificates::now;
 
 const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
@@ -65,7 +65,7 @@ pub(super) async fn check(run: &Run<'_>) {
         let fix = "Without one, many calls between home networks fail. See [calls] in the settings.";
         run.add(Check::Turn, Severity::Skipped, "No TURN server is configured.", fix);
     }
-    let secret = calls.secret_file.as_ref().and_then(|file| read_secret(file).ok()).map(trimmed);
+    let secret = calls.secret_file.as_ref().and_then(|file| file.read().ok()).map(trimmed);
     join_all(servers.iter().map(|(uri, server)| check_server(run, uri, server, secret.as_deref()))).await;
 }
 

@@ -42,9 +42,8 @@ pub(super) async fn check(run: &Run<'_>) {
         let fix = "To let users send pictures and files, see docs/files.md.";
         return run.add(Check::Uploads, Severity::Skipped, "Uploads are off.", fix);
     }
-    let Some((system, upload)) =
-        run.system.and_then(|system| Some((system, system.options().upload.as_deref()?)))
-    else {
+    let upload = run.system.and_then(|system| system.options().upload.clone());
+    let Some((system, upload)) = run.system.zip(upload.as_deref()) else {
         return run.add(
             Check::Uploads,
             Severity::Skipped,

@@ -34,7 +34,7 @@ impl DomainAdmin<'_> {
         let domains = self.system.options().domains.iter();
         let domains = domains.filter(|it| it.is_editable() && it.admins.iter().any(&is_gone));
         for name in Vec::from_iter(domains.map(|it| it.name.clone())) {
-            self.edit(&name, |mut record| {
+            self.edit(&name, None, |mut record| {
                 if let Some(Value::Array(admins)) = record.settings.get_mut("admins") {
                     let address = |admin: &Value| BareJid::new(admin.as_str()?).ok();
                     admins.retain(|admin| !address(admin).is_some_and(|admin| is_gone(&admin)));

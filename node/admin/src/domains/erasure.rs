@@ -146,6 +146,7 @@ impl Erasure<'_> {
         self.hand_over_files().await?;
         if is_primary {
             self.revoke_rights().await?;
+            self.write(muster_proto::revisions::forget(name)).await?;
         }
         for (owner, _) in self.domain.hosts() {
             let mut writes = removals(owner);
@@ -167,7 +168,9 @@ impl Erasure<'_> {
                 return Ok(());
             }
         }
-        self.admin.change(name, |record| Ok(record.filter(|record| record.created != self.created))).await?;
+        self.admin
+            .change(name, None, |record| Ok(record.filter(|record| record.created != self.created)))
+            .await?;
         audit!(host.options(), None, audit::SERVER, domain = name, "the data of a removed domain is erased");
         Ok(())
     }
@@ -256,7 +259,7 @@ impl Erasure<'_> {
                 for (id, mut group) in page.into_iter().filter(|(_, group)| group.rooms.iter().any(is_erased))
                 {
                     self.check()?;
-                    group.rooms.retain(|room| is_hosted_room(system.options(), room));
+                    group.rooms.retain(|room| is_hosted_room(&system.options(), room));
                     groups::put(&host, &id, &group).await.map_err(unfinished)?;
                 }
             }
@@ -276,15 +279,16 @@ impl Erasure<'_> {
         Ok(())
     }
 
-    /// Waits for the files that are due. Deletions that must be repeated later move to the queue of the first domain.
+    /// Waits for the files that are due. Deletions that must be repeated later, or wait for a legal hold, move to the queue of the first domain.
     async fn hand_over_files(&self) -> Result<(), DomainError> {
-        let options = self.admin.system.options();
+        let options = &*self.admin.system.options();
         let first = options.domains.first().map(|first| first.name.clone()).unwrap_or_default();
         let own = &self.domain.name;
         loop {
             let page = self.page(DISCARDED_FILES.table, own).await?;
             let Some((oldest, _)) = page.first() else { return Ok(()) };
-            if options.upload.is_some() && accounts::files::is_first_attempt(oldest) {
+            if options.upload.is_some() && !options.holds_files() && accounts::files::is_first_attempt(oldest)
+            {
                 return Err(unfinished("files remain to be deleted"));
             }
             self.write(page.iter().map(|(name, _)| DISCARDED_FILES.set(&first, name, &())).collect()).await?;

@@ -8,11 +8,12 @@ use muster_actors::System;
 use muster_proto::accounts::AccountError;
 use muster_proto::domains::DomainState;
 use muster_proto::options::Options;
+use muster_proto::revisions::Revision;
 use muster_proto::store::StoreError;
 use serde_json::{Map, Value};
 
 use super::rpc::{self, query_all};
-use muster_runtime::domains::{DomainRecord, StoredDomains};
+use muster_runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains, WITH_SECRETS};
 
 /// The number of domains of a cluster.
 const DOMAINS_MAX: usize = 20_000;
@@ -74,11 +75,16 @@ pub struct DomainAdmin<'a> {
 
 impl DomainAdmin<'_> {
     /// Adds a domain with these settings.
-    pub async fn add(&self, name: &str, settings: Map<String, Value>) -> Result<(), DomainError> {
+    pub async fn add(
+        &self,
+        name: &str,
+        settings: Map<String, Value>,
+        mut draft: Revision,
+    ) -> Result<(), DomainError> {
         // A node may not have read the removal of an earlier domain with this name yet.
         query_all(&self.system, &rpc::ReadDomains).await;
-        let options = self.system.options();
-        self.change(name, |old| match old {
+        let options = &*self.system.options();
+        self.change(name, Some(&mut draft), |old| match old {
             Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
             _ if options.domain(name).is_some() => {
                 Err(DomainError::Conflict(format!("{name} exists already")))
@@ -95,21 +101,53 @@ impl DomainAdmin<'_> {
     }
 
     /// Changes settings by a JSON merge patch (RFC 7396).
-    pub async fn set(&self, name: &str, changes: Map<String, Value>) -> Result<(), DomainError> {
-        self.edit(name, |old| patch::apply(self.stored, name, old, changes)).await
+    pub async fn set(
+        &self,
+        name: &str,
+        changes: Map<String, Value>,
+        mut draft: Revision,
+    ) -> Result<(), DomainError> {
+        self.edit(name, Some(&mut draft), |old| patch::apply(self.stored, name, old, changes)).await
+    }
+
+    /// Applies and completes the draft of an undo. The earlier values pass the checks of new ones.
+    pub async fn revert(&self, name: &str, draft: &mut Revision) -> Result<(), DomainError> {
+        let undo = draft.clone();
+        self.edit(name, Some(draft), |old| {
+            let new = old.reverted(&undo).map_err(DomainError::Conflict)?;
+            if undo.values.contains_key(CERTIFICATE) {
+                let certificate = self.stored.certificate(name, &new).map_err(DomainError::Conflict)?;
+                let uploaded = certificate.filter(|_| new.uploaded.is_some());
+                uploaded
+                    .map_or(Ok(()), |it| it.check_usable(&[&jid::dns_name(name)]))
+                    .map_err(DomainError::Conflict)?;
+            }
+            patch::check(
+                self.stored,
+                name,
+                new,
+                WITH_SECRETS.map(|section| undo.values.contains_key(section)),
+            )
+        })
+        .await
     }
 
     /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot be undone.
-    pub async fn set_state(&self, name: &str, state: DomainState) -> Result<(), DomainError> {
+    pub async fn set_state(
+        &self,
+        name: &str,
+        state: DomainState,
+        mut draft: Revision,
+    ) -> Result<(), DomainError> {
         if state == DomainState::Removing && self.stored.record(name).is_some_and(|old| old.state == state) {
             return Ok(());
         }
-        let options = self.system.options();
+        let options = &*self.system.options();
         if state == DomainState::Removing && options.domain(name).is_some_and(|it| options.holds_part_of(&it))
         {
             return Err(DomainError::Conflict(muster_proto::archive::HELD.into()));
         }
-        self.edit(name, |mut record| {
+        self.edit(name, Some(&mut draft), |mut record| {
             if state == DomainState::Removing {
                 // A source must not create accounts again.
                 record.settings.remove("accounts");
@@ -125,9 +163,10 @@ impl DomainAdmin<'_> {
     pub async fn edit(
         &self,
         name: &str,
+        draft: Option<&mut Revision>,
         edit: impl FnOnce(DomainRecord) -> Result<DomainRecord, DomainError>,
     ) -> Result<(), DomainError> {
-        self.change(name, |old| match old {
+        self.change(name, draft, |old| match old {
             Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
             Some(old) => edit(old).map(Some),
             None if self.system.options().domain(name).is_some() => Err(DomainError::Conflict(format!(
@@ -141,9 +180,10 @@ impl DomainAdmin<'_> {
     async fn change(
         &self,
         name: &str,
+        draft: Option<&mut Revision>,
         edit: impl FnOnce(Option<DomainRecord>) -> Result<Option<DomainRecord>, DomainError>,
     ) -> Result<(), DomainError> {
-        self.stored.change(&self.system, name, edit).await?;
+        self.stored.change(&self.system, name, draft, edit).await?;
         self.notify().await;
         Ok(())
     }

@@ -3,16 +3,15 @@
 use serde_json::{Map, Value};
 
 use super::DomainError::{self, Conflict, Invalid};
+use muster_config::cluster_keys::{self, Values};
 use muster_config::{FILE_SUFFIX, push, source_has_file, units};
 use muster_runtime::certificates::Certificate;
-use muster_runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
+use muster_runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains, WITH_SECRETS};
 
 /// The size of the settings of a domain as JSON, in bytes, without secrets and certificates.
 const SETTINGS_BYTES_MAX: usize = 16 * 1024;
 /// The addresses of rooms, nodes and files contain these names, so only a new domain can choose them.
 const FIXED: [&str; 4] = ["name", "conference", "pubsub", "upload"];
-/// The tables whose entries have secrets. The names of all their entries differ.
-const WITH_SECRETS: [&str; 2] = ["accounts", "push"];
 
 /// The record after a JSON merge patch (RFC 7396). Secrets and the certificate are encrypted, and leave the settings.
 pub(super) fn apply(
@@ -24,6 +23,7 @@ pub(super) fn apply(
     if let Some(key) = FIXED.iter().find(|key| patch.contains_key(**key) && stored.record(name).is_some()) {
         return Err(Invalid(format!("{key} cannot be changed, because stored addresses contain it")));
     }
+    let old = flat_keys(name, &record);
     match (patch.remove("certificate"), patch.remove("key")) {
         (None, None) => {}
         (Some(Value::Null), None | Some(Value::Null)) => record.uploaded = None,
@@ -34,7 +34,7 @@ pub(super) fn apply(
         _ => return Err(Invalid("give certificate and key together, both as PEM text".into())),
     }
     patch.iter_mut().for_each(|(key, value)| units::resolve(key, value));
-    let [has_new_sources, has_new_push] = WITH_SECRETS.map(|section| patch.contains_key(section));
+    let changed = WITH_SECRETS.map(|section| patch.contains_key(section));
     for section in WITH_SECRETS {
         if let Some(Value::Object(sources)) = patch.get_mut(section) {
             take_secrets(stored, name, section, sources, &mut record)?;
@@ -46,6 +46,22 @@ pub(super) fn apply(
         sources.iter().flatten().find_map(|all| all.get(purpose.split('.').next()?)).is_some()
     };
     record.secrets.retain(|purpose, _| is_used(purpose));
+    // A secret that is given again has a new seal, so it does not count as kept.
+    let new = flat_keys(name, &record);
+    let (kept, other): (Vec<_>, Vec<_>) =
+        old.keys().chain(new.keys()).partition(|key| old.get(*key) == new.get(*key));
+    muster_runtime::settings::check_destinations(other.into_iter(), &kept.into_iter())
+        .map_err(|error| Invalid(error.to_string()))?;
+    check(stored, name, record, changed)
+}
+
+/// Checks a record. The flags name the changed tables of [`WITH_SECRETS`].
+pub(super) fn check(
+    stored: &StoredDomains,
+    name: &str,
+    record: DomainRecord,
+    [has_new_sources, has_new_push]: [bool; 2],
+) -> Result<DomainRecord, DomainError> {
     if serde_json::to_string(&record.settings).is_ok_and(|json| json.len() > SETTINGS_BYTES_MAX) {
         return Err(Invalid(format!("the settings of a domain can have {SETTINGS_BYTES_MAX} bytes")));
     }
@@ -58,6 +74,14 @@ pub(super) fn apply(
         stored.push_providers(name, &record).map_err(Invalid)?;
     }
     Ok(record)
+}
+
+/// The settings and the sealed secrets of a record, with the keys that a domain has among the cluster's settings.
+fn flat_keys(name: &str, record: &DomainRecord) -> Values {
+    let secrets = record.secrets.iter().flat_map(|(purpose, sealed)| {
+        WITH_SECRETS.map(|section| (format!("domain.{name}.{section}.{purpose}"), Value::from(&**sealed)))
+    });
+    cluster_keys::flatten(secrets.chain([(format!("domain.{name}"), record.settings.clone().into())]))
 }
 
 /// Moves the contents of files from the tables of a section to the secrets of the record.

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use data_encoding::HEXLOWER;
 use muster_actors::System;
 use muster_actors::storage::Storage;
+use muster_proto::accounts::AccountEnvironment;
+use muster_proto::authorization::IssuingToken;
 use muster_proto::sasl::Hash;
 use muster_proto::site::Site;
 use muster_proto::store::table;
@@ -44,6 +46,7 @@ pub(crate) struct Entry {
     /// The site that the holder becomes. `None`: the token is for a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     site: Option<Site>,
+    api_token: Option<IssuingToken>,
 }
 
 impl Entry {
@@ -77,6 +80,8 @@ pub(crate) struct TokenRecord {
     id: String,
     expires: u64,
     is_for_site: bool,
+    /// Checks the API token of the entry.
+    system: Option<System>,
 }
 
 impl TokenRecord {
@@ -89,14 +94,14 @@ impl TokenRecord {
     ) -> Self {
         let key =
             credentials.map_or_else(|| system.options().server_secret.current(), |it| it.keyring.primary().0);
-        Self::with_key(system.storage(), &key, proof, site)
+        Self { system: Some(system.clone()), ..Self::with_key(system.storage(), &key, proof, site) }
     }
 
     fn with_key(storage: Arc<dyn Storage>, key: &[u8], proof: &Proof, site: Option<&str>) -> Self {
         let (expires, purpose) = (proof.expires, site.map(|name| format!("site {name}")).unwrap_or_default());
         let message = [b"muster join token ", &expires.to_be_bytes()[..], &proof.secret, purpose.as_bytes()];
         let id = HEXLOWER.encode(&Hash::Sha256.hmac(key, &message.concat()));
-        Self { storage, id, expires, is_for_site: site.is_some() }
+        Self { storage, id, expires, is_for_site: site.is_some(), system: None }
     }
 
     /// The part of the id that the audit log shows.
@@ -105,13 +110,18 @@ impl TokenRecord {
     }
 
     /// Makes the token valid. A token for a site replaces an earlier one for the same name.
-    pub(crate) async fn issue(&self, site: Option<&Site>) -> Result<(), String> {
+    pub(crate) async fn issue(
+        &self,
+        site: Option<&Site>,
+        api_token: Option<IssuingToken>,
+    ) -> Result<(), String> {
         let add = |entries: &mut Entries| {
             entries.retain(|id, entry| *id != self.id && site.is_none_or(|site| !entry.is_for(&site.name)));
             if entries.len() >= TOKENS_MAX {
                 return Err(format!("{TOKENS_MAX} tokens have not expired yet. Wait until some expire"));
             }
-            entries.insert(self.id.clone(), Entry { expires: self.expires, used: None, site: site.cloned() });
+            let (site, api_token) = (site.cloned(), api_token.clone());
+            entries.insert(self.id.clone(), Entry { expires: self.expires, used: None, site, api_token });
             Ok(())
         };
         update(&*self.storage, add).await
@@ -122,7 +132,13 @@ impl TokenRecord {
         let read = JOIN_TOKENS.get(OWNER).read(&*self.storage).await;
         let read = read.inspect_err(|error| tracing::debug!(%error, "the join tokens could not be read"));
         let entries = read.map_err(|_| "the issuer of the token cannot read its store. Please try again")?;
-        self.unused(&mut entries.unwrap_or_default()).map(|entry| entry.site.take())
+        let entry = self.unused(&mut entries.unwrap_or_default())?.clone();
+        if let Some((issuer, system)) = entry.api_token.as_ref().zip(self.system.as_ref())
+            && system.accounts().has_token(issuer).await != Ok(true)
+        {
+            return Err("the token has ended with the API token that created it".into());
+        }
+        Ok(entry.site)
     }
 
     /// Uses up the token for the node or the site with this name. Of concurrent calls on any nodes, one succeeds.
@@ -199,7 +215,7 @@ mod tests {
         let [first, second, third] = [60; 3].map(|minutes| record(Proof::new(minutes).unwrap()));
         let expired = record(Proof { expires: now(), secret: [1; 16] });
         for token in [&first, &second, &expired] {
-            token.issue(None).await.unwrap();
+            token.issue(None, None).await.unwrap();
         }
         let (names, link) = (["a", "b", "c"], |port| Some(SocketAddr::from(([192, 0, 2, 1], port))));
         let results = futures_util::future::join_all(names.map(|name| first.spend(name, link(1)))).await;
@@ -222,9 +238,9 @@ mod tests {
         let record =
             |key: &str, proof, site| TokenRecord::with_key(storage.clone(), key.as_bytes(), proof, site);
         let ([node, old, new], tokyo) = ([60; 3].map(|minutes| Proof::new(minutes).unwrap()), Some("tokyo"));
-        record("key", &node, None).issue(None).await.unwrap();
+        record("key", &node, None).issue(None, None).await.unwrap();
         for proof in [&old, &new] {
-            record("key", proof, tokyo).issue(Some(&site)).await.unwrap();
+            record("key", proof, tokyo).issue(Some(&site), None).await.unwrap();
         }
         for (key, proof, site) in [
             ("key", &old, tokyo),

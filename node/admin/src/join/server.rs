@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use muster_actors::System;
 use muster_cluster::{JOIN_PREAMBLE, NodeId, State};
 use muster_proto::audit;
+use muster_proto::authorization::IssuingToken;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use openssl::pkey::PKey;
 use openssl::sha::sha256;
@@ -29,6 +30,7 @@ use super::{Claim, Grant, Offer, Proof, RATE_LIMITED, READY, UNAVAILABLE, receiv
 use crate::AdminState;
 use muster_config::{Config, Store};
 use muster_runtime::credentials::{Credentials, authority, files};
+use muster_runtime::settings::{Edit, Editor, SettingsPatch};
 
 /// The default lifetime of a token, in minutes.
 pub const MINUTES_DEFAULT: u64 = 15;
@@ -59,6 +61,7 @@ pub async fn create_token(
     system: &System,
     credentials: &Credentials,
     minutes: u64,
+    api_token: Option<IssuingToken>,
 ) -> Result<JoinToken, String> {
     let proof = Proof::new(minutes)?;
     let authority = credentials.authority().and_then(|authority| Ok(authority.certificate.to_der()?));
@@ -72,9 +75,9 @@ pub async fn create_token(
         return Err("no node is up yet. Wait until `muster cluster status` shows one".to_owned());
     }
     let record = TokenRecord::of(system, Some(credentials), &proof, None);
-    record.issue(None).await?;
+    record.issue(None, api_token).await?;
     audit!(
-        system.options(),
+        &system.options(),
         None,
         "API token",
         token = record.short_id(),
@@ -179,9 +182,10 @@ impl Attempt {
             .await
             .map_err(|_| format!("it has read the settings and left; the token {token} stays valid"))?;
         let grant = async {
+            record().check().await?;
             let grant = self.grant(&claim)?;
             if claim.link.is_some() {
-                muster_runtime::settings::forget_file(&*self.system.storage(), &claim.node).await?;
+                self.share_settings(&claim.node).await?;
             }
             record().spend(&claim.node, claim.link).await?;
             audit!(self.system.options(), None, "join token", %peer, token, member = claim.node, "a machine got the credentials of the cluster");
@@ -196,6 +200,17 @@ impl Attempt {
         Config::load(&std::path::absolute(&config.file)?).map_err(|_| {
             format!("the configuration of {} has errors. Run `muster check` there", config.node.id).into()
         })
+    }
+
+    /// Stores the keys of the cluster that only this node's file has, because the new node's file will have none.
+    async fn share_settings(&self, node: &str) -> Fallible<()> {
+        let (config, storage) = (self.current_config()?, self.system.storage());
+        muster_runtime::secrets::load_server_secret(&config)?;
+        let editor = Editor::new(&config, &*storage);
+        let patch =
+            SettingsPatch { changes: editor.read().await?.left_to_file(&config), ..Default::default() };
+        editor.change(&format!("join of {node}"), &Edit::Patch(&patch)).await?;
+        Ok(())
     }
 
     fn offer(&self, marker: &mut UploadMarker) -> Fallible<Offer> {

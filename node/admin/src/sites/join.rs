@@ -181,7 +181,7 @@ pub async fn join(
 /// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may exist at another site, too.
 async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
-    let options = system.options();
+    let options = &*system.options();
     let mut administrators = options.roles.admins.clone();
     options.domains.configured().for_each(|domain| administrators.extend_from_slice(&domain.admins));
     let mut in_use = Vec::new();

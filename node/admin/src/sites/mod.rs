@@ -12,6 +12,7 @@ use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
 use muster_cluster::{NodeId, RegisterError, admission};
 use muster_proto::accounts::{AccountQuery, Selection};
+use muster_proto::authorization::IssuingToken;
 use muster_proto::room::ROOMS;
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
@@ -156,6 +157,7 @@ pub async fn add(
     system: &System,
     state: &AdminState,
     description: &SiteDescription,
+    api_token: Option<IssuingToken>,
 ) -> Result<(String, u64), String> {
     let proof = Proof::new(description.minutes.unwrap_or(MINUTES_DEFAULT))?;
     let table = of_primary(stored_table(system).await?)?;
@@ -184,7 +186,7 @@ pub async fn add(
         purpose: Purpose::Site { name: entry.name.clone(), primary: table.name(SiteId::PRIMARY).into() },
         addresses: table.own().map(|site| site.addresses.clone()).unwrap_or_default(),
     };
-    token_record(system, state, &proof, &entry.name).issue(Some(&entry)).await?;
+    token_record(system, state, &proof, &entry.name).issue(Some(&entry), api_token).await?;
     Ok((token.to_string(), proof.expires))
 }
 

@@ -113,6 +113,8 @@ pub(super) fn run(definition: &Definition, matches: &ArgMatches) -> Result<(), F
         (None, None) => return Err(Remote::absence(&config, &file)),
     };
     output::print(&response, || show(definition, input, &response));
+    let warnings = elements(&response["warnings"]).iter().filter(|_| !definition.done.is_empty());
+    warnings.filter_map(Value::as_str).for_each(|warning| eprintln!("warning: {warning}"));
     require_complete(&response)
 }
 

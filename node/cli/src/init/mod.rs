@@ -128,11 +128,6 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
         // An empty file is an empty database. SQLite gives its other files the owner and the mode of this one.
         transaction.add(&NewFile::secret(config.storage.path.clone(), String::new()))?;
     }
-    if init.cluster.reuse_store {
-        with_store(&config, async |storage| {
-            muster_runtime::settings::forget_file(&*storage, &config.node.id).await.map_err(to_failure)
-        })?;
-    }
     let link = first_administrator(&config, plan.admin.as_str())?;
     let written = transaction.commit();
     say!("{}", report::text(&plan, &config, &written, owner.as_ref(), &link));
@@ -168,7 +163,7 @@ fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
 /// Creates the account with a password that nobody knows, and a link that sets another. An existing account keeps its password.
 fn first_administrator(config: &Config, admin: &str) -> Result<PasswordLink, Failure> {
     with_users(config, async |users| match users.add(admin, &random_secret()).await {
-        Ok(_) | Err(UserError::Exists(_)) => password_links::create(&users, admin, OPERATOR).await,
+        Ok(_) | Err(UserError::Exists(_)) => password_links::create(&users, admin, OPERATOR, None).await,
         Err(error) => Err(error),
     })
 }

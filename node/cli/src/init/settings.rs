@@ -19,7 +19,7 @@ pub(super) fn text(plan: &Plan<'_>) -> String {
     let web_url = plan.url(&plan.host);
     let head = format!(
         "# Written by `muster init`. {web_url}/manual/settings describes all keys, and `muster check` finds errors.\n\
-         # The first start stores the administrators, [federation] and [calls] for all nodes. Then `muster config` changes them.\n\n\
+         # `muster config set` overrides the administrators, [federation] and [calls] on all nodes.\n\n\
          [[domain]]\nname = {domain}\nweb_url = \"{web_url}\"\n\n\
          [admin]\nadmins = [{admin}]\n\n\
          [auth]\nsecret_file = \"{AUTH_SECRET}\"\n\n\

@@ -201,7 +201,7 @@ async fn handle_commands(
     let maintain_credentials = || {
         shared.settings.refresher.request(None);
         shared.admin.credentials.get().inspect(|credentials| credentials.maintain());
-        secrets::reload(config, system.options());
+        secrets::reload(config, &system.options());
     };
     let mut modified = tls::changed_at(config);
     let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));

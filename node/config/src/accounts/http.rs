@@ -1,8 +1,7 @@
 //! `[domain.accounts.http]`: a web service in front of a customer database.
 
-use std::path::PathBuf;
-
 use muster_ldap::Scram;
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::{check_ca_file, check_secret_file, check_url};
@@ -16,7 +15,7 @@ muster_proto::with_defaults! {
         /// The URL to which the name of a method is appended.
         pub url: String,
         /// The file with the secret that authenticates Muster at the service.
-        pub secret_file: Option<PathBuf>,
+        pub secret_file: Option<SecretSource>,
         /// The name for Basic authentication. `None`: the secret is sent as a bearer token.
         pub user: Option<String>,
         /// The SCRAM mechanisms for which `get_password` has keys. Without any, `check_password` checks passwords.
@@ -30,7 +29,7 @@ muster_proto::with_defaults! {
         /// The pause between two checks for cancelled customers. Zero turns the checks off.
         pub check_seconds: u64 = 30,
         /// The certificate authorities of the service, as PEM. `None`: those of the system.
-        pub ca_file: Option<PathBuf>,
+        pub ca_file: Option<SecretSource>,
     }
 }
 
@@ -41,7 +40,7 @@ impl Http {
         if self.url.contains('?') {
             errors.at(&key("url"), "has a query", "remove it; Muster appends the method and its own query");
         }
-        check_secret_file(self.secret_file.as_deref(), 1, &key("secret_file"), errors);
+        check_secret_file(self.secret_file.as_ref(), 1, &key("secret_file"), errors);
         if self.user.is_some() && self.secret_file.is_none() {
             errors.at(&key("user"), "has no password", "set secret_file");
         }
@@ -51,6 +50,6 @@ impl Http {
         if !(1..=256).contains(&self.requests_max) {
             errors.at(&key("requests_max"), "is out of range", "use 1 to 256");
         }
-        check_ca_file(self.ca_file.as_deref(), &key("ca_file"), errors);
+        check_ca_file(self.ca_file.as_ref(), &key("ca_file"), errors);
     }
 }

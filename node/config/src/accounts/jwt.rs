@@ -1,7 +1,6 @@
 //! `[domain.accounts.jwt]`: JSON Web Tokens that the operator's own service signs.
 
-use std::path::PathBuf;
-
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::{check_ca_file, check_secret_file, check_url};
@@ -16,9 +15,9 @@ muster_proto::with_defaults! {
     #[serde(default, deny_unknown_fields)]
     pub struct Jwt {
         /// The file with shared secrets, one on each line.
-        pub secret_file: Option<PathBuf>,
+        pub secret_file: Option<SecretSource>,
         /// The file with public keys, as PEM or as a JWK set.
-        pub public_key_file: Option<PathBuf>,
+        pub public_key_file: Option<SecretSource>,
         /// The URL of a JWK set.
         pub jwks_url: Option<String>,
         /// The value that the claim `iss` must have.
@@ -30,7 +29,7 @@ muster_proto::with_defaults! {
         /// Whether the domain still offers SCRAM. Clients with a token must then choose their mechanism themselves.
         pub scram: bool = false,
         /// The certificate authorities of `jwks_url`, as PEM. `None`: those of the system.
-        pub ca_file: Option<PathBuf>,
+        pub ca_file: Option<SecretSource>,
     }
 }
 
@@ -45,8 +44,8 @@ impl Jwt {
                 "set exactly one of secret_file, public_key_file and jwks_url",
             );
         }
-        check_secret_file(self.secret_file.as_deref(), SECRET_BYTES_MIN, &key("secret_file"), errors);
-        if let Some(Err(error)) = self.public_key_file.as_ref().map(std::fs::read) {
+        check_secret_file(self.secret_file.as_ref(), SECRET_BYTES_MIN, &key("secret_file"), errors);
+        if let Some(Err(error)) = self.public_key_file.as_ref().map(SecretSource::read_public) {
             errors.at(
                 &key("public_key_file"),
                 format!("cannot be read: {error}"),
@@ -59,6 +58,6 @@ impl Jwt {
         if self.name_claim.is_empty() {
             errors.at(&key("name_claim"), "is empty", "write \"jid\" or \"sub\"");
         }
-        check_ca_file(self.ca_file.as_deref(), &key("ca_file"), errors);
+        check_ca_file(self.ca_file.as_ref(), &key("ca_file"), errors);
     }
 }

@@ -7,6 +7,7 @@ mod oidc;
 
 use std::path::{Path, PathBuf};
 
+use muster_secret::SecretSource;
 use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ pub use self::jwt::Jwt;
 pub use self::jwt::SECRET_BYTES_MIN;
 pub use self::oidc::Oidc;
 use super::error::ConfigErrors;
-use super::secret::{self, read_secret, trimmed};
+use super::secret::{self, trimmed};
 use super::urls::is_confidential;
 
 /// The sources of a domain's accounts. Local accounts can exist beside them.
@@ -56,7 +57,7 @@ impl AccountSources {
             .iter_mut()
             .flat_map(|it| [&mut it.secret_file, &mut it.public_key_file, &mut it.ca_file]);
         let oidc = self.oidc.iter_mut().flat_map(|it| [&mut it.client_secret_file, &mut it.ca_file]);
-        ldap.chain(http).chain(jwt).chain(oidc).flatten()
+        ldap.chain(http).chain(jwt).chain(oidc).flatten().filter_map(SecretSource::path_mut)
     }
 
     /// Makes the paths of files relative to this directory.
@@ -74,9 +75,9 @@ fn check_url(url: &str, key: &str, example: &str, errors: &mut ConfigErrors) {
 }
 
 /// Checks that only its owner can read a file, and that each of its lines is empty or has `bytes_min` bytes.
-fn check_secret_file(file: Option<&Path>, bytes_min: usize, key: &str, errors: &mut ConfigErrors) {
+fn check_secret_file(file: Option<&SecretSource>, bytes_min: usize, key: &str, errors: &mut ConfigErrors) {
     let is_short = |line: &[u8]| (1..bytes_min).contains(&line.len());
-    match file.map(|file| read_secret(file).map(trimmed)) {
+    match file.map(|file| file.read().map(trimmed)) {
         Some(Err(error)) => errors.at(key, error.to_string(), secret::fix(&error)),
         Some(Ok(secret)) if secret.is_empty() => errors.at(key, "is empty", "write the secret into the file"),
         Some(Ok(secret)) if secret.split(|byte| *byte == b'\n').any(is_short) => {
@@ -90,13 +91,13 @@ fn check_secret_file(file: Option<&Path>, bytes_min: usize, key: &str, errors: &
     }
 }
 
-fn check_ca_file(file: Option<&Path>, key: &str, errors: &mut ConfigErrors) {
+fn check_ca_file(file: Option<&SecretSource>, key: &str, errors: &mut ConfigErrors) {
     let Some(file) = file else { return };
-    let problem = match std::fs::read(file) {
+    let problem = match file.read_public() {
         Ok(pem) if X509::stack_from_pem(&pem).is_ok_and(|roots| !roots.is_empty()) => return,
         Ok(_) => "holds no certificate in PEM format".to_owned(),
         Err(error) => format!("cannot be read: {error}"),
     };
     let fix = "name the PEM file of the certificate authority that signed the certificates of the servers";
-    errors.at(key, format!("{} {problem}", file.display()), fix);
+    errors.at(key, format!("{file} {problem}"), fix);
 }

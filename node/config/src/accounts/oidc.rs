@@ -1,7 +1,6 @@
 //! `[domain.accounts.oidc]`: an OpenID provider.
 
-use std::path::PathBuf;
-
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 
 use super::{check_ca_file, check_secret_file, check_url};
@@ -17,7 +16,7 @@ muster_proto::with_defaults! {
         /// The name of Muster at the provider.
         pub client_id: String,
         /// The file with the secret of that client. Without it the client is public, and opaque tokens are refused.
-        pub client_secret_file: Option<PathBuf>,
+        pub client_secret_file: Option<SecretSource>,
         /// The audience that an access token must have. `None`: `client_id`.
         pub audience: Option<String>,
         /// The claim that names the account: a user name, or an address of this domain.
@@ -27,7 +26,7 @@ muster_proto::with_defaults! {
         /// A scope that an access token must have.
         pub required_scope: Option<String>,
         /// The certificate authorities of the provider, as PEM. `None`: those of the system.
-        pub ca_file: Option<PathBuf>,
+        pub ca_file: Option<SecretSource>,
     }
 }
 
@@ -57,7 +56,7 @@ impl Oidc {
                 "add it; the provider issues no ID token without it",
             );
         }
-        check_secret_file(self.client_secret_file.as_deref(), 1, &key("client_secret_file"), errors);
-        check_ca_file(self.ca_file.as_deref(), &key("ca_file"), errors);
+        check_secret_file(self.client_secret_file.as_ref(), 1, &key("client_secret_file"), errors);
+        check_ca_file(self.ca_file.as_ref(), &key("ca_file"), errors);
     }
 }

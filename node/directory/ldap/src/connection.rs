@@ -1,8 +1,7 @@
 //! One connection to one server, and the operations on it.
 
-use std::path::Path;
-
 use ldap3::{LdapResult, Scope};
+use muster_secret::SecretSource;
 use native_tls::{Certificate, Protocol, TlsConnector};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -169,7 +168,7 @@ pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, Error> {
     if let Some(file) = &settings.ca_file {
         let roots = Certificate::stack_from_pem(&read(file)?).unwrap_or_default();
         if roots.is_empty() {
-            return Err(Error::Settings(format!("{} holds no certificate in PEM format", file.display())));
+            return Err(Error::Settings(format!("{file} holds no certificate in PEM format")));
         }
         builder.disable_built_in_roots(true);
         for root in roots {
@@ -179,9 +178,8 @@ pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, Error> {
     builder.build().map_err(|error| Error::Settings(error.to_string()))
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(file)
-        .map_err(|error| Error::Settings(format!("{} cannot be read: {error}", file.display())))
+fn read(file: &SecretSource) -> Result<Vec<u8>, Error> {
+    file.read_public().map_err(|error| Error::Settings(format!("{file} cannot be read: {error}")))
 }
 
 /// Active Directory names the reason of `invalidCredentials` by a Windows error code.

@@ -1,9 +1,9 @@
 //! The settings of a directory, and the presets that complete them.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
+use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
@@ -48,9 +48,9 @@ pub struct Settings {
     /// The service account, which searches. Empty: searches are anonymous.
     pub bind_dn: String,
     /// The file of its password. Each new connection reads it.
-    pub password_file: Option<PathBuf>,
+    pub password_file: Option<SecretSource>,
     /// The PEM file of the trusted certificate authorities, in place of those of the system.
-    pub ca_file: Option<PathBuf>,
+    pub ca_file: Option<SecretSource>,
     /// Whether `ldap://` works without StartTLS. Passwords then cross the network unencrypted.
     pub plaintext: bool,
     /// The SCRAM mechanisms for which all users have keys in `keys_attribute`.

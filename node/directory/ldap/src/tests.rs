@@ -24,8 +24,8 @@ fn settings_for(slapd: &Slapd) -> Settings {
         urls: slapd.urls(),
         base: BASE.into(),
         bind_dn: slapd::SERVICE_ACCOUNT.into(),
-        password_file: Some(slapd.file("muster.password")),
-        ca_file: Some(slapd.file("ca.pem")),
+        password_file: Some(slapd.file("muster.password").into()),
+        ca_file: Some(slapd.file("ca.pem").into()),
         ..Settings::default()
     }
 }
@@ -47,7 +47,7 @@ async fn log_in(directory: &Directory, password: &str) -> Result<Result<(), Refu
 async fn tls_is_verified_and_never_left_out_silently() {
     let (_servers, slapd, _files) = start(1, "");
     let attempt = async |url: String, has_authority: bool, plaintext| {
-        let ca_file = has_authority.then(|| slapd.file("ca.pem"));
+        let ca_file = has_authority.then(|| slapd.file("ca.pem").into());
         log_in(&client(&Settings { urls: vec![url], ca_file, plaintext, ..settings_for(&slapd) }), "secret")
             .await
     };
@@ -149,7 +149,7 @@ async fn a_listing_is_complete_or_fails() {
     std::fs::write(&password_file, "secret\n").unwrap();
     let limited = Settings {
         bind_dn: slapd::user_dn("romeo"),
-        password_file: Some(password_file),
+        password_file: Some(password_file.into()),
         ..settings_for(&slapd)
     };
     assert!(matches!(count(&limited, None).await, Err(Error::Truncated(_))));

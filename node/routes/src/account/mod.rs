@@ -244,7 +244,7 @@ impl Visit {
             Action::Login { jid, password } => self.log_in(jid.trim(), &password).await,
             Action::Create { csrf, name } => {
                 let (token, found) = self.authorize(&csrf).await?;
-                let options = self.system.options();
+                let options = &*self.system.options();
                 if let Some(branch) = calling_site(&self.request).filter(|site| !options.trusts(*site))
                     && options.has_role(&token.account)
                 {

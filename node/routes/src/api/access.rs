@@ -78,6 +78,9 @@ pub(super) async fn check(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
+    if let Err(refused) = super::idempotency::check(operation, request.request()) {
+        return Ok(request.into_response(refused.error_response()));
+    }
     let Some((scope, extent)) = operation.permission else {
         return Ok(next.call(request).await?.map_into_boxed_body());
     };
@@ -105,7 +108,11 @@ pub(super) async fn check(
         }
     };
     if method == Method::GET && scope != Scope::Content {
-        return answer.await;
+        let answer = answer.await?;
+        if caller.has_record() {
+            caller.audit(peer, &method, &path, answer.status());
+        }
+        return Ok(answer);
     }
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
@@ -208,6 +215,7 @@ fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiErr
             name: "node token".to_owned(),
             scopes: Scope::ALL.to_vec(),
             domain: None,
+            id: None,
         });
     }
     let (status, digest) = (shared.settings.status(), tokens::StoredToken::digest(presented));
@@ -224,5 +232,5 @@ fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiErr
             "the token is wrong: use one from `muster token`, or that in admin-token in the data directory";
         ApiError::new(StatusCode::UNAUTHORIZED, why)
     })?;
-    Ok(Credential::Token { name: format!("token {name}"), scopes, domain })
+    Ok(Credential::Token { name: format!("token {name}"), scopes, domain, id: Some(tokens::id(&digest)) })
 }

@@ -256,7 +256,7 @@ pub(super) async fn list(
             None => None,
         };
         let (site, enabled, state) =
-            (own_name(system.options()), !account.disabled, AccountState::of(&account));
+            (own_name(&system.options()), !account.disabled, AccountState::of(&account));
         let source = account.external.map(|user| user.source);
         Ok::<_, ApiError>(ListedAccount { jid, site, enabled, source, state, last_login, messages })
     };
@@ -273,7 +273,7 @@ pub(super) async fn create(
     account: Json<NewAccount>,
 ) -> Created<Address> {
     caller.authorize_new(&account.jid)?;
-    account.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
+    account.site.as_deref().map(|name| find_site(&shared.options(), name)).transpose()?;
     let (NewAccount { jid, password, source, subject, .. }, (_, users)) = (account.0, users(&shared)?);
     let jid = match (source == SourceName::Local, password) {
         (true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
@@ -327,7 +327,7 @@ pub(super) async fn import(
 ) -> ApiResult<ImportResult> {
     let accounts = users::parse_accounts(&read_import(body, caller.tenant().is_some()).await?)?;
     accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
-    let ((system, users), options, added) = (users(&shared)?, shared.options(), accounts.len());
+    let ((system, users), options, added) = (users(&shared)?, &*shared.options(), accounts.len());
     let (me, mut by_site) = (options.sites.me(), BTreeMap::<_, Vec<_>>::new());
     let for_new = named_site(options, &request)?.unwrap_or(me);
     for (jid, secret) in accounts {
@@ -362,7 +362,7 @@ pub(super) async fn show(
     let mut account: Value = inspect(&system, &jid, "account").await?;
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
-    account["site"] = own_name(system.options()).into();
+    account["site"] = own_name(&system.options()).into();
     let found = system.providers().uncached(&jid).await?.unwrap_or_default();
     account["enabled"] = (!found.disabled).into();
     account["state"] = json!(AccountState::of(&found));
@@ -424,7 +424,9 @@ pub(super) async fn password_link(
     shared: Data<Shared>,
     jid: Path<String>,
 ) -> Created<PasswordLink> {
-    Ok(WithStatus(password_links::create(&users(&shared)?.1, &jid, caller.principal()).await?))
+    Ok(WithStatus(
+        password_links::create(&users(&shared)?.1, &jid, caller.principal(), caller.issuing_token()).await?,
+    ))
 }
 
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {

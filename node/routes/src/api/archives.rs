@@ -1,10 +1,13 @@
 //! The message archives of accounts and rooms.
 
+use actix_web::ResponseError;
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use minidom::Element;
 use muster_actors::System;
+use muster_proto::archive::{SENDER_ID, is_message_id, message_id};
+use muster_proto::authorization::Target;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::stanza::IqType;
 use muster_proto::xml::{Build, el};
@@ -16,10 +19,14 @@ use utoipa::{IntoParams, ToSchema};
 use super::accounts::users;
 use super::caller::Caller;
 use super::error::{ApiError, malformed};
+use super::messages::is_account;
 use super::rooms::{request, room};
 use super::{ApiResult, Done, system};
 use crate::state::Shared;
 use muster_admin::archives::{ArchiveError, Archives};
+
+/// An id with so many entries is ambiguous, even if they are equal.
+const SAME_ID_MAX: usize = 20;
 
 /// The filters and the page of a query (XEP-0313 §4.1, §4.3).
 #[derive(Deserialize, IntoParams)]
@@ -50,10 +57,10 @@ pub(super) struct ArchivePage {
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct ArchivedMessage {
-    /// The id in this archive (XEP-0359).
-    id: String,
-    /// The `id` attribute of the message.
-    message_id: Option<String>,
+    /// The id of the message, as in events and in the answer to `POST /messages`.
+    pub(super) id: String,
+    /// The id in this archive (XEP-0359). It is unique even if a sender uses an `id` twice.
+    archive_id: String,
     /// The time of its arrival, in the format of RFC 3339.
     time: String,
     /// In a room, this address ends with the nickname.
@@ -73,7 +80,18 @@ pub(super) struct ArchivedMessage {
     xml: String,
 }
 
+#[derive(Serialize, ToSchema)]
+pub(super) struct RemovedMessage {
+    /// The accounts whose archives have lost the message.
+    archives: Vec<String>,
+}
+
 impl ArchivedMessage {
+    /// The bare addresses of the sender and the receiver.
+    fn users(&self) -> [Option<BareJid>; 2] {
+        [&self.from, &self.to].map(|jid| Some(jid::Jid::stored(jid.as_deref()?).ok()?.into_bare()))
+    }
+
     /// Reads a `<result/>` (XEP-0313 §4.2). `None`: it has no message.
     pub(super) fn of_result(result: &Element) -> Option<Self> {
         let forwarded = result.get_child("forwarded", ns::FORWARD)?;
@@ -85,8 +103,8 @@ impl ArchivedMessage {
         let sender = author.and_then(|x| x.get_child("item", ns::MUC_USER)?.attr("jid")?.split('/').next());
         let body = message.get_child("body", ns::CLIENT).map(Element::text);
         Some(Self {
-            id: result.attr("id")?.to_owned(),
-            message_id: attribute("id"),
+            id: message_id(message.attr("id"), result.attr("id")?).to_owned(),
+            archive_id: result.attr("id")?.to_owned(),
             time: forwarded.get_child("delay", ns::DELAY)?.attr("stamp")?.to_owned(),
             from: attribute("from"),
             sender: sender.map(str::to_owned),
@@ -163,9 +181,29 @@ async fn query(
     filter: ArchiveFilter,
 ) -> ApiResult<ArchivePage> {
     let ArchiveFilter { with, search, start, end, newest_first, after, limit } = filter;
-    let (full_text, is_reversed) = (format!("{{{}}}fulltext", ns::FULL_TEXT), newest_first == Some(true));
-    let fields = [("with", with), (full_text.as_str(), search), ("start", start), ("end", end)];
-    let fields = fields.into_iter().filter_map(|(name, value)| Some(Field::text(name).value(value?)));
+    let after = match after {
+        Some(id) => Some(archive_id(shared, owner, with.as_deref(), &id).await?),
+        None => None,
+    };
+    let full_text = format!("{{{}}}fulltext", ns::FULL_TEXT);
+    let fields = [("with", &with), (full_text.as_str(), &search), ("start", &start), ("end", &end)];
+    let fields = fields.map(|(name, value)| (name, value.as_deref()));
+    let page = read(shared, owner, &fields, (newest_first == Some(true), after, limit)).await?;
+    if let (Some(first), Some(last)) = (page.messages.first(), page.messages.last()) {
+        let (count, first, last) = (page.messages.len(), &first.archive_id, &last.archive_id);
+        caller.record_change(format!("messages read: {count}, from {first} to {last}"));
+    }
+    Ok(Json(page))
+}
+
+/// One page of the messages that match these fields of the query form.
+async fn read(
+    shared: &Shared,
+    owner: &BareJid,
+    fields: &[(&str, Option<&str>)],
+    (is_reversed, after, limit): (bool, Option<String>, Option<usize>),
+) -> Result<ArchivePage, ApiError> {
+    let fields = fields.iter().filter_map(|&(name, value)| Some(Field::text(name).value(value?)));
     let set = el("set", ns::RSM)
         .children_of(limit.map(|limit| el("max", ns::RSM).text_of(limit.max(1).to_string())))
         .child(el(if is_reversed { "before" } else { "after" }, ns::RSM).text_of(after.unwrap_or_default()));
@@ -177,29 +215,124 @@ async fn query(
     let messages = Vec::from_iter(answer.iter().filter_map(ArchivedMessage::of_result));
     let is_complete = answer.iter().any(|child| child.attr("complete") == Some("true"));
     let next = answer.last().filter(|_| !is_complete).and_then(|last| last.attr("id")).map(str::to_owned);
-    if let (Some(first), Some(last)) = (messages.first(), messages.last()) {
-        caller.record_change(format!("messages read: {}, from {} to {}", messages.len(), first.id, last.id));
-    }
-    Ok(Json(ArchivePage { messages, next }))
+    Ok(ArchivePage { messages, next })
 }
 
-pub(super) async fn remove_from_account(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
-    let (jid, id) = path.into_inner();
+/// The messages with this `archive_id` or `id`, newest first. `with` narrows the search to one conversation.
+async fn find(
+    shared: &Shared,
+    owner: &BareJid,
+    with: Option<&str>,
+    id: &str,
+) -> Result<Vec<ArchivedMessage>, ApiError> {
+    let mut found = match read(shared, owner, &[("ids", Some(id))], (true, None, Some(1))).await {
+        Err(error) if error.status_code() == StatusCode::NOT_FOUND => vec![],
+        page => page?.messages,
+    };
+    if is_message_id(id) {
+        let fields = [(SENDER_ID, Some(id)), ("with", with)];
+        found.extend(read(shared, owner, &fields, (true, None, Some(SAME_ID_MAX))).await?.messages);
+    }
+    // A query ignores a blank field.
+    found.retain(|it| it.archive_id == id || it.id == id);
+    Ok(found)
+}
+
+/// The `archive_id` of the first message with this id, because another sender can copy an id.
+/// An unknown id stays unchanged, and its receiver refuses it.
+pub(super) async fn archive_id(
+    shared: &Shared,
+    owner: &BareJid,
+    with: Option<&str>,
+    id: &str,
+) -> Result<String, ApiError> {
+    let is_entry =
+        !is_message_id(id) || read(shared, owner, &[("ids", Some(id))], (true, None, Some(1))).await.is_ok();
+    let found = if is_entry { None } else { find(shared, owner, with, id).await?.pop() };
+    Ok(found.map_or_else(|| id.to_owned(), |it| it.archive_id))
+}
+
+/// The entries that a removal of this id concerns. A repeated message has several equal ones.
+async fn to_remove(shared: &Shared, owner: &BareJid, id: &str) -> Result<Vec<ArchivedMessage>, ApiError> {
+    if shared.settings.options().is_held(owner) {
+        return Err(ArchiveError::Held.into());
+    }
+    let mut found = find(shared, owner, None, id).await?;
+    let is_cut = found.len() >= SAME_ID_MAX;
+    // An error has the id of the refused message.
+    found.retain(|it| it.kind != "error" || it.archive_id == id);
+    let first =
+        found.first().ok_or_else(|| ApiError::not_found("the archive has no message with this id"))?;
+    if is_cut
+        || found
+            .iter()
+            .any(|it| (it.users(), &it.sender, &it.body) != (first.users(), &first.sender, &first.body))
+    {
+        return Err(ApiError::new(StatusCode::CONFLICT, "several messages have this id: use the archive_id"));
+    }
+    Ok(found)
+}
+
+/// The copy of a message of `account` in the archive of the other user.
+async fn copy_at(
+    shared: &Shared,
+    peer: &BareJid,
+    account: &BareJid,
+    message: &ArchivedMessage,
+) -> Result<Option<ArchivedMessage>, ApiError> {
+    let id = (message.id != message.archive_id).then_some(message.id.as_str());
+    let fields = [(SENDER_ID, id), ("with", Some(account.as_str()))];
+    let mut all = read(shared, peer, &fields, (true, None, None)).await?.messages;
+    // A filter of the receiver can have changed the text.
+    all.retain(|it| {
+        it.users() == message.users() && (id.is_some() || it.body.is_some() && it.body == message.body)
+    });
+    let time = |it: &ArchivedMessage| it.archive_id.parse::<u64>().unwrap_or_default();
+    Ok(all.into_iter().min_by_key(|it| (it.body != message.body, time(it).abs_diff(time(message)))))
+}
+
+pub(super) async fn remove_from_account(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    path: Path<(String, String)>,
+) -> ApiResult<RemovedMessage> {
+    let ((jid, id), options) = (path.into_inner(), shared.settings.options());
     let account = users(&shared)?.1.existing(&jid).await?;
-    remove(&shared, &account, &el("remove", ns::INSPECTION).with("id", id)).await
+    let may_change = |peer: &BareJid| {
+        is_account(&options, peer.as_str())
+            && shared.options().is_here(peer)
+            && !options.is_held(peer)
+            && caller.may(Target::Address(peer))
+    };
+    let remove = async |owner: &BareJid, message: &ArchivedMessage| {
+        request(&shared, IqType::Set, owner, &el("remove", ns::INSPECTION).with("id", &message.archive_id))
+            .await
+    };
+    let mut archives = vec![account.to_string()];
+    for message in to_remove(&shared, &account, &id).await? {
+        let peer = message.users().into_iter().flatten().find(|user| *user != account).filter(may_change);
+        // The copy goes first, so a repeated request still has the text by which it finds the copy.
+        if let Some(peer) = peer
+            && let Some(copy) = copy_at(&shared, &peer, &account, &message).await?
+        {
+            archives.push(peer.to_string());
+            caller.record(peer.clone());
+            remove(&peer, &copy).await?;
+        }
+        remove(&account, &message).await?;
+    }
+    archives.dedup();
+    Ok(Json(RemovedMessage { archives }))
 }
 
 pub(super) async fn remove_from_room(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
     let (jid, id) = path.into_inner();
-    let moderate = el("moderate", ns::MODERATE).with("id", id).child(el("retract", ns::RETRACT));
-    remove(&shared, &room(&shared, &jid)?, &moderate).await
-}
-
-async fn remove(shared: &Shared, owner: &BareJid, payload: &Element) -> ApiResult {
-    if shared.settings.options().is_held(owner) {
-        return Err(ArchiveError::Held.into());
+    let room = room(&shared, &jid)?;
+    for message in to_remove(&shared, &room, &id).await?.into_iter().filter(|it| !it.removed) {
+        let moderate =
+            el("moderate", ns::MODERATE).with("id", message.archive_id).child(el("retract", ns::RETRACT));
+        request(&shared, IqType::Set, &room, &moderate).await?;
     }
-    request(shared, IqType::Set, owner, payload).await?;
     Ok(Json(Done {}))
 }
 
@@ -226,7 +359,7 @@ pub(super) async fn erase_of_room(shared: Data<Shared>, jid: Path<String>) -> Ap
 
 async fn erase(shared: &Shared, address: &BareJid) -> ApiResult {
     let system = system(shared)?;
-    archives(&system).erase(address.as_str(), system.options()).await?;
+    archives(&system).erase(address.as_str(), &system.options()).await?;
     Ok(Json(Done {}))
 }
 

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use actix_web::http::{Method, StatusCode};
 use jid::BareJid;
 use muster_proto::audit;
-use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::authorization::{IssuingToken, Principal, Scope, Target};
 use muster_proto::domains::DomainRef;
 use muster_proto::options::Options;
+use muster_proto::revisions::Revision;
 use muster_proto::site::SiteId;
 
 use super::error::ApiError;
@@ -23,8 +24,8 @@ const SUBJECTS_PER_LINE: usize = 100;
 /// The verified credential of a request.
 #[derive(Clone)]
 pub(super) enum Credential {
-    /// The token of a program or of the node, and the domain to which it is limited.
-    Token { name: String, scopes: Vec<Scope>, domain: Option<String> },
+    /// The token of a program or of the node, and the domain to which it is limited. The node's token has no `id`.
+    Token { name: String, scopes: Vec<Scope>, domain: Option<String>, id: Option<String> },
     /// A session of the dashboard.
     Session(SessionToken),
 }
@@ -32,9 +33,9 @@ pub(super) enum Credential {
 impl From<KnownCaller> for Credential {
     fn from(caller: KnownCaller) -> Self {
         match caller {
-            KnownCaller::Token(name, names, domain) => {
+            KnownCaller::Token(name, names, domain, id) => {
                 let is_named = |scope: &Scope| names.iter().any(|name| name == scope.name());
-                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect(), domain }
+                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect(), domain, id }
             }
             KnownCaller::Account(account) => Self::Session(SessionToken::new(account)),
         }
@@ -98,13 +99,34 @@ impl Caller {
         }
     }
 
+    /// The token with which the caller's links end.
+    pub(super) fn issuing_token(&self) -> Option<IssuingToken> {
+        let Credential::Token { id, .. } = &self.credential else { return None };
+        Some(IssuingToken { id: id.clone()?, site: self.site })
+    }
+
+    /// Whether an operation of another scope may reveal content of this domain. The request is then audited.
+    pub(super) fn reads_content(&self, domain: &str) -> bool {
+        let may = self.options.allows(self.principal(), Scope::Content, Target::Domain(domain));
+        if may {
+            self.record_change("access to content".into());
+        }
+        may
+    }
+
+    /// Whether the handler has described the request for the audit log.
+    pub(super) fn has_record(&self) -> bool {
+        self.change.borrow().is_some()
+    }
+
     /// The caller without its secret, for another site.
     pub(super) fn known(&self) -> KnownCaller {
         match &self.credential {
-            Credential::Token { name, scopes, domain } => KnownCaller::Token(
+            Credential::Token { name, scopes, domain, id } => KnownCaller::Token(
                 name.clone(),
                 scopes.iter().map(|scope| scope.name().to_owned()).collect(),
                 domain.clone(),
+                id.clone(),
             ),
             Credential::Session(session) => KnownCaller::Account(session.account.clone()),
         }
@@ -143,6 +165,30 @@ impl Caller {
             .filter(|_| !self.options.role_allows(self.principal(), self.scope, Target::Cluster))
             .map(|session| session.account.domain().as_str())
             .or(self.token_domain())
+    }
+
+    /// The draft of a revision by this caller.
+    pub(super) fn draft(&self) -> Revision {
+        let is_tenant = self.tenant().is_some() && self.permitted().any(|domain| domain.is_stored);
+        Revision { is_tenant, ..Revision::by(self.name()) }
+    }
+
+    /// Refuses a token that lacks a scope. The token of an app must not remove the rules that bind that app.
+    pub(super) fn require_administrator(&self) -> Result<(), ApiError> {
+        let may = self.session().is_some()
+            || matches!(&self.credential, Credential::Token { scopes, .. } if Scope::ALL.iter().all(|it| scopes.contains(it)));
+        may.then_some(())
+            .ok_or_else(|| self.forbidden("it changes rules or settings, which needs the scope \"all\""))
+    }
+
+    /// Names a revision and its keys in the audit log.
+    pub(super) fn record_revision<'a>(&self, number: u64, keys: impl Iterator<Item = &'a String>) {
+        let keys = Vec::from_iter(keys.take(32).map(String::as_str)).join(" ");
+        self.record_change(if keys.is_empty() {
+            "none".into()
+        } else {
+            format!("revision {number}: {keys}")
+        });
     }
 
     /// Whether a list for the caller may contain this account.

@@ -98,7 +98,9 @@ pub(super) async fn renew(
         wanted.as_ref().and_then(|name| shared.certificates.stored_at(name)).filter(|it| it.is_acme)
     {
         let name = muster_admin::domains::normal_name(&stored.name)?;
-        super::domains::admin(&shared)?.edit(&name, |record| Ok(DomainRecord { request, ..record })).await?;
+        super::domains::admin(&shared)?
+            .edit(&name, None, |record| Ok(DomainRecord { request, ..record }))
+            .await?;
         return Ok(WithStatus(AcceptedRenewal { request: request.id, domains: vec![stored.name.clone()] }));
     }
     let domains = shared.certificates.domains.iter().filter(|domain| domain.is_acme);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::accounts::users;
-use super::archives::ArchivedMessage;
+use super::archives::{ArchivedMessage, archive_id};
 use super::error::{ApiError, malformed};
 use super::{ApiResult, Done, rooms};
 use crate::state::Shared;
@@ -36,7 +36,7 @@ pub(super) struct ConversationPage {
     unread_conversations: u64,
     /// The number of all unread messages.
     unread_messages: u64,
-    /// `false`: rooms are missing, because they have not answered or the user has more than 200.
+    /// `false`: rooms are missing, because they have not answered in time.
     complete: bool,
 }
 
@@ -48,15 +48,17 @@ struct Conversation {
     kind: String,
     /// At most 1,000 for a chat, and 100 for a room.
     unread: u64,
-    /// The id of the last message in the archive of the account or the room.
+    /// The id of the last message.
     id: String,
+    /// The id of that message in the archive of the account or the room.
+    archive_id: String,
     message: Option<ArchivedMessage>,
 }
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ReadPosition {
-    /// The archive id of the last message that the user has read. Default: the newest message.
+    /// The `id` or `archive_id` of the last message that the user has read. Default: the newest message.
     id: Option<String>,
 }
 
@@ -79,12 +81,14 @@ pub(super) async fn list(
     let fin =
         answer.child("fin", ns::INBOX).ok_or_else(|| ApiError::unavailable("the answer has no list"))?;
     let conversation = |entry: &Element| {
+        let (message, archive_id) = (entry.get_child("result", ns::MAM).and_then(preview), entry.attr("id")?);
         Some(Conversation {
             jid: entry.attr("jid")?.to_owned(),
             kind: entry.attr("room").map_or("chat", |_| "room").to_owned(),
             unread: number(entry, "unread"),
-            id: entry.attr("id")?.to_owned(),
-            message: entry.get_child("result", ns::MAM).and_then(preview),
+            id: message.as_ref().map_or(archive_id, |it| &it.id).to_owned(),
+            archive_id: archive_id.to_owned(),
+            message,
         })
     };
     let last = fin.get_child("set", ns::RSM).and_then(|set| set.get_child("last", ns::RSM));
@@ -115,8 +119,13 @@ pub(super) async fn mark_read(
 ) -> ApiResult {
     let (jid, contact) = path.into_inner();
     let contact = jid::Jid::new(&contact).map_err(|error| malformed(&error))?;
-    let request =
-        el("read", ns::CONVERSATIONS).with("jid", contact.as_str()).with_some("id", position.id.as_deref());
-    rooms::request(&shared, IqType::Set, &users(&shared)?.1.existing(&jid).await?, &request).await?;
+    let account = users(&shared)?.1.existing(&jid).await?;
+    let id = match (&position.id, rooms::room(&shared, contact.as_str())) {
+        (None, _) => None,
+        (Some(id), Ok(room)) => Some(archive_id(&shared, &room, None, id).await?),
+        (Some(id), Err(_)) => Some(archive_id(&shared, &account, Some(contact.as_str()), id).await?),
+    };
+    let request = el("read", ns::CONVERSATIONS).with("jid", contact.as_str()).with_some("id", id);
+    rooms::request(&shared, IqType::Set, &account, &request).await?;
     Ok(Json(Done {}))
 }

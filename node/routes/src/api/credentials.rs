@@ -51,7 +51,9 @@ pub(super) async fn invite(
         );
     }
     let (system, minutes) = (system(&shared)?, request.minutes.unwrap_or(join::MINUTES_DEFAULT));
-    let token = join::create_token(&system, credentials(&shared)?, minutes).await.map_err(conflict)?;
+    let token = join::create_token(&system, credentials(&shared)?, minutes, caller.issuing_token())
+        .await
+        .map_err(conflict)?;
     Ok(WithStatus(IssuedJoinToken { token: token.to_string(), expires: token.proof.expires }))
 }
 

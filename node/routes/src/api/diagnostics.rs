@@ -79,13 +79,13 @@ pub(super) async fn start(
     if !(1..=SECONDS_MAX).contains(&seconds) {
         return Err(ApiError::bad_request(format!("a trace can run for 1 to {SECONDS_MAX} seconds")));
     }
-    super::domains::require_active(shared.options(), jid.domain().as_str(), StatusCode::CONFLICT)?;
+    super::domains::require_active(&shared.options(), jid.domain().as_str(), StatusCode::CONFLICT)?;
     let started =
         system.start_trace(&jid, (caller.name(), caller.tenant()), Duration::from_secs(seconds)).await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;
     let (who, subject) = (caller.name(), jid.as_str());
     audit!(
-        system.options(),
+        &system.options(),
         caller.site,
         caller.credential_name(),
         who,

@@ -174,7 +174,7 @@ pub(super) async fn show(
 
 async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainDetails, ApiError> {
     let (system, stored) = (system(shared)?, &shared.stored_domains);
-    let options = system.options();
+    let options = &*system.options();
     let domain = options.domain(name).map(|domain| Domain::clone(&domain));
     let domain = domain.ok_or_else(|| DomainError::Unknown(name.to_owned()))?;
     let providers = system.providers();
@@ -244,7 +244,7 @@ pub(super) async fn add(
         let why = format!("a former domain {name} still has a token: run `muster token remove {token}`");
         return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
-    admin(&shared)?.add(&name, settings).await?;
+    admin(&shared)?.add(&name, settings, caller.draft()).await?;
     Ok(WithStatus(details(&caller, &shared, &name).await?))
 }
 
@@ -256,11 +256,7 @@ pub(super) async fn change(
 ) -> ApiResult<DomainDetails> {
     let (name, changes) = (normal_name(&name).unwrap_or_else(|_| name.into_inner()), changes.into_inner().0);
     record(&caller, &name, &changes);
-    caller.require(Target::Domain(&name))?;
-    if let Err(refusal) = require_all_scopes(&caller, &shared) {
-        caller.session().ok_or(refusal)?;
-        check_own_settings(&caller, &shared, &name, &changes)?;
-    }
+    authorize_change(&caller, &shared, &name, &changes)?;
     if shared.options().domain(&name).is_some_and(|domain| !domain.is_stored) {
         let patch = SettingsPatch {
             changes: [(format!("domain.{name}"), changes.into())].into(),
@@ -273,18 +269,21 @@ pub(super) async fn change(
         }
         super::settings::edit(&caller, &shared, Edit::Patch(&patch)).await?;
     } else {
-        admin(&shared)?.set(&name, changes).await?;
+        admin(&shared)?.set(&name, changes, caller.draft()).await?;
     }
     Ok(Json(details(&caller, &shared, &name).await?))
 }
 
-/// Checks the changes of an administrator who has rights only in the domain.
-fn check_own_settings(
+/// Checks that the caller may make these changes. An administrator of the domain may change only some settings.
+pub(super) fn authorize_change(
     caller: &Caller,
     shared: &Shared,
     name: &str,
     changes: &Map<String, Value>,
 ) -> Result<(), ApiError> {
+    caller.require(Target::Domain(name))?;
+    let Err(refusal) = require_all_scopes(caller, shared) else { return Ok(()) };
+    caller.session().ok_or(refusal)?;
     if let Some(key) = changes.keys().find(|key| !OWN_SETTINGS.contains(&key.as_str())) {
         return Err(caller.forbidden(&format!("only administrators of the cluster can change {key}")));
     }
@@ -309,7 +308,7 @@ pub(super) async fn act(
         "resume" => DomainState::Active,
         _ => return Err(ApiError::not_found("the action is either suspend or resume")),
     };
-    admin(&shared)?.set_state(&normal_name(&path.0)?, state).await?;
+    admin(&shared)?.set_state(&normal_name(&path.0)?, state, caller.draft()).await?;
     Ok(Json(Done {}))
 }
 
@@ -326,6 +325,6 @@ pub(super) async fn remove(
             format!("this erases all accounts, rooms and files of {name}; confirm it with ?confirm={name}");
         return Err(ApiError::bad_request(why));
     }
-    admin(&shared)?.set_state(&name, DomainState::Removing).await?;
+    admin(&shared)?.set_state(&name, DomainState::Removing, caller.draft()).await?;
     Ok(WithStatus(Done {}))
 }

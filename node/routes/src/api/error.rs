@@ -151,6 +151,8 @@ pub(super) fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
     let status = match condition {
         "item-not-found" => StatusCode::NOT_FOUND,
         "conflict" => StatusCode::CONFLICT,
+        // A list is full, so a repetition does not help.
+        "resource-constraint" if error.attr("type") == Some("cancel") => StatusCode::CONFLICT,
         "resource-constraint" | "internal-server-error" | "remote-server-timeout" => {
             StatusCode::SERVICE_UNAVAILABLE
         }

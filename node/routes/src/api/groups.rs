@@ -227,10 +227,13 @@ pub(super) fn require_grants(
     if system.options().rules.owner_naming(id) == Some(ALL_DOMAINS) && !caller.may(Target::Cluster) {
         return Err(caller.forbidden("a delivery rule of the cluster names this group"));
     }
+    if system.options().rules.owner_naming(id).is_some() {
+        caller.require_administrator()?;
+    }
     let why = "the group grants a role or a room that the caller does not administer";
     // A room whose domain has left grants nothing, and has no administrator.
     let mut group = group.clone();
-    group.rooms.retain(|room| is_hosted_room(system.options(), room));
+    group.rooms.retain(|room| is_hosted_room(&system.options(), room));
     let may = system.options().may_change_group(caller.principal(), id, &group);
     may.then_some(()).ok_or_else(|| caller.forbidden(why))
 }
@@ -251,9 +254,9 @@ async fn save(
         return Err(ApiError::bad_request("the id of a group cannot change"));
     }
     let (host, mut new) = (system.accounts(), settings.apply(&old)?);
-    let is_hosted = |room: &BareJid| is_hosted_room(system.options(), room);
+    let is_hosted = |room: &BareJid| is_hosted_room(&system.options(), room);
     new.rooms.retain(|room| is_hosted(room) || !old.rooms.contains(room));
-    new.check(&id, system.options())?;
+    new.check(&id, &system.options())?;
     if let Some(room) = new.rooms.iter().find(|room| !is_hosted(room)) {
         return Err(ApiError::bad_request(format!("the domain of {room} is being removed")));
     }
@@ -279,7 +282,7 @@ pub(super) async fn list(
 ) -> ApiResult<GroupPage> {
     let system = system(&shared)?;
     let domain = hosted(&caller, &system, &domain)?;
-    super::domains::require_active(shared.options(), &domain, StatusCode::CONFLICT)?;
+    super::domains::require_active(&shared.options(), &domain, StatusCode::CONFLICT)?;
     let mut found =
         system.options().groups.search(&domain, &search.prefix, &search.after, search.limit() + 1);
     let next = search.cut(&mut found, |(id, ..)| id.clone());
@@ -309,7 +312,7 @@ pub(super) async fn create(
     let id = settings.id.clone().filter(|id| !id.trim_matches('.').is_empty());
     let id = id.ok_or_else(|| ApiError::bad_request("a new group needs an id, such as \"sales\""))?;
     let (group, id) = (Group::named(&id), GroupId::new(domain, id));
-    group.check(&id, system.options())?;
+    group.check(&id, &system.options())?;
     if groups::get(&system.accounts(), &id).await?.is_some() {
         return Err(ApiError::new(StatusCode::CONFLICT, format!("the group {:?} exists already", id.id)));
     }

@@ -64,7 +64,7 @@ struct AbuseReport {
     reported: String,
     /// `spam`, `abuse` or `unknown`.
     reason: String,
-    /// The comment of the reporter.
+    /// The comment of the reporter. It is empty for a token without the scope `content`.
     text: String,
 }
 
@@ -103,9 +103,20 @@ pub(super) async fn reports(
     require_domain(&caller, &shared, &domain)?;
     let mut pages = REPORTS.pages(domain.as_str(), cursor.limit()).after(&cursor.after);
     let stored = pages.next(&system(&shared)?.accounts()).await?.unwrap_or_default();
-    let reports = stored.into_iter().map(|(id, Report { at, reporter, reported, reason, text })| {
-        AbuseReport { id, at: at.0, reporter, reported, reason, text }
-    });
+    // Users address their comments to the administrators, who also get them as messages.
+    let shows_text = !stored.is_empty() && (caller.session().is_some() || caller.reads_content(&domain));
+    if shows_text {
+        caller.record_change("access to content".into());
+    }
+    let reports =
+        stored.into_iter().map(|(id, Report { at, reporter, reported, reason, text })| AbuseReport {
+            id,
+            at: at.0,
+            reporter,
+            reported,
+            reason,
+            text: if shows_text { text } else { String::new() },
+        });
     Ok(Json(AbuseReportPage { reports: reports.collect(), next: pages.position() }))
 }
 

@@ -65,7 +65,7 @@ pub(super) async fn invite(
     request: Json<NewInvitation>,
 ) -> Created<Links> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let (domain, owner, name) = invitations::addresses(system.options(), &request)?;
+    let (domain, owner, name) = invitations::addresses(&system.options(), &request)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
     if request.groups.len() > GROUPS_MAX {
         return Err(ApiError::bad_request(format!("an invitation can name {GROUPS_MAX} groups")));
@@ -81,7 +81,7 @@ pub(super) async fn invite(
         group.iter().try_for_each(|group| require_grants(&caller, &system, &id, group))?;
     }
     let issuer = caller.session().map(|session| &session.account);
-    let links = invitations::create(&host, &request, issuer).await?;
+    let links = invitations::create(&host, &request, issuer, caller.issuing_token()).await?;
     Ok(WithStatus(links))
 }
 

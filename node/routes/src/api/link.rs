@@ -48,7 +48,7 @@ pub(super) async fn link(
         if !seen.insert(address.clone()) {
             return Err(ApiError::bad_request(format!("{address} appears twice")));
         }
-        let home = other_home(system.options(), &address);
+        let home = other_home(&system.options(), &address);
         by_home.entry(home).or_default().push(LinkEntry { jid: address.to_string(), ..entry });
     }
     let at_home = async |(home, accounts): (Result<Option<SiteId>, String>, Vec<LinkEntry>)| {

@@ -1,15 +1,9 @@
 //! Messages that programs send to accounts and rooms.
 
-use std::collections::HashMap;
-use std::convert::Infallible;
-use std::future::{Ready, ready};
-use std::time::{Duration, Instant};
-
-use actix_web::dev::Payload;
 use actix_web::web::{Data, Json, Path, ReqData};
-use actix_web::{FromRequest, HttpRequest};
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
+use muster_actors::System;
 use muster_proto::authorization::Target;
 use muster_proto::ns;
 use muster_proto::options::Options;
@@ -18,24 +12,17 @@ use muster_proto::site::Location;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use muster_proto::xml::reader::{Event, Reader};
 use muster_proto::xml::{Build, el};
-use openssl::sha::sha256;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use utoipa::ToSchema;
-use utoipa::openapi::path::ParameterIn;
 
 use super::accounts::users;
 use super::caller::Caller;
 use super::error::{ApiError, check_stanza};
-use super::openapi::{Argument, Description, text_parameter};
+use super::idempotency::{IdempotencyKey, KeyUse, Outcome};
 use super::{ApiResult, Done, rooms, system};
 use crate::state::Shared;
 use muster_admin::users::{UserError, Users};
-
-/// The time for which this node keeps an idempotency key. The first entity on the way and its replica keep it equally long.
-const KEY_LIFETIME: Duration = Duration::from_secs(600);
-/// The number of remembered keys. Beyond it the oldest are removed.
-const KEYS_MAX: usize = 10_000;
 
 /// Clients trust these children if the sender is a bare address, as it is here (XEP-0280 §11, XEP-0313 §8.2).
 const SERVER_PAYLOADS: Facts = Facts::CARBON.union(Facts::RESULT).union(Facts::PUBSUB_EVENT);
@@ -55,7 +42,7 @@ pub(super) struct Message {
     /// `chat`, `groupchat`, `normal` or `headline`. Default: `groupchat` for a room of this server, otherwise `chat`.
     #[serde(rename = "type")]
     kind: Option<String>,
-    /// An account of this server. A room also accepts a name that no occupant has. Default: the server or the room.
+    /// An account of this server. A room also accepts the name of a bot. Default: the server or the room.
     from: Option<String>,
 }
 
@@ -102,54 +89,12 @@ pub(super) struct NewSubject {
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct SendResult {
-    /// The `id` attribute of the message.
+    /// The id of the message, as in events and archives.
     id: String,
-    /// This node has sent a message with this key before, and did not send it again.
+    /// An earlier request with this key has succeeded, so the message was not sent again.
     repeated: bool,
     /// The message waits in the store of this site for the home of its receiver. A later error goes to the account in `from`.
     queued: bool,
-}
-
-/// The header `idempotency-key`.
-pub(super) struct IdempotencyKey(Option<String>);
-
-impl FromRequest for IdempotencyKey {
-    type Error = Infallible;
-    type Future = Ready<Result<Self, Infallible>>;
-
-    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
-        ready(Ok(Self(key.map(str::to_owned))))
-    }
-}
-
-impl Argument for IdempotencyKey {
-    fn describe(description: &mut Description<'_>) {
-        let text = "A message with the same key, sender and receiver is sent once in ten minutes.";
-        let header = text_parameter("idempotency-key", ParameterIn::Header);
-        description.parameter(header.description(Some(text)).build());
-    }
-}
-
-/// The ids of recently sent messages with an idempotency key. Unlike a key, an id has a fixed size.
-#[derive(Default)]
-pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
-
-impl SentMessages {
-    fn contains(&self, key: &str) -> bool {
-        let sent = self.0.lock();
-        sent.get(key).is_some_and(|at| at.elapsed() < KEY_LIFETIME)
-    }
-
-    fn insert(&self, key: String) {
-        let mut sent = self.0.lock();
-        if sent.len() >= KEYS_MAX {
-            sent.retain(|_, at| at.elapsed() < KEY_LIFETIME);
-            let oldest = sent.iter().min_by_key(|(_, at)| **at).map(|(key, _)| key.clone());
-            oldest.filter(|_| sent.len() >= KEYS_MAX).map(|key| sent.remove(&key));
-        }
-        sent.insert(key, Instant::now());
-    }
 }
 
 /// Whether the home of this receiver cannot be reached or is changing. The site that is asked then handles the message.
@@ -202,7 +147,7 @@ pub(super) async fn send(
     let to = Jid::new(&message.to)
         .map_err(|error| ApiError::bad_request(format!("{:?} is not an address: {error}", message.to)))?;
     caller.record(to.to_bare());
-    let options = system.options();
+    let options = &*system.options();
     let require_receiver = |to: &Jid| match options.host(to.domain().as_str()) {
         Some(_) => caller.require(Target::Domain(to.domain().as_str())),
         None => Ok(()),
@@ -213,27 +158,18 @@ pub(super) async fn send(
         Some(from) => Some(sender(&caller, &users, from).await?),
         None => None,
     };
-    // The key of a tenant must not suppress a message of another domain.
-    let tenant = caller.session().map(|session| session.account.as_str()).or(caller.token_domain());
-    let key = key.map(|key| serde_json::json!([tenant, key, message.from, message.to]).to_string());
-    // A repeated message has the same id, so that clients can recognise it, too.
-    let id =
-        sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
-    let id = HEXLOWER.encode(&id[..12]);
     let queued = !system.options().is_here(&to);
     if queued && account.is_none() && to.node().is_some() {
-        check_queueing(system.options(), &to.to_bare(), key.is_some())?;
-    }
-    let answer = |repeated| Json(SendResult { id: id.clone(), repeated, queued });
-    if key.is_some() && shared.sent.contains(&id) {
-        return Ok(answer(true));
+        check_queueing(&system.options(), &to.to_bare(), key.is_some())?;
     }
     let kind = if is_room && to.is_bare() { MessageType::Groupchat } else { MessageType::Chat };
-    let stanza = message.to_stanza(kind, options)?.with_to(to.clone()).with_id(&id);
+    let stanza = message.to_stanza(kind, options)?.with_to(to.clone());
     indirect_receivers(&stanza).iter().try_for_each(require_receiver)?;
     if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
         users.existing(to.to_bare().as_str()).await?;
     }
+    let from = account.as_ref().map(|it| it.as_str()).or(message.from.as_deref());
+    let key = key.map(|key| json!([key, from, to.as_str()]));
     let stanza = match account {
         Some(account) => submission::envelope(&account, stanza),
         None => {
@@ -241,9 +177,26 @@ pub(super) async fn send(
             nick.iter().fold(stanza, Stanza::with).with_from(server_address(&caller, options, &to)?)
         }
     };
-    system.send(stanza, key.as_deref()).await?.map(check_stanza).transpose()?;
-    key.into_iter().for_each(|_| shared.sent.insert(id.clone()));
-    Ok(answer(false))
+    let id = HEXLOWER.encode(&rand::random::<[u8; 12]>());
+    let Some(key) = key else {
+        system.send(stanza.with_id(&id), None).await?.map(check_stanza).transpose()?;
+        return Ok(Json(SendResult { id, repeated: false, queued }));
+    };
+    let tenant = caller.session().map(|session| session.account.as_str()).or(caller.token_domain());
+    let content = json!([message.body, message.subject, message.payload, message.kind]);
+    let key = KeyUse::new(tenant, &key, &content, id).store(Outcome::Unknown, &system).await?;
+    let result = SendResult { id: key.id.clone(), repeated: key.outcome == Outcome::Sent, queued };
+    if !result.repeated {
+        send_once(&system, stanza, key).await?;
+    }
+    Ok(Json(result))
+}
+
+/// Sends the message of a key, and stores the outcome.
+async fn send_once(system: &System, stanza: Stanza, key: KeyUse) -> Result<(), ApiError> {
+    let refusal = system.send(stanza.with_id(&key.id), Some(&format!("{} {}", key.id, key.content))).await?;
+    key.store(if refusal.is_some() { Outcome::Refused } else { Outcome::Sent }, system).await?;
+    refusal.map(check_stanza).transpose().map(drop)
 }
 
 /// The domain of a local receiver, or else the first domain of the caller.
@@ -261,8 +214,8 @@ pub(super) async fn set_subject(
 ) -> ApiResult {
     let (system, room) = (system(&shared)?, Jid::from(rooms::room(&shared, &jid)?));
     let message = Message { subject: Some(new.into_inner().subject), ..Message::default() };
-    let stanza = message.to_stanza(MessageType::Groupchat, system.options())?;
-    let stanza = stanza.with_from(server_address(&caller, system.options(), &room)?).with_to(room);
+    let stanza = message.to_stanza(MessageType::Groupchat, &system.options())?;
+    let stanza = stanza.with_from(server_address(&caller, &system.options(), &room)?).with_to(room);
     system.send(stanza, None).await?.map(check_stanza).transpose()?;
     Ok(Json(Done {}))
 }

@@ -6,6 +6,7 @@
 mod access;
 mod accounts;
 mod archives;
+mod blocks;
 mod caller;
 pub mod certificates;
 mod checks;
@@ -19,6 +20,7 @@ pub mod domains;
 mod error;
 pub mod groups;
 mod history;
+mod idempotency;
 mod invitations;
 mod link;
 mod messages;
@@ -29,6 +31,7 @@ mod placement;
 mod processes;
 mod profiles;
 mod push;
+mod revisions;
 mod room_admin;
 mod rooms;
 mod rosters;
@@ -39,6 +42,7 @@ mod sites;
 #[cfg(test)]
 mod tests;
 mod totp;
+mod webhooks;
 
 use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
@@ -57,7 +61,6 @@ use crate::state::Shared;
 pub(crate) use access::Access;
 pub(super) use error::ApiError;
 pub use error::Refusal;
-pub(crate) use messages::SentMessages;
 pub use muster_http::API_PATH as PATH;
 pub use openapi::document;
 pub(super) use sessions::{authenticate, begin_session, end_session, log_in_here, session_cookie};
@@ -200,22 +203,26 @@ static OPERATIONS: &[Operation] = operations! {
     get "/settings" READ => settings::list;
     /// Changes settings on all nodes, as one revision. A token needs all scopes.
     patch "/settings" NODES => settings::change;
-    /// The last revisions of the settings, newest first.
-    get "/settings/revisions" READ => settings::revisions;
+    /// The last revisions of keys, delivery rules, hosted domains and the settings of ad-hoc commands, newest first.
+    get "/settings/revisions" by_handler(Scope::Read) => settings::revisions;
     /// Reverts a revision. A token needs all scopes. 409: a later revision has changed one of its keys.
-    post "/settings/undo" NODES => settings::undo;
+    post "/settings/undo" by_handler(Scope::Accounts) => settings::undo;
     /// The API tokens of the cluster, without their secrets.
     get "/tokens" READ => settings::tokens;
     /// Creates an API token for all nodes, and shows its secret once. A calling token needs all scopes.
     post "/tokens" NODES => settings::create_token;
     /// Revokes an API token permanently. A calling token needs all scopes.
     delete "/tokens/{name}" NODES => settings::revoke_token;
-    /// The webhooks, without their secrets.
+    /// The webhooks with their state, lag and last error. Secrets are not shown.
     get "/webhooks" READ => settings::webhooks;
     /// Adds a webhook, and shows its signing secret once. A token needs all scopes.
     post "/webhooks" NODES => settings::add_webhook;
     /// Removes a webhook. A token needs all scopes.
     delete "/webhooks/{name}" NODES => settings::remove_webhook;
+    /// Sends the event `test` to a webhook. A token needs all scopes. 409: the webhook has not accepted it.
+    post "/webhooks/{name}/test" NODES => webhooks::test;
+    /// Sends the accepted events of a period again, with their original ids. A token needs all scopes.
+    post "/webhooks/{name}/replay" NODES => webhooks::replay;
     /// The certificate of each domain on this node, with the last errors of ACME.
     get "/certificates" READ => certificates::list;
     /// Orders missing, incomplete and due certificates now (ACME). `GET /certificates` shows the result.
@@ -302,7 +309,7 @@ static OPERATIONS: &[Operation] = operations! {
     get "/accounts/{jid}/presence" by_path(Scope::Read) => profiles::presence;
     /// A page of the personal data of an account, without secrets.
     get "/accounts/{jid}/export" by_path(Scope::Content) => archives::export;
-    /// Replaces one message in the archive of an account by a tombstone. 409: the account is under a legal hold.
+    /// Removes a message and its corrections from the archives of both users. 409: the account is under a legal hold, or the id is ambiguous.
     delete "/accounts/{jid}/archive/{id}" by_path(Scope::Accounts) => archives::remove_from_account;
     /// Reads or searches the archive of an account.
     get "/accounts/{jid}/archive" by_path(Scope::Content) => archives::of_account;
@@ -320,6 +327,12 @@ static OPERATIONS: &[Operation] = operations! {
     put "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::set;
     /// Removes a contact and ends the subscriptions.
     delete "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::remove;
+    /// The addresses that an account has blocked.
+    get "/accounts/{jid}/blocks" by_path(Scope::Read) => blocks::list;
+    /// Blocks an address or a domain for an account. 409: the list is full.
+    put "/accounts/{jid}/blocks/{contact}" by_path(Scope::Accounts) => blocks::add;
+    /// Ends a block.
+    delete "/accounts/{jid}/blocks/{contact}" by_path(Scope::Accounts) => blocks::remove;
     /// The conversations of an account with their last messages and unread counts. Needs `archive.inbox`.
     get "/accounts/{jid}/conversations" by_path(Scope::Content) => conversations::list;
     /// Marks the conversation with a user or a room as read, for all devices.
@@ -348,7 +361,7 @@ static OPERATIONS: &[Operation] = operations! {
     post "/groups/{domain}/{id}/members" by_handler(Scope::Accounts) => groups::change_members;
     /// The delivery rules of the cluster or of a domain.
     get "/rules" by_handler(Scope::Read) => rules::list;
-    /// Replaces the delivery rules of the cluster or of a domain. Answers when the nodes apply them.
+    /// Replaces the delivery rules of the cluster or of a domain. Answers when the nodes apply them. A token needs all scopes.
     put "/rules" by_handler(Scope::Accounts) => rules::replace;
     /// How often each rule of a list has matched at this site.
     get "/rules/counters" by_handler(Scope::Read) => rules::counters;
@@ -374,13 +387,13 @@ static OPERATIONS: &[Operation] = operations! {
     patch "/rooms/{jid}/configuration" by_path(Scope::Rooms) => room_admin::configure;
     /// A page of the owners, administrators, members and banned users of a room, sorted by address.
     get "/rooms/{jid}/affiliations" by_path(Scope::Read) => room_admin::affiliations;
-    /// Sets the affiliation of a user. `outcast` bans the user, or a whole domain.
+    /// Sets the affiliation of a user. `outcast` bans the user, or a whole domain. 409: the lists are full, or the nickname is taken.
     post "/rooms/{jid}/affiliations" by_path(Scope::Rooms) => room_admin::set_affiliation;
     /// Sets the role of an occupant. `none` kicks the occupant.
     post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
     /// Sets the subject of a room.
     put "/rooms/{jid}/subject" by_path(Scope::Rooms) => messages::set_subject;
-    /// Retracts one message and its corrections for all occupants (XEP-0425). 409: the room is under a legal hold.
+    /// Retracts one message and its corrections for all occupants (XEP-0425). 409: the room is under a legal hold, or the id is ambiguous.
     delete "/rooms/{jid}/archive/{id}" by_path(Scope::Rooms) => archives::remove_from_room;
     /// Reads or searches the archive of a room.
     get "/rooms/{jid}/archive" by_path(Scope::Content) => archives::of_room;
@@ -390,7 +403,7 @@ static OPERATIONS: &[Operation] = operations! {
     get "/audit" READ => history::audit;
     /// The last 50 runs of `muster backup`, newest first.
     get "/backups" READ => history::backups;
-    /// A page of the open abuse reports of a domain, newest first. They can quote messages, so the scope is `accounts`.
+    /// A page of the open abuse reports of a domain, newest first. They name users, so the scope is `accounts`.
     get "/reports/{domain}" by_handler(Scope::Accounts) => history::reports;
     /// Closes an abuse report, which deletes it.
     delete "/reports/{domain}/{id}" by_handler(Scope::Accounts) => history::close_report;

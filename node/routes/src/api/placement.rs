@@ -45,6 +45,8 @@ enum Placement {
     Chosen,
     /// At the primary site.
     Primary,
+    /// At the primary site if the query names a domain. Each site has the revisions of its own keys.
+    History,
     /// At all sites. Their pages have their entries in this member.
     List(&'static str),
     /// At the first site that knows the id in the path.
@@ -74,6 +76,7 @@ impl Placement {
             ("get", "/rooms") => Self::List("rooms"),
             (_, "/traces/{id}" | "/invitations/{token}") => Self::Holder,
             ("put", "/rules") => Self::Primary,
+            (_, "/settings/revisions" | "/settings/undo") => Self::History,
             ("get", _) => Self::Asked,
             (_, path) if path.starts_with("/groups") || path.starts_with("/domains") => Self::Primary,
             _ => Self::Asked,
@@ -115,6 +118,7 @@ fn choose(
             None
         }
         Placement::Primary => Some(SiteId::PRIMARY),
+        Placement::History => parameter(request, "domain").map(|_| SiteId::PRIMARY),
         Placement::Chosen => member("site").map(|name| find_site(options, &name)).transpose()?,
         Placement::Message if member("from").is_some_and(|from| messages::is_account(options, &from)) => {
             return choose(Placement::Home("from"), options, request, body);
@@ -167,7 +171,7 @@ pub(super) async fn dispatch(
     let here = async |request| Ok::<_, Error>(next.call(request).await?.map_into_boxed_body());
     let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
     let placement = Placement::of(operation);
-    let needs_homes = !matches!(placement, Placement::Asked | Placement::Direct);
+    let needs_homes = !matches!(placement, Placement::Asked | Placement::Direct | Placement::History);
     if needs_homes && !system.as_ref().is_some_and(System::knows_homes) {
         return Ok(request.into_response(ApiError::starting().error_response()));
     }
@@ -175,7 +179,7 @@ pub(super) async fn dispatch(
     let Some(system) = system.filter(|_| placement != Placement::Divided) else { return here(request).await };
     let body = forwarding::read_body(&mut request).await;
     let chosen =
-        body.and_then(|body| Ok((choose(placement, system.options(), request.request(), &body)?, body)));
+        body.and_then(|body| Ok((choose(placement, &system.options(), request.request(), &body)?, body)));
     let (site, body) = match chosen {
         Ok(chosen) => chosen,
         Err(refused) => return Ok(request.into_response(refused.error_response())),
@@ -189,7 +193,7 @@ pub(super) async fn dispatch(
         };
         let response = reply.and_then(|reply| match placement {
             Placement::List(member) => Ok(HttpResponse::Ok().json(page_of(
-                system.options(),
+                &system.options(),
                 request.request(),
                 member,
                 site,
@@ -203,7 +207,7 @@ pub(super) async fn dispatch(
         Placement::List(member) if is_first_site && site.is_none() => {
             let (own, others) = join(here(request), ask_peers(&system, &call, LIST_TIME_MAX)).await;
             let (request, own) = own?.into_parts();
-            let response = merged(system.options(), &request, member, HttpReply::of(own).await, others);
+            let response = merged(&system.options(), &request, member, HttpReply::of(own).await, others);
             Ok(ServiceResponse::new(request, response.unwrap_or_else(|refused| refused.error_response())))
         }
         Placement::Holder if is_first_site && site.is_none() => {
@@ -212,7 +216,9 @@ pub(super) async fn dispatch(
             let other = if is_unknown { from_holder(&system, &call).await } else { None };
             Ok(if let Some(other) = other { own.into_response(other) } else { own })
         }
-        Placement::Primary => {
+        Placement::Primary | Placement::History
+            if operation.method != "get" && system.options().sites.is_primary() =>
+        {
             let response = here(request).await?;
             if response.status().is_success() {
                 // A site that does not answer copies the change later.

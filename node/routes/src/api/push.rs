@@ -4,7 +4,6 @@ use actix_web::web::{Data, Json, Path, ReqData};
 use jid::BareJid;
 use minidom::Element;
 use muster_actors::System;
-use muster_proto::authorization::{Scope, Target};
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::ns;
 use muster_proto::push::{Service, provider};
@@ -84,7 +83,7 @@ async fn ask(
 pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<PushRegistrations> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
-    let web_push = provider(system.options(), account.domain().as_str(), Service::WebPush);
+    let web_push = provider(&system.options(), account.domain().as_str(), Service::WebPush);
     let registrations = ask(&system, account, IqType::Get, el("list", ns::DIRECT_PUSH)).await?;
     Ok(Json(PushRegistrations { registrations, vapid_public_key: web_push.map(|it| it.key_id.clone()) }))
 }
@@ -97,9 +96,9 @@ pub(super) async fn add(
 ) -> Created<PushRegistration> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
-    let (options, domain) = (system.options(), account.domain().as_str());
+    let (options, domain) = (&*system.options(), account.domain().as_str());
     if provider(options, domain, device.service).is_some_and(|it| it.has_content)
-        && !options.allows(caller.principal(), Scope::Content, Target::Domain(domain))
+        && !caller.reads_content(domain)
     {
         return Err(
             caller.forbidden("the device would get the text of messages, which needs the scope \"content\"")

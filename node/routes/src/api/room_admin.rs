@@ -83,6 +83,9 @@ pub(super) struct AffiliationEntry {
     /// The address of a user, or a domain.
     jid: String,
     affiliation: Affiliation,
+    /// The registered nickname, which no other user can take. Without one, a member writes under the user name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nick: Option<String>,
     /// The room stores the reason, and shows it to its occupants.
     reason: Option<String>,
 }
@@ -205,7 +208,9 @@ pub(super) async fn affiliations(
         for item in query.iter().flat_map(Element::children) {
             let Some(jid) = item.attr("jid").filter(|jid| range.contains(jid)) else { continue };
             let reason = item.get_child("reason", ns::MUC_ADMIN).map(Element::text);
-            entries.insert(jid.to_owned(), AffiliationEntry { jid: jid.to_owned(), affiliation, reason });
+            let nick = item.attr("nick").map(str::to_owned);
+            entries
+                .insert(jid.to_owned(), AffiliationEntry { jid: jid.to_owned(), affiliation, nick, reason });
         }
     }
     let (affiliations, next) = cursor.page(entries);
@@ -222,7 +227,10 @@ pub(super) async fn set_affiliation(
     let user = BareJid::new(&entry.jid).map_err(|error| {
         ApiError::bad_request(format!("{:?} is not the address of a user or a domain ({error})", entry.jid))
     })?;
-    let item = el("item", ns::MUC_ADMIN).with("jid", user.as_str()).with("affiliation", affiliation.as_str());
+    let item = el("item", ns::MUC_ADMIN)
+        .with("jid", user.as_str())
+        .with("affiliation", affiliation.as_str())
+        .with_some("nick", entry.nick.as_deref());
     caller.record(user);
     caller.record_change(format!("affiliation {affiliation}"));
     administer(&shared, &room, item, entry.reason.as_deref()).await

@@ -68,6 +68,7 @@ pub(super) struct Room {
     site: Option<String>,
     name: String,
     description: String,
+    /// With `members_only` or a password, it needs the scope `content`.
     subject: Option<String>,
     persistent: bool,
     public: bool,
@@ -121,14 +122,27 @@ pub(super) async fn list(
     for (jid, listing) in found.iter().zip(try_join_all(listings).await?) {
         // An administrator must also see a room with a damaged listing.
         let Listing { name, public, is_open: open, .. } = listing.unwrap_or_default();
-        rooms.push(ListedRoom { jid: jid.to_string(), site: own_name(system.options()), name, public, open });
+        rooms.push(ListedRoom {
+            jid: jid.to_string(),
+            site: own_name(&system.options()),
+            name,
+            public,
+            open,
+        });
     }
     Ok(Json(RoomPage { rooms, next, unanswered_sites: vec![] }))
 }
 
-pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Room> {
+pub(super) async fn show(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+) -> ApiResult<Room> {
     let room = room(&shared, &jid)?;
-    Ok(Json(Room { site: own_name(shared.options()), ..inspect(&system(&shared)?, &room, "room").await? }))
+    let mut shown: Room = inspect(&system(&shared)?, &room, "room").await?;
+    let is_private = shown.members_only || shown.password;
+    shown.subject.take_if(|_| is_private && !caller.reads_content(room.domain().as_str()));
+    Ok(Json(Room { site: own_name(&shared.options()), ..shown }))
 }
 
 pub(super) async fn create(
@@ -138,7 +152,7 @@ pub(super) async fn create(
 ) -> Created<Address> {
     let room = room(&shared, &new.jid)?;
     caller.authorize_new(room.as_str())?;
-    new.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
+    new.site.as_deref().map(|name| find_site(&shared.options(), name)).transpose()?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
     let owner =
         owner.map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;

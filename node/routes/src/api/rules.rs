@@ -7,6 +7,7 @@ use muster_proto::accounts::references::is_local;
 use muster_proto::authorization::Target;
 use muster_proto::domains::DomainState;
 use muster_proto::options::HostKind;
+use muster_proto::revisions::Revision;
 use muster_proto::rules::{self, ALL_DOMAINS, Match, RULES, RuleList, Traffic};
 use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::{MessageType, Stanza};
@@ -22,6 +23,7 @@ use super::error::{ApiError, malformed};
 use super::{ApiResult, system};
 use crate::state::Shared;
 use muster_admin::rpc::{self, query_all};
+use muster_runtime::settings::SettingsError;
 
 /// The choice of a list.
 #[derive(Deserialize, IntoParams)]
@@ -51,7 +53,7 @@ struct DeliveryRule {
     contact: Option<bool>,
     /// Whether the two belong to one hosted domain.
     same_domain: Option<bool>,
-    /// Parts of the text, in any case. Each has at most 100 bytes.
+    /// Parts of the text, in any case. Each has at most 100 bytes. Only administrators of the cluster can set them.
     #[serde(default)]
     text: Vec<String>,
     /// Names of `[[block_list]]` settings. One of these lists has the sender.
@@ -187,20 +189,54 @@ pub(super) async fn replace(
     new: Json<DeliveryRules>,
 ) -> ApiResult<RuleCounters> {
     let system = system(&shared)?;
-    let (owner, host) = (owner.authorized(&caller, &system)?, system.accounts());
+    let owner = owner.authorized(&caller, &system)?;
+    store(&shared, &caller, owner, convert(&new.rules)?, &mut caller.draft()).await
+}
+
+/// Applies and completes the draft of an undo. Returns the nodes that have not answered.
+pub(super) async fn revert(
+    shared: &Shared,
+    caller: &Caller,
+    draft: &mut Revision,
+) -> Result<Vec<String>, ApiError> {
+    let system = system(shared)?;
+    let owner = ListOwner { domain: draft.domain.clone() }.authorized(caller, &system)?;
+    let now = RULES.get(CLUSTER, &owner).read(&system.accounts()).await.map_err(unavailable)?;
+    let earlier = rules::reverted(&now.unwrap_or_default(), draft).map_err(SettingsError::Conflict)?;
+    Ok(store(shared, caller, owner, earlier, draft).await?.0.unanswered)
+}
+
+/// Checks and stores a list. Each change of rules passes here.
+async fn store(
+    shared: &Shared,
+    caller: &Caller,
+    owner: String,
+    given: Vec<rules::Rule>,
+    draft: &mut Revision,
+) -> ApiResult<RuleCounters> {
+    caller.require_administrator()?;
+    let system = system(shared)?;
+    let host = system.accounts();
     if system.options().domain(&owner).is_some_and(|domain| domain.state == DomainState::Removing) {
         return Err(ApiError::not_found(format!("{owner} is being removed")));
     }
-    let (config, given) = (shared.settings.config(), convert::<Vec<rules::Rule>>(&new.rules)?);
+    let config = shared.settings.config();
     given.iter().try_for_each(|rule| config.check_rule(rule, &owner)).map_err(ApiError::bad_request)?;
+    // Counters and refusals would reveal the text of other users.
+    if given.iter().any(|rule| !rule.text.is_empty())
+        && super::domains::require_all_scopes(caller, shared).is_err()
+    {
+        return Err(ApiError::bad_request("only administrators of the cluster can set a list with `text`"));
+    }
     let list = RuleList::new(&owner, given).map_err(ApiError::bad_request)?;
     // A misspelt group would leave a wall without effect.
     for id in list.groups() {
         let group = groups::get(&host, id).await.map_err(unavailable)?;
         group.ok_or_else(|| ApiError::bad_request(format!("the group {id} does not exist")))?;
     }
-    caller.record_change(format!("{} rules", new.rules.len()));
-    rules::store(&host, &list).await.map_err(unavailable)?;
+    BareJid::new(&owner).into_iter().filter(|_| owner != ALL_DOMAINS).for_each(|it| caller.record(it));
+    rules::replace(&host, &list, draft).await.map_err(super::revisions::failure)?;
+    caller.record_revision(draft.number, draft.values.keys());
     Ok(Json(count(&system, owner).await))
 }
 
@@ -247,14 +283,14 @@ pub(super) async fn explain(
     let stanza = stanza.with_from(from.clone()).with_to(to.clone());
     let traffic = match &question.kind {
         Some(kind) => Some(Traffic::new(convert(kind)?, &from, &to)),
-        None => Traffic::of(&stanza, system.options()),
+        None => Traffic::of(&stanza, &system.options()),
     };
     let Some(mut traffic) = traffic else {
         return Ok(Json(RuleExplanation { action: RuleAction::Pass, matches: vec![] }));
     };
     let is_service =
         |jid: &Jid| system.options().host(jid.domain().as_str()).is_some_and(|it| it != HostKind::Users);
-    let is_account = |jid: &Jid| is_local(&jid.to_bare(), system.options());
+    let is_account = |jid: &Jid| is_local(&jid.to_bare(), &system.options());
     if question.kind.as_deref() == Some("groupchat") && is_account(&from) && is_account(&to) {
         return Err(ApiError::bad_request("the receiver of a room message is the room; name that room"));
     }
@@ -263,7 +299,7 @@ pub(super) async fn explain(
         None => Some(are_contacts(&system, &from.to_bare(), &to.to_bare()).await.map_err(unavailable)?),
         given => given,
     };
-    let decision = traffic.decide(system.options());
+    let decision = traffic.decide(&system.options());
     let may_read = |it: &&Match| {
         caller.may(if it.list.owner == ALL_DOMAINS {
             Target::Cluster
@@ -297,7 +333,7 @@ fn parse_stanza(xml: &str) -> Option<Stanza> {
 /// [`Traffic::is_contact`], from the stored contact lists.
 async fn are_contacts(system: &System, from: &BareJid, to: &BareJid) -> Result<bool, StoreError> {
     for (own, other) in
-        [(to, from), (from, to)].into_iter().filter(|(own, _)| is_local(own, system.options()))
+        [(to, from), (from, to)].into_iter().filter(|(own, _)| is_local(own, &system.options()))
     {
         for contact in [other, &other.to_domain()] {
             let item = ROSTER.get(own, contact).read(&system.accounts()).await?;
@@ -306,5 +342,5 @@ async fn are_contacts(system: &System, from: &BareJid, to: &BareJid) -> Result<b
             }
         }
     }
-    Ok(system.options().groups.visible(to, system.options()).iter().any(|list| list.member(from).is_some()))
+    Ok(system.options().groups.visible(to, &system.options()).iter().any(|list| list.member(from).is_some()))
 }

@@ -55,7 +55,7 @@ pub(super) async fn current(
         .and_then(|cookie| SessionToken::parse(cookie.value()))
         .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let validity = match other_home(system.options(), &token.account).map_err(ApiError::unavailable)? {
+    let validity = match other_home(&system.options(), &token.account).map_err(ApiError::unavailable)? {
         None => shared.admin.sessions.check(system.providers(), &token, now()).await?,
         Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
         Some(home) => {
@@ -125,7 +125,7 @@ pub(super) async fn log_in(
     let account = BareJid::strict(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let origin = forwarding::origin(&request);
-    let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {
+    let token = match other_home(&system.options(), &account).map_err(ApiError::unavailable)? {
         None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
         Some(home) => {
             let call = Call::LogIn(origin, account.clone(), password, code);
@@ -163,7 +163,7 @@ pub(crate) async fn begin_session(
     site: Option<SiteId>,
 ) -> Result<SessionToken, ApiError> {
     let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
-    require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
+    require_active(&system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let token = SessionToken::new(account.clone()).through(site);
     let caller =
         Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.settings.options());
@@ -203,7 +203,7 @@ pub(crate) async fn authenticate(
     site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
-    require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
+    require_active(&system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
     let source = muster_actors::LoginSource::new(peer, site);
     let wait = system.login_attempt(source, Some(account)).ok_or_else(|| {
@@ -280,7 +280,7 @@ pub(super) async fn log_out(
 ) -> WithCookie<Done> {
     if let Some(session) = caller.session() {
         let system = shared.system().ok_or_else(ApiError::starting)?;
-        match other_home(system.options(), &session.account).map_err(ApiError::unavailable)? {
+        match other_home(&system.options(), &session.account).map_err(ApiError::unavailable)? {
             None => end_session(&shared, session).await?,
             Some(home) => {
                 let ended = Call::EndSession(session.to_string()).send::<()>(&system.accounts(), home).await;

@@ -1,4 +1,4 @@
-//! The settings of the cluster with their revisions, and the API tokens and webhooks among them.
+//! The settings of the cluster, and the API tokens and webhooks among them.
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, ReqData};
@@ -11,20 +11,15 @@ use utoipa::ToSchema;
 use super::caller::Caller;
 use super::domains::require_all_scopes;
 use super::error::ApiError;
+pub(super) use super::revisions::{revisions, undo};
 use super::{ApiResult, Created, WithStatus, system};
 use crate::state::Shared;
-use muster_admin::cluster_settings::{self, RevisionList, SettingList};
+use muster_admin::cluster_settings::{self, SettingList};
 use muster_config::tokens::{self, StoredToken};
 use muster_config::without_secrets;
 use muster_runtime::data_dir::random_secret;
+use muster_runtime::events::DeliveryStatus;
 use muster_runtime::settings::{Edit, SettingsError, SettingsOutcome, SettingsPatch, TOKEN};
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Undo {
-    /// The revision to revert. Default: the last one.
-    revision: Option<u64>,
-}
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -74,7 +69,7 @@ struct ListedToken {
 pub(super) struct NewWebhook {
     /// Letters, digits, - and _.
     name: String,
-    /// The HTTPS URL to which events are posted.
+    /// The HTTPS URL to which events are posted. A journal can name `files:`, or `s3:` and the URL of a bucket.
     url: String,
     /// The kinds of events, such as `message` and `room_message`. /manual/events lists all. A journal names none.
     #[serde(default)]
@@ -119,6 +114,8 @@ struct ListedWebhook {
     events: Vec<muster_proto::events::EventKind>,
     /// The accounts, rooms and domains whose events it gets.
     addresses: Vec<String>,
+    #[serde(flatten)]
+    status: DeliveryStatus,
 }
 
 impl From<SettingsError> for ApiError {
@@ -138,11 +135,10 @@ pub(super) async fn edit(caller: &Caller, shared: &Shared, edit: Edit<'_>) -> Ap
     require_all_scopes(caller, shared)?;
     let outcome =
         cluster_settings::change(&system(shared)?, &shared.settings.config(), caller.name(), &edit).await?;
-    let keys = Vec::from_iter(outcome.changes.iter().take(32).map(|change| &*change.key)).join(" ");
-    caller.record_change(match edit {
-        Edit::Patch(SettingsPatch { dry_run: true, .. }) => "dry run".to_owned(),
-        _ => format!("revision {}: {keys}", outcome.revision),
-    });
+    match edit {
+        Edit::Patch(SettingsPatch { dry_run: true, .. }) => caller.record_change("dry run".to_owned()),
+        _ => caller.record_revision(outcome.revision, outcome.changes.iter().map(|change| &change.key)),
+    }
     Ok(Json(outcome))
 }
 
@@ -164,19 +160,6 @@ pub(super) async fn change(
     patch: Json<SettingsPatch>,
 ) -> ApiResult<SettingsOutcome> {
     edit(&caller, &shared, Edit::Patch(&patch)).await
-}
-
-pub(super) async fn revisions(shared: Data<Shared>) -> ApiResult<RevisionList> {
-    system(&shared)?;
-    Ok(Json(cluster_settings::history(&shared.settings.status().document)))
-}
-
-pub(super) async fn undo(
-    caller: ReqData<Caller>,
-    shared: Data<Shared>,
-    undo: Json<Undo>,
-) -> ApiResult<SettingsOutcome> {
-    edit(&caller, &shared, Edit::Undo(undo.revision)).await
 }
 
 pub(super) async fn tokens(shared: Data<Shared>) -> ApiResult<TokenList> {
@@ -223,19 +206,27 @@ pub(super) async fn revoke_token(
     shared: Data<Shared>,
     name: Path<String>,
 ) -> ApiResult<SettingsOutcome> {
-    edit(&caller, &shared, Edit::Delete(format!("{TOKEN}{name}"))).await
+    let mut outcome = edit(&caller, &shared, Edit::Delete(format!("{TOKEN}{name}"))).await?;
+    // These tokens stay, because a program can replace its own token.
+    let (status, author) = (shared.settings.status(), format!("token {name}"));
+    let created = status.tokens.iter().filter(|(_, it)| it.author == author);
+    outcome.warnings.extend(created.map(|(it, _)| format!("{name} has created the token {it}, which stays")));
+    Ok(outcome)
 }
 
 pub(super) async fn webhooks(shared: Data<Shared>) -> ApiResult<WebhookList> {
-    system(&shared)?;
-    let webhooks = shared.settings.config().webhooks.clone().into_iter().map(|it| ListedWebhook {
-        name: it.name,
-        url: without_secrets(&it.url.into(), true).as_str().unwrap_or_default().to_owned(),
-        journal: it.journal,
-        events: it.events,
-        addresses: it.addresses,
-    });
-    Ok(Json(WebhookList { webhooks: webhooks.collect() }))
+    let (store, mut webhooks) = (system(&shared)?.storage(), vec![]);
+    for it in shared.settings.config().webhooks.clone() {
+        webhooks.push(ListedWebhook {
+            status: DeliveryStatus::read(&*store, &it.name).await?,
+            name: it.name,
+            url: without_secrets(&it.url.into(), true).as_str().unwrap_or_default().to_owned(),
+            journal: it.journal,
+            events: it.events,
+            addresses: it.addresses,
+        });
+    }
+    Ok(Json(WebhookList { webhooks }))
 }
 
 pub(super) async fn add_webhook(
@@ -262,5 +253,11 @@ pub(super) async fn remove_webhook(
     name: Path<String>,
 ) -> ApiResult<SettingsOutcome> {
     require_all_scopes(&caller, &shared)?;
-    edit(&caller, &shared, Edit::Delete(key("webhook.", &name)?)).await
+    let key = key("webhook.", &name)?;
+    let waiting = DeliveryStatus::read(&*system(&shared)?.storage(), &name).await?.waiting;
+    let mut outcome = edit(&caller, &shared, Edit::Delete(key)).await?;
+    let warning =
+        format!("{waiting} events or records were not delivered. They wait for a new webhook named {name}");
+    outcome.warnings.extend((waiting > 0).then_some(warning));
+    Ok(outcome)
 }

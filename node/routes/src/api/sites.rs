@@ -74,7 +74,9 @@ pub(super) async fn add(
     site: Json<SiteDescription>,
 ) -> Created<IssuedSiteToken> {
     let (token, expires) =
-        sites::add(&authorised(&caller, &shared)?, &shared.admin, &site).await.map_err(conflict)?;
+        sites::add(&authorised(&caller, &shared)?, &shared.admin, &site, caller.issuing_token())
+            .await
+            .map_err(conflict)?;
     Ok(WithStatus(IssuedSiteToken { token, expires }))
 }
 

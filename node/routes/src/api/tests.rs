@@ -21,7 +21,9 @@ fn every_operation_is_described_completely() {
         assert!(ids.insert(id) && id.starts_with(operation["tags"][0].as_str().unwrap()), "{id}");
         let has_body = matches!(*method, "post" | "put" | "patch");
         let is_action =
-            ["/drain", "{action}", "/password-link", "/sites/rotation"].iter().any(|end| path.ends_with(end));
+            ["/drain", "{action}", "/password-link", "/sites/rotation", "/blocks/{contact}", "/test"]
+                .iter()
+                .any(|end| path.ends_with(end));
         assert_eq!(operation["requestBody"].is_object(), has_body && !is_action, "{method} {path}");
         let parameters = operation["parameters"].as_array().into_iter().flatten();
         let (in_path, others): (Vec<&Value>, Vec<_>) = parameters.partition(|one| one["in"] == "path");

@@ -33,7 +33,7 @@ pub(super) async fn require(
     code: Option<&str>,
     site: Option<SiteId>,
 ) -> Result<(), ApiError> {
-    let (account, key) = (attempt.account, totp::sealing_key(system.options()));
+    let (account, key) = (attempt.account, totp::sealing_key(&system.options()));
     let outcome = totp::check(&*system.storage(), &key, account, code, system.accounts().clocks()).await?;
     if code.is_some() {
         let (peer, right) = (attempt.address, outcome == Outcome::Accepted);

@@ -21,13 +21,8 @@ pub(super) struct HttpSource {
 impl HttpSource {
     pub(super) fn new(settings: &Http) -> Self {
         let time_max = Duration::from_secs(settings.timeout_seconds);
-        let client = WebClient::new(
-            "http",
-            &settings.url,
-            settings.ca_file.as_deref(),
-            time_max,
-            settings.requests_max,
-        );
+        let client =
+            WebClient::new("http", &settings.url, settings.ca_file.as_ref(), time_max, settings.requests_max);
         Self { settings: settings.clone(), client }
     }
 
@@ -44,7 +39,7 @@ impl HttpSource {
         let body = (password.is_some() && !password_in_url).then_some(&fields[..]);
         let query = if body.is_some() { String::new() } else { format!("?{}", form(&fields)) };
         let url = format!("{}/{method}{query}", url.trim_end_matches('/'));
-        let secret = secret_file.as_deref().map(secret_text).transpose().map_err(unavailable)?;
+        let secret = secret_file.as_ref().map(secret_text).transpose().map_err(unavailable)?;
         let authorization =
             secret.map(|it| user.as_ref().map_or_else(|| format!("Bearer {it}"), |user| basic(user, &it)));
         let request = Request { url: &url, form: body, authorization: authorization.as_deref() };

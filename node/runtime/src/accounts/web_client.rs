@@ -1,18 +1,18 @@
 //! Requests to services that identify users: their forms, their errors and their metric.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http1::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use muster_config::SecretSource;
 use muster_metrics::Outage;
 use muster_proto::federation::Federation;
 use serde::de::DeserializeOwned;
 use url::form_urlencoded;
 
 use crate::http_client::{HttpClient, Limits};
-use muster_config::{read_secret, trimmed};
+use muster_config::trimmed;
 
 /// The size of the largest response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
@@ -64,12 +64,17 @@ impl WebClient {
     pub(super) fn new(
         source: &'static str,
         url: &str,
-        ca: Option<&Path>,
+        ca: Option<&SecretSource>,
         time_max: Duration,
         requests_max: usize,
     ) -> Self {
         let limits = Limits { time_max, body_bytes_max: RESPONSE_BYTES_MAX, requests_max };
-        Self { client: HttpClient::new(url, ca, limits), source, outage: Outage::of(source, url) }
+        let ca = ca.map(|it| it.read_public().unwrap_or_default());
+        Self {
+            client: HttpClient::trusting(url, ca.as_deref(), limits),
+            source,
+            outage: Outage::of(source, url),
+        }
     }
 
     /// See [`HttpClient::with_other_hosts`].
@@ -132,7 +137,7 @@ pub(super) fn basic(user: &str, password: &str) -> String {
 }
 
 /// Reads a secret for one request, so a changed file needs no restart.
-pub(super) fn secret_text(file: &Path) -> Result<String, String> {
-    let secret = read_secret(file).map_err(|error| error.to_string())?;
+pub(super) fn secret_text(file: &SecretSource) -> Result<String, String> {
+    let secret = file.read().map_err(|error| error.to_string())?;
     Ok(String::from_utf8_lossy(&trimmed(secret)).into_owned())
 }

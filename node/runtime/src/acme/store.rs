@@ -116,7 +116,7 @@ pub async fn reseal(system: &System) -> Result<usize, StoreError> {
 
 impl Store {
     pub(super) fn new(system: &System) -> Self {
-        Self { storage: system.storage(), key: SealingKey::new(system.options(), "acme") }
+        Self { storage: system.storage(), key: SealingKey::new(&system.options(), "acme") }
     }
 
     pub(super) async fn read(&self, domain: &str) -> Result<DomainRecords, StoreError> {

@@ -107,7 +107,7 @@ impl Renewer {
             record.as_mut().map(edit);
             Ok::<_, AccountError>(record)
         };
-        let changed = self.stored.change(&self.system, &address(&domain.name), edit).await;
+        let changed = self.stored.change(&self.system, &address(&domain.name), None, edit).await;
         changed.map_err(|error| StoreError::Unavailable(error.to_string()))
     }
 }

@@ -4,6 +4,7 @@
 //! every two seconds. It then updates the table of domains, the providers of accounts and the certificates.
 
 mod record;
+mod revisions;
 mod secrets;
 
 use std::collections::{BTreeMap, HashMap};
@@ -16,6 +17,7 @@ use muster_actors::{AccountProviders, AccountService, FairSemaphore, System};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
+use muster_proto::revisions::Revision;
 use muster_proto::site::SiteId;
 use muster_proto::store::StoreError;
 use muster_sites::read_site_table;
@@ -27,6 +29,7 @@ use super::settings::StoredSettings;
 use muster_config::{AccountSources, Config};
 pub use record::DomainRecord;
 use record::Position;
+pub use revisions::WITH_SECRETS;
 pub use secrets::{CERTIFICATE, read_sources};
 
 /// The interval at which a node reads the log of changes.
@@ -115,8 +118,12 @@ pub async fn set_state_in_store(
         let mut all = record::read(storage, None).await?;
         let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
         let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
-        let new = DomainRecord { state, ..old.ok_or_else(|| AccountError::Domain(unknown()))? };
-        Ok(storage.write(Batch::unfenced(all.position.writes(name, Some(&new))?)).await?)
+        let new = DomainRecord { state, ..old.clone().ok_or_else(|| AccountError::Domain(unknown()))? };
+        let mut writes =
+            revisions::writes(host, name, &mut Revision::by("command line"), [old.as_ref(), Some(&new)])
+                .await?;
+        writes.extend(all.position.writes(name, Some(&new))?);
+        Ok(storage.write(Batch::unfenced(writes)).await?)
     };
     with_lock(host, LOCK, write).await?
 }
@@ -195,8 +202,6 @@ impl StoredDomains {
     /// Reads all domains, and waits for a store that fails. A node does this before it enters its cluster.
     pub async fn open(&self, storage: Arc<dyn Storage>, providers: Arc<AccountProviders>) {
         self.store.get_or_init(|| (storage, providers));
-        // Domains can have been removed while the node was down.
-        let _ = std::fs::remove_dir_all(self.directory(""));
         muster_actors::storage::wait_for_store(|| self.refresh()).await;
         self.report();
     }
@@ -283,6 +288,7 @@ impl StoredDomains {
     }
 
     /// Stores the result of `edit`, and applies it on this node. `edit` gets the newest record; `None` means no domain.
+    /// The change of an administrator has the `draft` of a revision.
     ///
     /// # Errors
     /// The error of `edit`, a lock that stays taken, or an error of the store. After the last, the change may be stored.
@@ -290,20 +296,27 @@ impl StoredDomains {
         &self,
         system: &System,
         name: &str,
+        draft: Option<&mut Revision>,
         edit: impl FnOnce(Option<DomainRecord>) -> Result<Option<DomainRecord>, E>,
     ) -> Result<(), E> {
         if let Some(table) = system.options().sites.table().filter(|table| table.me != SiteId::PRIMARY) {
             let why = format!("only the primary site changes domains; ask {}", table.name(SiteId::PRIMARY));
             return Err(AccountError::Site(why).into());
         }
-        let _turn = self.turn.acquire(name).await;
+        let _turn = self.turn.acquire(name.into()).await;
         let write = async {
             let position = self.read_changes().await.map_err(AccountError::from)?;
             let old = self.record(name);
             let new = edit(old.as_deref().cloned())?;
             if new.as_ref() != old.as_deref() {
-                let batch = Batch::unfenced(position.writes(name, new.as_ref()).map_err(AccountError::from)?);
-                system.storage().write(batch).await.map_err(AccountError::from)?;
+                let mut writes = position.writes(name, new.as_ref()).map_err(AccountError::from)?;
+                if let Some(draft) = draft {
+                    writes.extend(
+                        revisions::writes(&system.accounts(), name, draft, [old.as_deref(), new.as_ref()])
+                            .await?,
+                    );
+                }
+                system.storage().write(Batch::unfenced(writes)).await.map_err(AccountError::from)?;
             }
             Ok::<_, E>(())
         };
@@ -389,14 +402,12 @@ impl StoredDomains {
 
     fn load_provider(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
         let Some((storage, providers)) = self.store.get() else { return Ok(()) };
-        if self.known().sources.remove(name).is_some() {
-            let _ = std::fs::remove_dir_all(self.directory(name));
-        }
+        self.known().sources.remove(name);
         if record.state != DomainState::Active {
             providers.replace(name, None);
             return Ok(());
         }
-        let sources = self.sources_in(name, record, &self.directory(name))?;
+        let sources = self.sources(name, record)?;
         let provider =
             super::accounts::provider(name, &sources, &self.config.options.federation, storage.clone());
         providers.replace(name, provider.map_err(|error| error.to_string())?);
@@ -406,7 +417,8 @@ impl StoredDomains {
         Ok(())
     }
 
-    fn certificate(&self, name: &str, record: &DomainRecord) -> Result<Option<Certificate>, String> {
+    /// The certificate of a record.
+    pub fn certificate(&self, name: &str, record: &DomainRecord) -> Result<Option<Certificate>, String> {
         let unseal = |sealed| self.unseal(name, CERTIFICATE, sealed);
         match (&record.uploaded, &record.issued) {
             (Some(sealed), _) => Certificate::from_upload(&unseal(sealed)?).map(Some),
@@ -421,7 +433,6 @@ impl StoredDomains {
         self.store.get().into_iter().for_each(|(_, providers)| providers.replace(name, None));
         self.certificates.remove_stored(name);
         self.config.options.runtime_settings.remove(name);
-        let _ = std::fs::remove_dir_all(self.directory(name));
         None
     }
 }

@@ -1,9 +1,6 @@
 //! The secrets of stored domains: passwords of their sources of accounts, keys of push services, and certificates.
-//!
-//! Sources read their secrets from files. So each node writes them to `domains/NAME/` in its data directory.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine;
@@ -18,7 +15,6 @@ use serde_json::Value;
 
 use super::{DomainRecord, StoredDomains};
 use crate::certificates::Certificates;
-use crate::data_dir::write_private;
 use crate::secrets::load_server_secret;
 use muster_config::{AccountSources, Config, FILE_SUFFIX, push_from_json, sources_from_json};
 
@@ -40,7 +36,7 @@ pub async fn read_sources(
         load_server_secret(config).map_err(|error| error.to_string())?;
     }
     let domains = StoredDomains::new(config, Certificates::load(config).map_err(|error| error.to_string())?);
-    domains.sources_in(name, &record.unwrap_or_default(), &domains.directory(name))
+    domains.sources(name, &record.unwrap_or_default())
 }
 
 impl StoredDomains {
@@ -56,7 +52,7 @@ impl StoredDomains {
         let (is_primary, mut outdated) = (system.options().sites.is_primary(), 0);
         match is_primary {
             // The lock waits for a change that still has the old key.
-            true => self.change(system, "", Ok::<_, AccountError>).await?,
+            true => self.change(system, "", None, Ok::<_, AccountError>).await?,
             false => {
                 system.site().copy.copy_shared().await;
                 self.refresh().await?;
@@ -66,8 +62,10 @@ impl StoredDomains {
             let is_outdated = self.resealed(&name, (*record).clone())? != *record;
             outdated += usize::from(is_outdated);
             if is_outdated && is_primary {
-                self.change(system, &name, |record| record.map(|it| self.resealed(&name, it)).transpose())
-                    .await?;
+                self.change(system, &name, None, |record| {
+                    record.map(|it| self.resealed(&name, it)).transpose()
+                })
+                .await?;
             }
         }
         Ok(outdated)
@@ -97,54 +95,34 @@ impl StoredDomains {
         clear.ok_or_else(|| format!("its {purpose} cannot be decrypted with the secret of this server"))
     }
 
-    /// The directory with the secrets of a domain on this node.
-    pub(super) fn directory(&self, name: &str) -> PathBuf {
-        self.config.node.data.join("domains").join(&*jid::dns_name(name))
-    }
-
-    /// The checked sources of a record. Their secrets are written to this directory.
-    pub(super) fn sources_in(
-        &self,
-        name: &str,
-        record: &DomainRecord,
-        directory: &Path,
-    ) -> Result<AccountSources, String> {
-        let Some(mut table) = record.settings.get("accounts").cloned() else {
-            return Ok(AccountSources::default());
-        };
+    /// The table `accounts` or `push` of a record, with its decrypted secrets.
+    fn unsealed(&self, name: &str, record: &DomainRecord, section: &str) -> Result<Option<Value>, String> {
+        let Some(mut table) = record.settings.get(section).cloned() else { return Ok(None) };
         for (purpose, sealed) in &record.secrets {
             let (source, key) = purpose.split_once('.').unwrap_or_default();
             let Some(settings) = table.get_mut(source).and_then(Value::as_object_mut) else { continue };
-            let (file, clear) =
-                (directory.join(format!("{source}-{key}")), self.unseal(name, purpose, sealed)?);
-            if std::fs::read(&file).ok().as_ref() != Some(&clear) {
-                let written = std::fs::create_dir_all(directory).and_then(|()| write_private(&file, &clear));
-                written.map_err(|error| format!("{} cannot be written: {error}", file.display()))?;
-            }
-            settings.insert(format!("{key}{FILE_SUFFIX}"), file.to_string_lossy().into());
+            settings.insert(format!("{key}{FILE_SUFFIX}"), self.unseal(name, purpose, sealed)?.into());
         }
-        sources_from_json(table)
+        Ok(Some(table))
+    }
+
+    /// The checked sources of a record.
+    pub(super) fn sources(&self, name: &str, record: &DomainRecord) -> Result<AccountSources, String> {
+        self.unsealed(name, record, "accounts")?.map_or(Ok(AccountSources::default()), sources_from_json)
     }
 
     /// The checked push services of a record.
     pub fn push_providers(&self, name: &str, record: &DomainRecord) -> Result<Vec<Arc<Provider>>, String> {
-        let secret = |purpose: &str| self.unseal(name, purpose, record.secrets.get(purpose)?).ok();
-        record.settings.get("push").map_or(Ok(vec![]), |table| push_from_json(table.clone(), &secret))
+        self.unsealed(name, record, "push")?.map_or(Ok(vec![]), push_from_json)
     }
 
-    /// Checks the sources of a record that is not stored yet. The caller is the only one that changes domains.
+    /// Checks the sources of a record that is not stored yet.
     ///
     /// # Errors
     /// The reason why a node could not use them.
     pub fn check_sources(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
-        // No domain has this name, because it has no dot.
-        let directory = self.directory("checked");
-        let checked = self.sources_in(name, record, &directory).and_then(|settings| {
-            crate::accounts::sources(name, &settings, &self.config.options.federation)
-                .map(drop)
-                .map_err(|error| error.to_string())
-        });
-        let _ = std::fs::remove_dir_all(directory);
-        checked
+        let sources =
+            crate::accounts::sources(name, &self.sources(name, record)?, &self.config.options.federation);
+        sources.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -4,24 +4,28 @@
 //! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
 
 mod backlog;
+pub mod coverage;
 mod redis_stream;
+mod replay;
 mod sender;
+mod status;
 mod webhook;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_actors::System;
 use muster_actors::tasks::{Assignments, Singleton};
-use muster_proto::events::QUEUES;
-use tokio::sync::SemaphorePermit;
+use muster_actors::{FairPermit, ShareKey, System};
+use muster_proto::events::{QUEUES, parse_field};
 
 use super::settings::StoredSettings;
 use muster_config::Config;
 use redis_stream::RedisStream;
+pub use replay::{REPLAY_MAX, replay};
 use sender::Sender;
+pub use status::DeliveryStatus;
 use webhook::Webhook;
-pub use webhook::{NewClient, WebhookClient};
+pub use webhook::{NewClient, WebhookClient, test};
 
 /// An empty queue is read again after the interval.
 const TASK: Singleton =
@@ -30,6 +34,10 @@ const TASK: Singleton =
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The number of events in one read.
 const PAGE: usize = 100;
+/// The time after which an event is dropped, unless it waits for a journal, in milliseconds: one day.
+const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// The size of a batch, and of each request to a journal, in bytes. Many HTTP servers refuse more than 1 MiB.
+const BATCH_BYTES_MAX: usize = 1_000_000;
 
 muster_metrics::declare! {
     Counter muster_events_sent_total(receiver): "Events that programs have accepted, by receiver.";
@@ -55,6 +63,43 @@ struct Event {
     json: Vec<u8>,
 }
 
+/// Follows the address in the field of a rejected event, together with the id. No address has this character.
+const ASIDE_MARK: char = '"';
+
+/// Whether the event in this field was rejected, and delays no other event.
+fn is_set_aside(field: &str) -> bool {
+    parse_field(field).is_some_and(|(address, _)| address.contains(ASIDE_MARK))
+}
+
+impl Event {
+    /// The name of its field after it is set aside.
+    fn field_aside(&self) -> String {
+        let (start, id) = self.field.rsplit_once(' ').unwrap_or_default();
+        format!("{start}{ASIDE_MARK}{} {id}", id.split('/').next().unwrap_or(id))
+    }
+
+    /// The name of its field before it was set aside.
+    fn original_field(&self) -> String {
+        Vec::from_iter(self.field.split(' ').filter_map(|word| word.split(ASIDE_MARK).next())).join(" ")
+    }
+}
+
+/// Why a receiver has not accepted a request.
+#[derive(Debug, PartialEq, Eq)]
+struct SendError {
+    text: String,
+    /// The HTTP status, if there is one.
+    status: Option<u16>,
+    /// The receiver works, and rejects the content of this request.
+    is_rejection: bool,
+}
+
+impl From<String> for SendError {
+    fn from(text: String) -> Self {
+        Self { text, status: None, is_rejection: false }
+    }
+}
+
 impl Receiver {
     fn name(&self) -> &str {
         match self {
@@ -76,18 +121,18 @@ impl Receiver {
     }
 
     /// Waits until the receiver can take a further request of this node.
-    async fn permit(&self) -> Option<SemaphorePermit<'_>> {
+    async fn permit(&self, share: ShareKey) -> Option<FairPermit> {
         match self {
-            Self::Webhook(webhook) => webhook.permits.acquire().await.ok(),
+            Self::Webhook(webhook) => Some(webhook.permits.acquire(share).await),
             Self::RedisStream(_) => None,
         }
     }
 
-    /// Sends events and waits until they are accepted.
-    async fn send(&self, events: &[Event]) -> Result<(), String> {
+    /// Sends events and waits until they are accepted. With `may_probe`, further requests find the cause of a failure.
+    async fn send(&self, events: &[Event], may_probe: bool) -> Result<(), SendError> {
         match self {
-            Self::RedisStream(stream) => stream.send(events).await,
-            Self::Webhook(webhook) => webhook.send(events).await,
+            Self::RedisStream(stream) => Ok(stream.send(events).await?),
+            Self::Webhook(webhook) => webhook.send(events, may_probe).await,
         }
     }
 }
@@ -118,7 +163,7 @@ fn queues(config: &Config, new_client: &NewClient) -> Vec<Queue> {
     let webhooks = config
         .webhooks
         .iter()
-        .filter_map(|it| Webhook::new(it, new_client))
+        .filter_map(|it| Webhook::new(it, webhook::client(config, it, new_client)))
         .map(Box::new)
         .map(Receiver::Webhook);
     let streams =
@@ -143,6 +188,7 @@ pub fn start(system: System, settings: Arc<StoredSettings>) {
 /// As [`start`], with other clients for the webhooks. A simulation supplies its own.
 pub fn start_with(system: System, settings: Arc<StoredSettings>, new_client: Box<NewClient>) {
     backlog::start(&system);
+    replay::start(system.clone());
     system.check_announced_sessions();
     let mut known = settings.config();
     let mut all = queues(&known, &*new_client);

@@ -3,6 +3,7 @@
 //! A scan divides the queue into *sequences*, which are sent concurrently. An address is in at most one open sequence, so its
 //! events keep their order. The scan skips such addresses, so a slow request delays only its own sequence.
 //! The domains take turns, and the events of a suspended domain wait. The records of a journal neither wait for that nor expire.
+//! An event that a working receiver rejects is *set aside*: it stays in the queue, as the only event of an address of its own.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -20,13 +21,15 @@ use muster_metrics::Outage;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, parse_field};
-use muster_proto::store::{FieldRange, StoreError};
+use muster_proto::share::Share;
+use muster_proto::store::{FieldRange, StoreError, Write};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::status::{DeliveryError, EVENT_ERRORS};
 use super::{
-    Event, PAGE, Queue, Receiver, TASK, muster_events_dropped_total, muster_events_refused_total,
-    muster_events_sent_total,
+    AGE_MAX, ASIDE_MARK, BATCH_BYTES_MAX, Event, PAGE, Queue, Receiver, SendError, TASK, is_set_aside,
+    muster_events_dropped_total, muster_events_refused_total, muster_events_sent_total, replay,
 };
 
 // queue: Events for webhooks and Redis streams | one day in the store; {SEQUENCES_MAX} requests for each queue | FIFO for each address, domains in turn | {RETRY} | The event is dropped and counted. A full journal refuses messages instead.
@@ -35,10 +38,12 @@ use super::{
 const RETRY: Backoff = Backoff::millis(1_000, 300_000);
 /// A scan pauses this long for each event that waits for its next attempt. So the load on the store does not grow with the queue.
 const SKIP_TIME: Duration = Duration::from_millis(1);
-/// The time after which an unaccepted event is dropped, in milliseconds: one day.
-const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// The size of a batch with several events, in bytes. Many HTTP servers refuse more than 1 MiB.
-const BATCH_BYTES_MAX: usize = 1_000_000;
+/// The number of failed attempts of an address after which the sender probes whether the receiver works.
+const ATTEMPTS_BEFORE_PROBE: u32 = 3;
+/// For this time after a rejection the sender probes at once, so that a series of such events causes no pauses.
+const PROBE_TIME: Duration = Duration::from_secs(300);
+/// The shortest time between two stored errors.
+const ERROR_INTERVAL: Duration = Duration::from_secs(1);
 /// The sequences of a queue that are sent at the same time.
 const SEQUENCES_MAX: usize = 32;
 /// The same for a receiver of batches, whose sequences need more memory.
@@ -65,6 +70,8 @@ pub(super) struct Sender {
     error: RefCell<Option<StoreError>>,
     /// The last run has failed. The next one is short, so that the status of the task recovers.
     has_failed: Cell<bool>,
+    last_rejection: Cell<Option<Instant>>,
+    last_stored_error: Cell<Option<Instant>>,
     /// All queues of a receiver share it.
     outage: Outage,
 }
@@ -77,8 +84,20 @@ impl Sender {
     pub(super) fn new(system: System, assignment: Arc<Assignment<Queue>>) -> Self {
         let name = assignment.work.receiver.name();
         let (queue, outage) = (events::queue(name, assignment.work.number), Outage::of("receiver", name));
-        let (busy, idle, backoffs, error, has_failed) = Default::default();
-        Self { system, assignment, queue, busy, idle, backoffs, error, has_failed, outage }
+        let (busy, idle, backoffs, error, has_failed, last_rejection, last_stored_error) = Default::default();
+        Self {
+            system,
+            assignment,
+            queue,
+            busy,
+            idle,
+            backoffs,
+            error,
+            has_failed,
+            last_rejection,
+            last_stored_error,
+            outage,
+        }
     }
 
     /// Sends events until no sequence is open. It cancels no request, which could then arrive after a later event.
@@ -198,27 +217,42 @@ impl Sender {
         address_of(earlier) == address_of(later) && self.backoffs.borrow().contains_key(address_of(earlier))
     }
 
+    fn attempts(&self, address: &str) -> u32 {
+        self.backoffs.borrow().get(address).map_or(0, |(attempts, _)| *attempts)
+    }
+
     fn record_failure(&self, address: &str) {
-        let attempts = self.backoffs.borrow().get(address).map_or(0, |(attempts, _)| *attempts);
+        let attempts = self.attempts(address);
         let wait = RETRY.pause(attempts, simulation::random());
         self.backoffs.borrow_mut().insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
     }
 
     /// Sends events one batch after the other.
     async fn send_in_order(&self, mut fields: &[String]) -> Result<(), StoreError> {
-        let _permit = self.receiver().permit().await;
-        while !fields.is_empty() && !self.must_stop() {
+        while let Some(first) = fields.first() {
+            let address = address_of(first).split(ASIDE_MARK).next().unwrap_or_default();
+            let _permit = self.receiver().permit(Share::of(address, &self.system.options()).into()).await;
+            if self.must_stop() {
+                break;
+            }
             let (chunk, later) = fields.split_at(self.receiver().batch_size().min(fields.len()));
-            let mut events = self.read(chunk).await?;
+            let (mut events, mut count_max) = (self.read(chunk).await?, chunk.len());
             while !events.is_empty() {
                 let mut bytes = 0;
-                let fitting = events.iter().take_while(|event| {
+                let fitting = events.iter().take(count_max).take_while(|event| {
                     bytes += event.json.len();
-                    bytes <= BATCH_BYTES_MAX
+                    bytes <= BATCH_BYTES_MAX && !is_set_aside(&event.field)
                 });
                 let count = fitting.count().max(1);
                 let last = events[count - 1].field.clone();
-                self.send(events.drain(..count).collect()).await?;
+                match self.receiver().send(&events[..count], self.may_probe(&events[..count])).await {
+                    Err(error) if error.is_rejection && count > 1 => {
+                        self.last_rejection.set(Some(Instant::now()));
+                        count_max = count / 2;
+                        continue;
+                    }
+                    result => self.store_result(&Vec::from_iter(events.drain(..count)), result).await?,
+                }
                 events.retain(|event| !self.blocks(&last, &event.field));
             }
             fields = &later[later.partition_point(|field| self.blocks(&chunk[chunk.len() - 1], field))..];
@@ -238,50 +272,73 @@ impl Sender {
         Ok(values.into_iter().filter_map(event).collect())
     }
 
-    /// Sends events, and removes them from the queue when they are accepted or too old.
-    async fn send(&self, events: Vec<Event>) -> Result<(), StoreError> {
-        let (receiver, name) = (self.receiver(), self.receiver().name());
-        let is_done: &dyn Fn(&Event) -> bool = match receiver.send(&events).await {
-            Ok(()) => {
-                muster_events_sent_total(name.to_owned()).increment(events.len() as u64);
-                for event in &events {
-                    self.backoffs.borrow_mut().remove(&event.address);
-                }
-                if let Some(seconds) = self.outage.ends() {
-                    tracing::info!(receiver = name, seconds, "a receiver accepts events again");
-                }
-                &|_| true
-            }
-            Err(error) => {
-                muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
-                let mut addresses: Vec<_> = events.iter().map(|event| &event.address).collect();
-                addresses.dedup();
-                for address in addresses {
-                    self.record_failure(address);
-                }
-                if self.outage.begins() {
-                    tracing::warn!(
-                        receiver = name,
-                        error,
-                        "a receiver does not accept events; they wait in the store"
-                    );
-                }
-                if receiver.is_journal() {
-                    return Ok(());
-                }
-                let dropped = events.iter().filter(|event| event.is_expired).count();
-                if dropped > 0 {
-                    muster_events_dropped_total(name.to_owned()).increment(dropped as u64);
-                    tracing::error!(receiver = name, dropped, "events are dropped after a day of attempts");
-                }
-                &|event| event.is_expired
-            }
-        };
-        let done = events.iter().filter(|event| is_done(event));
-        let writes: Vec<_> = done.map(|event| EVENTS.remove(&self.queue, &event.field)).collect();
+    fn may_probe(&self, events: &[Event]) -> bool {
+        !is_set_aside(&events[0].field)
+            && (self.last_rejection.get().is_some_and(|at| at.elapsed() < PROBE_TIME)
+                || events.iter().any(|event| self.attempts(&event.address) >= ATTEMPTS_BEFORE_PROBE))
+    }
+
+    async fn store_result(&self, events: &[Event], result: Result<(), SendError>) -> Result<(), StoreError> {
+        let writes = result.map_or_else(|error| self.on_failure(events, error), |()| self.on_success(events));
         match writes.is_empty() {
             true => Ok(()),
             false => self.system.storage().write(Batch::unfenced(writes)).await.map(drop),
         }
+    }
+
+    fn remove(&self, event: &Event) -> Write {
+        self.backoffs.borrow_mut().remove(&event.address);
+        EVENTS.remove(&self.queue, &event.field)
+    }
+
+    fn on_success(&self, events: &[Event]) -> Vec<Write> {
+        let name = self.receiver().name();
+        muster_events_sent_total(name.to_owned()).increment(events.len() as u64);
+        if let Some(seconds) = self.outage.ends() {
+            tracing::info!(receiver = name, seconds, "a receiver accepts events again");
+        }
+        let kept =
+            events.iter().filter(|_| matches!(self.receiver(), Receiver::Webhook(it) if it.settings.replay));
+        let kept = kept.map(|event| replay::keep(name, self.assignment.work.number, event));
+        kept.chain(events.iter().map(|event| self.remove(event))).collect()
+    }
+
+    /// Sets a rejected event aside. Other events wait for their next attempt, unless they are too old.
+    fn on_failure(&self, events: &[Event], SendError { text, is_rejection, .. }: SendError) -> Vec<Write> {
+        let (name, first, mut writes) = (self.receiver().name(), &events[0], vec![]);
+        muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
+        let is_aside = is_set_aside(&first.field);
+        if !is_aside && self.outage.begins() {
+            tracing::warn!(
+                receiver = name,
+                error = text,
+                "a receiver does not accept events; they wait in the store"
+            );
+        }
+        if self.last_stored_error.get().is_none_or(|at| at.elapsed() >= ERROR_INTERVAL) {
+            self.last_stored_error.set(Some(Instant::now()));
+            writes.push(EVENT_ERRORS.put(&self.queue, &DeliveryError { at: muster_actors::now().0, text }));
+        }
+        if is_rejection && !is_aside {
+            self.last_rejection.set(Some(Instant::now()));
+            writes.extend([EVENTS.set(&self.queue, &first.field_aside(), &first.json), self.remove(first)]);
+            return writes;
+        }
+        events
+            .chunk_by(|one, next| one.address == next.address)
+            .for_each(|it| self.record_failure(&it[0].address));
+        let expired =
+            Vec::from_iter(events.iter().filter(|it| it.is_expired && !self.receiver().is_journal()));
+        if let dropped @ 1.. = expired.len() {
+            muster_events_dropped_total(name.to_owned()).increment(dropped as u64);
+            tracing::error!(receiver = name, dropped, "events are dropped after a day of attempts");
+        }
+        // An address with further events keeps its pause.
+        writes.extend(
+            expired
+                .iter()
+                .map(|it| if is_aside { self.remove(it) } else { EVENTS.remove(&self.queue, &it.field) }),
+        );
+        writes
     }
 }

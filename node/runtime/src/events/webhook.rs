@@ -5,14 +5,22 @@ use std::io;
 use async_trait::async_trait;
 use http1::StatusCode;
 use http1::request::Builder;
-use tokio::sync::Semaphore;
+use muster_actors::FairSemaphore;
+use muster_proto::events::event_id;
+use parking_lot::Mutex;
+use serde_json::json;
 
-use super::{Event, RESPONSE_TIME_MAX};
+use super::{BATCH_BYTES_MAX, Event, RESPONSE_TIME_MAX, SendError};
+use crate::file_store::JournalFiles;
 use crate::http_client::{HttpClient, Limits, signed_post};
-use muster_config as config;
+use muster_config::{self as config, Config};
 
 /// Only the status of an answer is read. Each open request of this node needs a thread.
-const LIMITS: Limits = Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: 32 };
+const LIMITS: Limits = Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: 40 };
+/// The open requests for the events of one domain.
+const DOMAIN_REQUESTS_MAX: usize = 32;
+/// The bytes of a record in one part. With base64, a request stays below 64 kB.
+const PART_BYTES: usize = 45_000;
 
 /// The HTTP client of one webhook.
 #[async_trait]
@@ -35,43 +43,113 @@ pub(super) fn http_client(url: &str, limits: Limits) -> Box<dyn WebhookClient> {
     Box::new(HttpClient::new(url, None, limits))
 }
 
+/// The client for the URL of a webhook.
+pub(super) fn client(
+    config: &Config,
+    webhook: &config::Webhook,
+    new_client: &NewClient,
+) -> Box<dyn WebhookClient> {
+    match JournalFiles::new(config, &webhook.name, &webhook.url) {
+        Some(files) => Box::new(files),
+        None => new_client(&webhook.url, LIMITS),
+    }
+}
+
+/// Sends the event `test` from this node, without the queue.
+pub async fn test(config: &Config, webhook: &config::Webhook) -> Result<(), String> {
+    let webhook =
+        Webhook::new(webhook, client(config, webhook, &http_client)).ok_or("its secret is unusable")?;
+    webhook.probe().await.map_err(|error| error.text)
+}
+
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
     pub(super) settings: config::Webhook,
     client: Box<dyn WebhookClient>,
     /// Senders wait here for a thread, because a wait in the client has a time limit.
-    pub(super) permits: Semaphore,
+    pub(super) permits: FairSemaphore,
+    /// The id and the events of the last accepted request.
+    accepted: Mutex<Option<(String, Vec<u8>)>>,
 }
 
 impl Webhook {
-    pub(super) fn new(webhook: &config::Webhook, new_client: &NewClient) -> Option<Self> {
+    pub(super) fn new(webhook: &config::Webhook, client: Box<dyn WebhookClient>) -> Option<Self> {
         webhook
             .key()
             .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
             .ok()?;
-        let client = new_client(&webhook.url, LIMITS);
-        let permits = Semaphore::new(LIMITS.requests_max);
+        let permits = FairSemaphore::new(LIMITS.requests_max, DOMAIN_REQUESTS_MAX);
         Some(Self {
             name: webhook.name.clone(),
             url: webhook.url.clone(),
             settings: webhook.clone(),
             client,
             permits,
+            accepted: Mutex::default(),
         })
     }
 
-    /// Sends events in one request, and waits until they are accepted. The same events always have the same id.
-    pub(super) async fn send(&self, events: &[Event]) -> Result<(), String> {
-        let fields = Vec::from_iter(events.iter().map(|event| &*event.field)).join("\n");
-        let id = muster_proto::events::event_id(&self.name, &fields);
-        let mut json = Vec::from_iter(events.iter().map(|event| &event.json[..])).join(&b',');
-        if self.settings.batch_max > 1 {
-            json = [&b"["[..], &json, b"]"].concat();
+    /// Sends events, and waits until they are accepted. The same events always have the same id.
+    ///
+    /// Few statuses show whether the receiver or the event is at fault. A failure directly after an accepted probe shows it.
+    pub(super) async fn send(&self, events: &[Event], may_probe: bool) -> Result<(), SendError> {
+        let id = event_id(&self.name, &Vec::from_iter(events.iter().map(Event::original_field)).join("\n"));
+        let json = Vec::from_iter(events.iter().map(|event| &event.json[..])).join(&b',');
+        let can_divide = self.settings.journal && events.len() == 1;
+        let attempt = async || match can_divide && json.len() > BATCH_BYTES_MAX {
+            true => self.post_parts(&id, &json).await,
+            false => self.post(&id, &json).await,
+        };
+        let is_open = |error: &SendError| !error.is_rejection && !matches!(error.status, Some(429 | 503));
+        let mut result = attempt().await;
+        if may_probe && result.as_ref().is_err_and(is_open) && self.probe().await.is_ok() {
+            result = attempt()
+                .await
+                .map_err(|it| SendError { is_rejection: it.is_rejection || is_open(&it), ..it });
         }
-        let request = signed_post(&self.url, &self.settings.key()?, &id, &json);
-        let status = self.client.post(request, json).await.map_err(|error| error.to_string())?;
-        if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
+        match result {
+            Err(error) if error.is_rejection && can_divide && json.len() > PART_BYTES => {
+                self.post_parts(&id, &json).await.or(Err(error))
+            }
+            result => result,
+        }
+    }
+
+    /// Repeats the last accepted request. Without one, it sends the event `test`.
+    async fn probe(&self) -> Result<(), SendError> {
+        let (id, json) = self.accepted.lock().clone().unwrap_or_else(|| {
+            let at = muster_actors::now().0;
+            let id = event_id(&self.name, &at.to_string());
+            (id.clone(), json!({ "event": "test", "event_id": id, "at": at }).to_string().into())
+        });
+        self.post(&id, &json).await
+    }
+
+    /// Sends a large record as several events, so that its size keeps no message out of a journal.
+    async fn post_parts(&self, record: &str, json: &[u8]) -> Result<(), SendError> {
+        let parts = json.len().div_ceil(PART_BYTES);
+        for (part, bytes) in (1..).zip(json.chunks(PART_BYTES)) {
+            let (id, data) = (format!("{record}-{part}"), data_encoding::BASE64.encode(bytes));
+            let event = json!({ "event": "part", "event_id": id, "record": record, "part": part, "parts": parts, "data": data });
+            self.post(&id, event.to_string().as_bytes()).await?;
+        }
+        Ok(())
+    }
+
+    async fn post(&self, id: &str, json: &[u8]) -> Result<(), SendError> {
+        let body = if self.settings.batch_max > 1 { [b"[", json, b"]"].concat() } else { json.to_vec() };
+        let request = signed_post(&self.url, &self.settings.key()?, id, &body);
+        let status = self.client.post(request, body).await.map_err(|error| error.to_string())?.as_u16();
+        if !(200..300).contains(&status) {
+            return Err(SendError {
+                text: format!("http status: {status}"),
+                status: Some(status),
+                is_rejection: status == 413,
+            });
+        }
+        *self.accepted.lock() = Some((id.to_owned(), json.to_vec()));
+        Ok(())
     }
 }
 
@@ -96,11 +174,12 @@ mod tests {
         let mut secret = tempfile::NamedTempFile::new().unwrap();
         secret.write_all(&[b'A'; 32]).unwrap();
         let config = config::Webhook { url, secret_file: Some(secret.path().into()), ..Default::default() };
-        let webhook = Webhook::new(&config, &http_client).unwrap();
+        let webhook = Webhook::new(&config, http_client(&config.url, LIMITS)).unwrap();
         let event =
             [Event { field: "1".into(), address: "a".into(), is_expired: false, json: b"{}\n".into() }];
         assert_eq!(
-            [webhook.send(&event).await, webhook.send(&event).await],
+            [webhook.send(&event, false).await, webhook.send(&event, false).await]
+                .map(|it| it.map_err(|it| it.text)),
             [Ok(()), Err("http status: 301".into())]
         );
         server.join().unwrap();

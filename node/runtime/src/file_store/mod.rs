@@ -1,6 +1,7 @@
 //! The store of uploaded files: a directory or a bucket. This file deletes the files of removed accounts from either.
 
 mod directory;
+mod journal;
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use muster_proto::upload::{Bucket, Upload};
 
 use crate::http_client::{HttpClient, Limits};
 pub use directory::FileDirectory;
+pub use journal::JournalFiles;
 use muster_config::Config;
 
 // queue: Deletions in an S3 bucket | {REQUESTS_MAX} at once | no queue | by the task that deletes | The deletion fails, and is repeated later.

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http1::Response;
-use muster_actors::{FairSemaphore, System};
+use muster_actors::{FairSemaphore, ShareKey, System};
 use muster_metrics::Outage;
 use muster_proto::options::Options;
 use muster_proto::push::{DirectPush, Provider, PushError, PushFailure, Service, Urgency, provider};
+use muster_proto::share::Share;
 use openssl::ecdsa::EcdsaSig;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
@@ -25,12 +26,11 @@ use openssl::pkey::{Id, PKey, Private};
 use openssl::sign::Signer;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::http_client::Limits;
 
-// queue: Requests to APNs, FCM and Web Push | {PENDING_MAX} for each domain and service; {WAIT_MAX} of waiting | FIFO for each device | no connection for {FAILURE_PAUSE} after a failed one | The account repeats its notification.
+// queue: Requests to APNs, FCM and Web Push | {PENDING_MAX} for each domain and service, in shares; {WAIT_MAX} of waiting | FIFO for each device | no connection for {FAILURE_PAUSE} after a failed one | The account repeats its notification.
 
 /// The limits of an attempt. `requests_max` also limits the HTTP/1 requests of the whole node, because each takes a thread.
 const LIMITS: Limits =
@@ -95,7 +95,7 @@ struct Sender {
     provider: Arc<Provider>,
     key: PKey<Private>,
     client: Client,
-    pending: Semaphore,
+    pending: FairSemaphore,
     outage: Outage,
 }
 
@@ -104,18 +104,20 @@ struct Senders {
     /// Only the registries and the rules of federation are read, which all revisions of the options share.
     options: Options,
     by_domain: Mutex<HashMap<(String, Service), Arc<Sender>>>,
-    /// A device has one open request, and one for calls. This keeps the order, and limits the threads of one user.
+    /// A device has one open request, and one for calls. This keeps the order.
     devices: FairSemaphore,
+    hosts: FairSemaphore,
     threads: FairSemaphore,
 }
 
 /// Lets the accounts of this node send notifications.
 pub fn start(system: &System) {
     let senders = Arc::new(Senders {
-        options: Options::clone(system.options()),
+        options: Options::clone(&system.options()),
         by_domain: Mutex::default(),
         devices: FairSemaphore::new(usize::MAX, 1),
-        threads: FairSemaphore::new(LIMITS.requests_max, HOST_REQUESTS_MAX),
+        hosts: FairSemaphore::new(usize::MAX, HOST_REQUESTS_MAX),
+        threads: FairSemaphore::shared(LIMITS.requests_max),
     });
     system.send_pushes_with(Box::new(move |push| Box::pin(senders.clone().send(push))));
 }
@@ -153,7 +155,7 @@ impl Senders {
                     Client::WebPush(web_push::WebPush::new(&current, &self.options.federation))
                 }
             },
-            pending: Semaphore::new(PENDING_MAX),
+            pending: FairSemaphore::shared(PENDING_MAX),
             outage: Outage::of(service.name(), domain),
             provider: current,
         });
@@ -163,16 +165,18 @@ impl Senders {
 
     async fn attempt(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
         let busy = || Failure::new(PushFailure::Timeout, "too many notifications wait for the service");
-        let _pending = sender.pending.try_acquire().map_err(|_| busy())?;
+        let share = Share::of(push.account.as_str(), &self.options);
+        let _pending = sender.pending.try_acquire(share.into()).ok_or_else(busy)?;
         let turn = async {
             let device = format!("{} {} {}", push.account, push.device.token, push.urgency == Urgency::Call);
-            let device = self.devices.acquire(&device).await;
+            let device = self.devices.acquire(device.as_str().into()).await;
             if push.device.service == Service::Apns {
                 return (device, None);
             }
             // The token of FCM names no host.
             let host = push.device.token.split('/').nth(2).unwrap_or_default();
-            (device, Some(self.threads.acquire(&format!("{} {host}", push.account.domain().as_str())).await))
+            let host = ShareKey::from(Share { domain: &format!("{} {host}", share.domain), ..share });
+            (device, Some([self.hosts.acquire(host).await, self.threads.acquire(share.into()).await]))
         };
         let _turn = timeout(WAIT_MAX, turn).await.map_err(|_| busy())?;
         let request = async {

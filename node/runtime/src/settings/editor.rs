@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use muster_actors::storage::Storage;
+use muster_cluster::simulation::random;
+use muster_proto::revisions::{self, Revision, Stored};
 use muster_proto::store::{CLUSTER, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
 use self::SettingsError::{Conflict, Invalid, Unknown};
-use super::document::{self, CLUSTER_SETTINGS, Revision, SettingChange, SettingsDocument, Stored, TOKEN};
+use super::document::{self, CLUSTER_SETTINGS, SettingChange, SettingsDocument, TOKEN};
 use super::usable::Usable;
 use crate::sealing::SealingKey;
 use muster_config::cluster_keys::{self, Values};
@@ -17,6 +19,8 @@ use muster_config::{Config, HIDDEN};
 
 /// The size of all keys and values, in bytes.
 const SETTINGS_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The number of attempts to store a change while others store theirs.
+const ATTEMPTS_MAX: usize = 16;
 
 /// Why the settings were not changed. After an error of the store, the change may be stored.
 #[derive(Debug, thiserror::Error)]
@@ -67,20 +71,19 @@ pub struct SettingsOutcome {
 pub enum Edit<'a> {
     /// Sets and removes keys.
     Patch(&'a SettingsPatch),
-    /// Reverts this revision, or the last one.
-    Undo(Option<u64>),
+    /// Reverts this revision.
+    Undo(u64),
     /// Adds a token or the entry of a list, unless its key exists.
     Create(String, Value),
     /// Removes a token or the entry of a list.
     Delete(String),
-    /// The keys in the file of a node, now and when that node last read it.
-    NodeFile(&'a Values, Option<&'a Values>),
 }
 
 /// The stored settings, and the node whose configuration checks them.
 pub struct Editor<'a> {
     pub(crate) config: &'a Config,
-    pub(super) storage: &'a dyn Storage,
+    /// The store of the cluster.
+    pub storage: &'a dyn Storage,
     pub(super) sealing: SealingKey,
 }
 
@@ -95,9 +98,38 @@ impl<'a> Editor<'a> {
         Ok(CLUSTER_SETTINGS.get(CLUSTER).read(self.storage).await?.unwrap_or_default())
     }
 
+    /// Seals the settings with the secret in use. Returns the number of outdated records.
+    pub async fn reseal(&self) -> Result<usize, StoreError> {
+        let mut outdated = 0;
+        let reseal = |old: Option<&SettingsDocument>| {
+            let mut new = old.cloned();
+            new.iter_mut().try_for_each(|new| new.reseal(&self.sealing))?;
+            Ok::<_, StoreError>(new.filter(|new| Some(new) != old).inspect(|_| outdated = 1))
+        };
+        CLUSTER_SETTINGS.update(self.storage, CLUSTER, reseal).await?;
+        Ok(outdated)
+    }
+
     /// Checks a change together with all other settings, and stores it as one revision.
     pub async fn change(&self, author: &str, edit: &Edit<'_>) -> Result<SettingsOutcome, SettingsError> {
-        let (id, mut result) = (muster_cluster::simulation::random(), SettingsDocument::default());
+        let mut draft = Revision { id: random(), at: muster_actors::now().0, ..Revision::by(author) };
+        // The first attempt has no number, so a refused change uses none.
+        for _ in 0..ATTEMPTS_MAX {
+            match self.attempt(&draft, edit).await? {
+                Ok(outcome) => return Ok(outcome),
+                Err(last) => draft.number = revisions::next_number(self.storage, last, draft.id).await?,
+            }
+        }
+        Err(StoreError::Unavailable("other administrators keep changing the settings".into()).into())
+    }
+
+    /// The inner error is the number of the last revision, which that of the draft does not exceed.
+    async fn attempt(
+        &self,
+        draft: &Revision,
+        edit: &Edit<'_>,
+    ) -> Result<Result<SettingsOutcome, u64>, SettingsError> {
+        let (id, mut result) = (draft.id, Err(0));
         let update = |bytes: Option<&Vec<u8>>| {
             let old = match bytes.map(|bytes| serde_json::from_slice::<SettingsDocument>(bytes)) {
                 Some(Ok(old)) => old,
@@ -109,11 +141,18 @@ impl<'a> Editor<'a> {
             };
             // Another writer can follow before this one has read its own write.
             let is_stored = old.revisions.iter().any(|revision| revision.id == id);
-            result = if is_stored { old.clone() } else { self.edited(&old, author, id, edit)? };
+            let new = if is_stored { old.clone() } else { self.edited(&old, draft, edit)? };
             let is_dry = matches!(edit, Edit::Patch(SettingsPatch { dry_run: true, .. }));
-            Ok::<_, SettingsError>(serde_json::to_vec(&result).ok().filter(|_| result != old && !is_dry))
+            let needs_number = !is_dry && new.revision() > old.revision().max(draft.number);
+            let bytes = serde_json::to_vec(&new).ok().filter(|_| new != old && !is_dry && !needs_number);
+            result = if needs_number { Err(old.revision()) } else { Ok(new) };
+            Ok::<_, SettingsError>(bytes)
         };
         CLUSTER_SETTINGS.raw().update(self.storage, CLUSTER, update).await?;
+        Ok(result.map(|result| self.outcome(&result, id)))
+    }
+
+    fn outcome(&self, result: &SettingsDocument, id: u64) -> SettingsOutcome {
         let own = result.revisions.iter().find(|revision| revision.id == id);
         let warning = |source| {
             format!(
@@ -121,52 +160,73 @@ impl<'a> Editor<'a> {
                  Restore the source, or give them another one with `muster user link`"
             )
         };
-        Ok(SettingsOutcome {
-            warnings: own.iter().flat_map(|own| removed_sources(own, &result)).map(warning).collect(),
+        let (values, of_file) = (self.effective(result), result.left_to_file(self.config));
+        let returned = own.iter().flat_map(|own| own.values.keys()).filter(|key| of_file.contains_key(*key));
+        let returned = returned.map(|key| format!("{key} now has the value in the node's file"));
+        SettingsOutcome {
+            warnings: own
+                .iter()
+                .flat_map(|own| removed_sources(own, &values))
+                .map(warning)
+                .chain(returned)
+                .collect(),
             revision: own.map_or(result.revision(), |own| own.number),
-            changes: own.map(Revision::changes).unwrap_or_default(),
+            changes: own.map(SettingChange::all).unwrap_or_default(),
             failed: Vec::new(),
-        })
+        }
     }
 
     /// The document after a valid change.
-    pub(super) fn edited(
+    fn edited(
         &self,
         old: &SettingsDocument,
-        author: &str,
-        id: u64,
+        draft: &Revision,
         edit: &Edit<'_>,
     ) -> Result<SettingsDocument, SettingsError> {
-        let (before, mut new) = (old.values(&self.sealing), old.clone());
-        let (changes, mut values) = (self.changes(old, &before, edit)?, std::collections::BTreeMap::new());
-        for (key, value) in &changes {
+        let (before, mut new, mut revision) = (self.effective(old), old.clone(), draft.clone());
+        let (changes, stored) = (self.changes(old, &before, edit)?, old.values(&self.sealing));
+        // The first stored key of a group overrides the others in the file, so they are stored with it.
+        let (groups, mut all) =
+            (BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key))), Values::new());
+        match edit {
+            Edit::Undo(number) => revision.undoes = Some(*number),
+            _ => all = old.left_to_file(self.config),
+        }
+        all.retain(|key, _| groups.contains(cluster_keys::group(key)));
+        all.extend(changes.clone());
+        for (key, value) in &all {
             let value = Some(value).filter(|value| !value.is_null());
-            if value != before.get(key) {
-                let stored = value.map(|value| Stored::new(&self.sealing, key, value)).transpose()?;
-                values.insert(key.clone(), [old.entries.get(key).and_then(|it| it.value.clone()), stored]);
+            if value != stored.get(key) {
+                let sealed = value.map(|value| document::seal(&self.sealing, key, value)).transpose()?;
+                revision
+                    .values
+                    .insert(key.clone(), [old.entries.get(key).and_then(|it| it.value.clone()), sealed]);
             }
         }
-        if !values.is_empty() {
-            let (number, at) = (old.revision().saturating_add(1), muster_actors::now().0);
-            let revision = Revision { number, id, at, author: author.to_owned(), values };
+        if !revision.values.is_empty() {
+            revision.number = draft.number.max(old.revision().saturating_add(1));
             new.push(revision.clone());
             // An outdated or incomplete file must not lock users out.
-            let is_file =
-                matches!(edit, Edit::NodeFile(..) | Edit::Patch(SettingsPatch { file: Some(_), .. }));
-            if is_file && let Some(source) = removed_sources(&revision, &new).first() {
+            let is_file = matches!(edit, Edit::Patch(SettingsPatch { file: Some(_), .. }));
+            if is_file && let Some(source) = removed_sources(&revision, &self.effective(&new)).first() {
                 return Err(Invalid(format!(
                     "{source}: the file lacks this source of accounts, so its users could not log in \
                      (restore the table, or first run `muster config unset {source}`)"
                 )));
             }
-            self.check(before, new.values(&self.sealing)).map_err(Invalid)?;
+            self.check(before, self.effective(&new)).map_err(Invalid)?;
+        }
+        let is_unremovable = |key: &&String| changes.contains_key(*key) && !stored.contains_key(*key);
+        if let Some(key) = new.left_to_file(self.config).keys().find(is_unremovable) {
+            return Err(Invalid(format!(
+                "{key}: the node's file or environment sets this key (delete it there)"
+            )));
         }
         for (_, entry) in new.entries.iter_mut().filter(|(key, _)| changes.contains_key(*key)) {
             match edit {
                 Edit::Patch(patch) => entry.file.clone_from(&patch.file),
                 Edit::Create(..) => entry.file = None,
-                Edit::NodeFile(..) if entry.revision > old.revision() => entry.file = Some(String::new()),
-                Edit::NodeFile(..) | Edit::Undo(_) | Edit::Delete(_) => {}
+                Edit::Undo(_) | Edit::Delete(_) => {}
             }
         }
         if document::bytes(&new.entries) > SETTINGS_BYTES_MAX.max(document::bytes(&old.entries)) {
@@ -176,7 +236,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Refuses new problems. An existing problem must not prevent the repair of another one.
-    fn check(&self, before: Values, after: Values) -> Result<(), String> {
+    pub(super) fn check(&self, before: Values, after: Values) -> Result<(), String> {
         let mut problems = Usable::of(self.config, after)?.problems;
         if !problems.is_empty() {
             let known = Usable::of(self.config, before)?.problems;
@@ -209,7 +269,7 @@ impl<'a> Editor<'a> {
                 check_destinations(changes.keys().filter(is_changed), &kept)?;
                 Ok(changes)
             }
-            Edit::Undo(number) => self.reverse(document, values, *number),
+            Edit::Undo(number) => self.reverse(document, &document.values(&self.sealing), *number),
             Edit::Create(key, _) if !unset(key, values).is_empty() => {
                 Err(Conflict(format!("{key} exists already")))
             }
@@ -217,16 +277,6 @@ impl<'a> Editor<'a> {
             Edit::Create(key, value) => self.resolve([(key.clone(), value.clone())].into(), values),
             Edit::Delete(key) if unset(key, values).is_empty() => Err(Unknown(format!("there is no {key}"))),
             Edit::Delete(key) => Ok(unset(key, values)),
-            Edit::NodeFile(now, last) => {
-                let (mut removed, mut changed) = (set_by(""), Values::clone(now));
-                removed.retain(|key, _| {
-                    !now.contains_key(key) && last.is_some_and(|it| it.get(key) == values.get(key))
-                });
-                changed.retain(|key, value| {
-                    !document.entries.contains_key(key) || last.is_some_and(|it| it.get(key) != Some(&*value))
-                });
-                Ok(removed.into_iter().chain(changed).collect())
-            }
         }
     }
 
@@ -268,21 +318,21 @@ impl<'a> Editor<'a> {
         &self,
         document: &SettingsDocument,
         values: &Values,
-        number: Option<u64>,
+        number: u64,
     ) -> Result<Values, SettingsError> {
-        let revision = document.revisions.iter().rfind(|it| number.is_none_or(|number| it.number == number));
+        let revision = document.revisions.iter().rfind(|it| it.number == number);
         let revision = revision.ok_or_else(|| Unknown("the history has no such revision".into()))?;
         // The first later change of a key has its value at the time of this revision.
         let later = document.revisions.iter().rev().take_while(|it| it.number > revision.number);
         let mut changed = std::collections::BTreeMap::new();
         changed.extend(later.flat_map(|it| &it.values));
         changed.retain(|key, [old, _]| {
-            old.as_ref().and_then(|it| it.open(&self.sealing, key)).as_ref() != values.get(*key)
+            old.as_ref().and_then(|it| document::open(&self.sealing, key, it)).as_ref() != values.get(*key)
         });
         check_destinations(changed.keys().copied(), &revision.values.keys())?;
         check_destinations(revision.values.keys(), &changed.keys().copied())?;
         let reverse = |(key, stored): (&String, &[Option<Stored>; 2])| {
-            let open = |it: &Stored| it.open(&self.sealing, key).unwrap_or_default();
+            let open = |it: &Stored| document::open(&self.sealing, key, it).unwrap_or_default();
             match stored.each_ref().map(|it| it.as_ref().map(open)) {
                 [_, new] if new.as_ref() != values.get(key) => {
                     Err(format!("a later revision has changed {key}"))
@@ -298,12 +348,12 @@ impl<'a> Editor<'a> {
     }
 }
 
-/// The sources of accounts that the last revision of a document has removed, such as `domain.example.org.accounts.ldap`.
-fn removed_sources<'a>(revision: &'a Revision, document: &SettingsDocument) -> BTreeSet<&'a str> {
+/// The sources of accounts that a revision has removed, such as `domain.example.org.accounts.ldap`.
+fn removed_sources<'a>(revision: &'a Revision, after: &Values) -> BTreeSet<&'a str> {
     let is_of_source =
         |key: &&String| cluster_keys::find(key).is_some_and(|(it, _)| it.field.starts_with("accounts."));
     let changed = revision.values.keys().filter(is_of_source).map(|key| cluster_keys::group(key));
-    changed.filter(|source| !document.stored().any(|(key, _)| cluster_keys::is_within(key, source))).collect()
+    changed.filter(|source| !after.keys().any(|key| cluster_keys::is_within(key, source))).collect()
 }
 
 /// The changes that unset a key, or all keys below it.
@@ -313,12 +363,12 @@ fn unset(prefix: &str, values: &Values) -> Values {
 }
 
 /// Refuses to send a secret among the `kept` keys to a server that a `changed` key chooses. The caller could read it there.
-fn check_destinations<'a>(
+pub fn check_destinations<'a>(
     changed: impl Iterator<Item = &'a String>,
     kept: &(impl Iterator<Item = &'a String> + Clone),
 ) -> Result<(), SettingsError> {
     let is = |key: &str, ends: &[&str]| ends.iter().any(|end| key.ends_with(end));
-    for key in changed.filter(|key| is(key, &[".url", ".urls", ".issuer", ".ca"])) {
+    for key in changed.filter(|key| is(key, &[".url", ".urls", ".issuer", ".ca", ".plaintext"])) {
         let mut secrets = kept.clone().filter(|it| {
             is(it, &[".password", ".client_secret", ".accounts.http.secret", ".apns.key", ".fcm.key"])
         });

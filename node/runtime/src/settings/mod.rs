@@ -26,12 +26,12 @@ use serde::Deserialize;
 use super::certificates::Certificates;
 use super::tls::{self, TlsError};
 pub use document::CLUSTER_SETTINGS;
-pub use document::{SettingChange, SettingsDocument, Stored, TOKEN};
-pub use editor::{Edit, Editor, SettingsError, SettingsOutcome, SettingsPatch};
+pub use document::{SettingChange, SettingsDocument, TOKEN, shown};
+pub use editor::{Edit, Editor, SettingsError, SettingsOutcome, SettingsPatch, check_destinations};
 use muster_config::Config;
 use muster_config::cluster_keys::Values;
 use muster_config::tokens::StoredToken;
-pub use node_files::forget_file;
+pub use muster_proto::revisions::Stored;
 use usable::Usable;
 
 /// The interval at which a node reads the settings.
@@ -136,13 +136,6 @@ impl StoredSettings {
         options: &mut Options,
     ) {
         self.store.get_or_init(|| (storage, providers));
-        let config = self.config();
-        // A killed process leaves its files behind.
-        for file in config.node.data.read_dir().into_iter().flatten().flatten() {
-            if file.file_name().to_string_lossy().starts_with(&config.secret_prefix()) {
-                let _ = std::fs::remove_file(file.path());
-            }
-        }
         let mut has_warned = false;
         while let Err(error) = self.refresh(None, false).await {
             if !std::mem::replace(&mut has_warned, true) {
@@ -168,20 +161,13 @@ impl StoredSettings {
     async fn refresh(&self, system: Option<&System>, may_retry: bool) -> Result<(), StoreError> {
         let Some((storage, _)) = self.store.get() else { return Ok(()) };
         let (config, old, file) = (self.config(), self.status(), self.file.load().cluster_values());
-        let (editor, mut refusal) = (Editor::new(&config, &**storage), old.refusal.clone());
         let is_due = old.file.as_ref() != Some(&file) || may_retry && old.warnings().next().is_some();
-        if is_due {
-            let merge = async { editor.merge_file(&file.clone().map_err(SettingsError::Invalid)?).await };
-            refusal = match merge.await {
-                Err(SettingsError::Store(error @ StoreError::Unavailable(_))) => return Err(error),
-                merged => merged.err().map(node_files::refused),
-            };
-        }
+        let editor = Editor::new(&config, &**storage);
         let read = editor.read().await;
         if !is_due && read.as_ref() == Ok(&old.document) {
             return Ok(());
         }
-        let mut new = Status { refusal, file: Some(file.clone()), ..Status::clone(&old) };
+        let mut new = Status { file: Some(file.clone()), ..Status::clone(&old) };
         match read {
             // The node keeps its settings if the store has none that could replace them.
             Err(StoreError::Damaged(_)) => {
@@ -192,23 +178,41 @@ impl StoredSettings {
                 new.problems =
                     vec!["the store has lost the settings (restore it, or run `muster config apply`)".into()];
             }
-            Ok(empty) if empty.revision() == 0 && new.refusal.is_some() => {}
             read => {
                 new.document = read?;
-                new.difference = file.ok().and_then(|file| editor.difference(&new.document, &file));
-                if let Err(problem) = self.install(new.document.values(&editor.sealing), system, &mut new) {
+                if system.is_none() {
+                    muster_proto::revisions::reserve(&**storage, new.document.revision()).await?;
+                }
+                let changed = file.and_then(|file| editor.with_file(&new.document, file));
+                new.refusal = changed
+                    .as_ref()
+                    .err()
+                    .map(|why| format!("the changes in the node's file are not applied: {why}"));
+                if let (Err(why), None) = (&changed, &config.file_values) {
+                    return Err(StoreError::Unavailable(why.clone()));
+                }
+                let editor = Editor::new(changed.as_ref().unwrap_or(&config), &**storage);
+                new.difference = editor.difference(&new.document);
+                if let Err(problem) = self.install(&editor, system, &mut new) {
                     new.problems.push(problem);
                 }
             }
         }
+        crate::events::coverage::record(&**storage, &self.config()).await?;
         log_changes(&old, &new);
         self.status.store(Arc::new(new));
         Ok(())
     }
 
     /// Uses these settings from now on.
-    fn install(&self, values: Values, system: Option<&System>, status: &mut Status) -> Result<(), String> {
+    fn install(
+        &self,
+        editor: &Editor<'_>,
+        system: Option<&System>,
+        status: &mut Status,
+    ) -> Result<(), String> {
         let Some((storage, providers)) = self.store.get() else { return Ok(()) };
+        let values = editor.effective(&status.document);
         (status.tokens, status.problems) = Default::default();
         for (name, value) in values.iter().filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)))
         {
@@ -220,19 +224,15 @@ impl StoredSettings {
             }
         }
         let old = self.config();
-        let mut usable = Usable::of(&old, values)?;
+        let mut usable = Usable::of(editor.config, values)?;
         status.problems.append(&mut usable.problems);
         let new = &usable.combined.config;
-        // The path of a secret changes when the operator's file no longer has the cluster's value.
-        let has_same_files = (&new.account_sources, &new.webhooks, &new.redis_streams, &new.calls)
-            == (&old.account_sources, &old.webhooks, &old.redis_streams, &old.calls);
-        if has_same_files && new.filters == old.filters && status.used.as_ref() == Some(&usable.values) {
+        let is_same = new.file_values == old.file_values && new.account_sources == old.account_sources;
+        if is_same && status.used.as_ref() == Some(&usable.values) {
             return Ok(());
         }
         self.federation(new).map_err(|error| error.to_string())?;
-        if system.is_some_and(|system| !system.replace_options(new.options.clone())) {
-            return Err("this process has applied too many revisions (restart the node)".into());
-        }
+        system.inspect(|system| system.replace_options(new.options.clone()));
         for domain in &mut usable.combined.domains {
             let [before, sources] =
                 [&*old, new].map(|it| it.account_sources.get(&domain.name).cloned().unwrap_or_default());
@@ -265,7 +265,9 @@ fn log_changes(old: &Status, new: &Status) {
     for warning in new.warnings().filter(|warning| old.warnings().all(|known| known != *warning)) {
         tracing::warn!("{warning}");
     }
-    if let Some(difference) = new.difference.as_ref().filter(|_| old.file != new.file) {
+    if let Some(difference) =
+        new.difference.as_ref().filter(|_| old.file != new.file || old.difference != new.difference)
+    {
         tracing::warn!("{difference}");
     }
 }

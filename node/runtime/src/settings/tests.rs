@@ -25,31 +25,36 @@ async fn values(editor: &Editor<'_>) -> Value {
 }
 
 #[tokio::test]
-async fn only_a_change_in_the_file_of_a_known_node_replaces_a_setting() {
-    let (store, config) = (Memory::default(), node("admin", ""));
-    let admin = Editor::new(&config, &store);
-    let start = async |id, limit: Option<u64>| {
-        let config = node(id, &limit.map(|it| format!("[limits]\nresources_max = {it}")).unwrap_or_default());
-        Editor::new(&config, &store).merge_file(&config.cluster_values().unwrap()).await.unwrap();
-        values(&admin).await[LIMIT].as_u64()
+async fn a_file_applies_to_its_node_until_the_cluster_has_the_key() {
+    let (store, config) = (Memory::default(), node("a", "[limits]\nresources_max = 3"));
+    let editor = Editor::new(&config, &store);
+    let state = async || {
+        editor.predict().await.map(|(it, note)| (it.values[LIMIT].as_u64(), note.is_some())).unwrap()
     };
-    for (id, written, expected) in [
-        ("a", Some(1), Some(1)),
-        ("b", Some(2), Some(1)),
-        ("c", None, Some(1)),
-        ("b", Some(3), Some(3)),
-        ("a", Some(1), Some(3)),
-        ("a", None, Some(3)),
-        ("b", None, None),
-        ("d", Some(4), None),
-        ("c", Some(5), Some(5)),
-    ] {
-        assert_eq!(start(id, written).await, expected, "{id} with {written:?}");
-    }
-    set(&admin, None, json!({ LIMIT: 5 })).await.unwrap();
-    assert_eq!(start("c", None).await, Some(5), "the administrator has taken the key over");
-    forget_file(&store, "d").await.unwrap();
-    assert_eq!(start("d", Some(6)).await, Some(5));
+    assert_eq!((state().await, values(&editor).await), ((Some(3), false), json!({})));
+    let refused = set(&editor, None, json!({ LIMIT: null })).await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("delete it there")));
+    set(&editor, None, json!({ LIMIT: 4 })).await.unwrap();
+    assert_eq!(state().await, (Some(4), true));
+    assert!(editor.change("test", &Edit::Undo(1)).await.unwrap().warnings[0].contains("node's file"));
+    assert_eq!(state().await, (Some(3), false));
+}
+
+#[tokio::test]
+async fn a_secret_of_the_file_reaches_no_stored_address() {
+    let (store, mut config) = (Memory::default(), node("a", ""));
+    let key = |name| format!("domain.capulet.lit.accounts.http.{name}");
+    let file =
+        |secret| Values::from([(key("url"), json!("https://own.lit")), (key("secret"), json!(secret))]);
+    config.file_values = Some(muster_config::FileValues(file("real")));
+    let editor = Editor::new(&config, &store);
+    assert!(
+        editor.with_file(&SettingsDocument::default(), file("")).is_err(),
+        "a half-written secret is refused"
+    );
+    assert!(set(&editor, None, json!({ key("url"): "https://other.lit" })).await.is_err());
+    set(&editor, None, json!({ key("url"): "https://other.lit", key("secret"): null })).await.unwrap();
+    assert_eq!(json!(editor.predict().await.unwrap().0.values), json!({ key("url"): "https://other.lit" }));
 }
 
 #[tokio::test]
@@ -69,32 +74,23 @@ async fn an_applied_file_unsets_only_its_own_keys_and_replaces_a_damaged_documen
 }
 
 #[tokio::test]
-async fn no_file_removes_a_source_of_accounts_and_a_command_warns() {
+async fn no_applied_file_removes_a_source_of_accounts_and_a_command_warns() {
     const SOURCE: &str = "domain.capulet.lit.accounts.ldap";
     let config = node("a", "");
     let keys = json!({ SOURCE: { "urls": ["ldaps://127.0.0.1:1"], "base": "dc=c" } });
-    let with_source = node("a", "[domain.accounts.ldap]\nurls = ['ldaps://127.0.0.1:1']\nbase = 'dc=c'");
-    for is_node_file in [false, true] {
-        let store = Memory::default();
-        let editor = Editor::new(&config, &store);
-        let remove = async || match is_node_file {
-            true => editor.merge_file(&Values::new()).await,
-            false => set(&editor, Some("one"), json!({})).await.map(drop),
-        };
-        match is_node_file {
-            true => editor.merge_file(&with_source.cluster_values().unwrap()).await.unwrap(),
-            false => set(&editor, Some("one"), keys.clone()).await.map(drop).unwrap(),
-        }
-        let before = values(&editor).await;
-        assert!(remove().await.unwrap_err().to_string().contains(&format!("muster config unset {SOURCE}")));
-        assert_eq!(values(&editor).await, before);
+    let store = Memory::default();
+    let editor = Editor::new(&config, &store);
+    let remove = async || set(&editor, Some("one"), json!({})).await;
+    set(&editor, Some("one"), keys).await.unwrap();
+    let before = values(&editor).await;
+    assert!(remove().await.unwrap_err().to_string().contains(&format!("muster config unset {SOURCE}")));
+    assert_eq!(values(&editor).await, before);
 
-        let patch = serde_json::from_value(json!({ "changes": { SOURCE: null } })).unwrap();
-        let warnings = editor.change("test", &Edit::Patch(&patch)).await.unwrap().warnings;
-        assert!(matches!(&warnings[..], [only] if only.contains("cannot log in")), "{warnings:?}");
-        remove().await.unwrap();
-        assert!(editor.change("test", &Edit::Undo(None)).await.unwrap().warnings.is_empty());
-    }
+    let patch = serde_json::from_value(json!({ "changes": { SOURCE: null } })).unwrap();
+    let warnings = editor.change("test", &Edit::Patch(&patch)).await.unwrap().warnings;
+    assert!(matches!(&warnings[..], [only] if only.contains("cannot log in")), "{warnings:?}");
+    remove().await.unwrap();
+    assert!(editor.change("test", &Edit::Undo(2)).await.unwrap().warnings.is_empty());
 }
 
 #[tokio::test]
@@ -108,7 +104,7 @@ async fn a_secret_is_sealed_and_its_loss_leaves_the_other_settings_in_use() {
     keys.replace(vec![vec![2], vec![1]]);
     assert_eq!([editor.reseal().await, editor.reseal().await], [Ok(1), Ok(0)]);
     keys.replace(vec![vec![2]]);
-    editor.change("test", &Edit::Undo(None)).await.unwrap();
+    editor.change("test", &Edit::Undo(2)).await.unwrap();
     assert_eq!(
         editor.predict().await.unwrap().0.publish().options.components[0].secret.current(),
         b"first mandrake"
@@ -128,8 +124,8 @@ async fn the_history_is_bounded() {
     for number in 1..=101 {
         assert_eq!(set(&editor, None, json!({ LIMIT: number })).await.unwrap(), number);
     }
-    assert!(matches!(editor.change("test", &Edit::Undo(Some(1))).await, Err(SettingsError::Unknown(_))));
-    assert!(matches!(editor.change("test", &Edit::Undo(Some(2))).await, Err(SettingsError::Conflict(_))));
+    assert!(matches!(editor.change("test", &Edit::Undo(1)).await, Err(SettingsError::Unknown(_))));
+    assert!(matches!(editor.change("test", &Edit::Undo(2)).await, Err(SettingsError::Conflict(_))));
 }
 
 #[tokio::test]
@@ -144,8 +140,8 @@ async fn a_stored_password_cannot_be_sent_to_another_server() {
     assert!(refused.is_err_and(|error| error.to_string().contains("another server")));
     let replaced = change(json!({ "password": "known" })).await.unwrap();
     change(json!({ "urls": "ldaps://other.lit", "password": "known" })).await.unwrap();
-    assert!(editor.change("test", &Edit::Undo(Some(replaced))).await.is_err());
+    assert!(editor.change("test", &Edit::Undo(replaced)).await.is_err());
     for revision in [replaced + 1, replaced] {
-        editor.change("test", &Edit::Undo(Some(revision))).await.unwrap();
+        editor.change("test", &Edit::Undo(revision)).await.unwrap();
     }
 }

@@ -34,7 +34,7 @@ pub struct SiteCredentials {
 
 fn sealing_key(system: &System) -> SealingKey {
     let derivation = |secret: &[u8]| sha256(&[b"site credentials ", &derive(secret, "sasl")[..]].concat());
-    SealingKey::with_derivation(system.options(), Box::new(derivation))
+    SealingKey::with_derivation(&system.options(), Box::new(derivation))
 }
 
 impl SiteCredentials {

@@ -173,7 +173,7 @@ fn an_occupant_writes_to_a_room_and_the_api_moderates_it() {
     let api = start();
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL, "owner": JULIET, "members_only": true }));
     assert_eq!(
-        post(&api, json!({ "from": JULIET, "to": HALL, "body": "a" })).1["condition"],
+        post(&api, json!({ "from": NURSE, "to": HALL, "body": "a" })).1["condition"],
         "not-acceptable"
     );
     // The requests of the API come from the first domain, which is not that of the room.
@@ -197,6 +197,182 @@ fn an_occupant_writes_to_a_room_and_the_api_moderates_it() {
     assert!(page["messages"][0]["removed"] == true && page["messages"][1]["body"] == "A feast", "{page}");
     assert_eq!(call(&api, &format!(r#"PUT /rooms/{HALL}/subject {{"subject":"Masks"}}"#)).0, 200);
     juliet.until("<subject>Masks");
+}
+
+/// A private room with the members Juliet and Romeo.
+fn start_with_hall() -> Api {
+    let api = start();
+    api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL, "members_only": true }));
+    affiliate(&api, json!({ "jid": JULIET, "affiliation": "member" }));
+    affiliate(&api, json!({ "jid": ROMEO, "affiliation": "member", "nick": "Pilgrim" }));
+    api
+}
+
+fn affiliate(api: &Api, entry: Value) {
+    api.does("POST", "/rooms/{jid}/affiliations", &format!("/rooms/{HALL}/affiliations"), entry);
+}
+
+fn online(api: &Api, jid: &str) -> Client {
+    let mut client = api.bind(jid, "app");
+    client.ask("<presence/>", &["<presence"]);
+    client
+}
+
+#[test]
+fn members_write_and_read_without_joining_unless_a_rule_separates_them() {
+    let api = start_with_hall();
+    let mut juliet = online(&api, JULIET);
+    write(&api, ROMEO, HALL, "Hist");
+    let notice = juliet.until("Hist</room-message>");
+    assert!(notice.contains("nick='Pilgrim'") && !notice.contains(ROMEO), "{notice}");
+    let message = format!("<message to='{HALL}' type='groupchat'><body>Ay me</body></message>");
+    juliet.ask(&message, &["Ay me</room-message>"]);
+    let page = read(&api, HALL, "archive");
+    assert_eq!([0, 1].map(|at| &page["messages"][at]["sender"]), [ROMEO, JULIET]);
+    assert_eq!([JULIET, ROMEO].map(|jid| read(&api, jid, "conversations")["unread_messages"].take()), [0, 1]);
+    let rule = json!({ "name": "wall", "from": [ROMEO], "to": [JULIET], "action": "refuse" });
+    api.does("PUT", "/rules", "/rules", json!({ "rules": [rule] }));
+    write(&api, ROMEO, HALL, "A secret");
+    write(&api, "Herald", HALL, "A feast");
+    assert!(!juliet.until("A feast").contains("A secret"));
+    affiliate(&api, json!({ "jid": JULIET, "affiliation": "none" }));
+    juliet.ask(&message, &["<not-acceptable"]);
+}
+
+#[test]
+fn members_of_a_shared_group_write_to_its_new_room_and_own_their_names() {
+    let api = start();
+    api.does("POST", "/groups/{domain}", "/groups/capulet.lit", json!({ "id": "kin", "rooms": [HALL] }));
+    let members = json!({ "add": [{ "jid": JULIET }, { "jid": NURSE }] });
+    api.does("POST", "/groups/{domain}/{id}/members", "/groups/capulet.lit/kin/members", members);
+    write(&api, NURSE, HALL, "Anon");
+    let join = format!("<presence to='{HALL}/Juliet'><x xmlns='{}'/></presence>", muster_proto::ns::MUC);
+    api.bind(NURSE, "kitchen").ask(&join, &["<conflict"]);
+    call(&api, &format!("PUT /accounts/{JULIET}/blocks/{HALL}"));
+    assert_eq!(call(&api, &format!("POST /accounts/{JULIET}/conversations/{HALL}/read {{}}")).0, 404);
+}
+
+#[test]
+fn members_and_bots_keep_their_nicknames_through_a_restart() {
+    let mut api = start_with_hall();
+    affiliate(&api, json!({ "jid": NURSE, "affiliation": "member" }));
+    let join = |nick: &str| {
+        format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", muster_proto::ns::MUC)
+    };
+    api.bind(JULIET, "balcony").ask(&join("Jule"), &["<subject"]);
+    write(&api, "Herald", HALL, "A feast");
+    api.restart();
+    let mut nurse = api.bind(NURSE, "kitchen");
+    for nick in ["Juliet", "Jule", "pilgrim", "HERALD", "Herald\u{2800}", "\u{420}ilgrim"] {
+        assert!(nurse.ask(&join(nick), &["</presence>"]).contains("<conflict"), "{nick}");
+    }
+    assert_eq!(post(&api, json!({ "from": "Jule", "to": HALL, "body": "a" })).0, 409);
+    affiliate(&api, json!({ "jid": JULIET, "affiliation": "none" }));
+    nurse.ask(&join("Jule"), &["<subject"]);
+}
+
+#[test]
+fn the_id_of_a_response_pages_marks_and_removes_all_versions_in_all_archives() {
+    let api = start_with_hall();
+    let mut juliet = online(&api, JULIET);
+    for (to, peer, owner) in
+        [(JULIET, NURSE, format!("accounts/{NURSE}")), (HALL, HALL, format!("rooms/{HALL}"))]
+    {
+        let from = if to == HALL { ROMEO } else { NURSE };
+        let sent = post(&api, json!({ "from": from, "to": to, "body": "insult" })).1;
+        let id = sent["id"].as_str().unwrap();
+        assert_eq!(read(&api, JULIET, "conversations")["conversations"][0]["id"], id);
+        let payload = format!("<replace xmlns='urn:xmpp:message-correct:0' id='{id}'/>");
+        post(&api, json!({ "from": from, "to": to, "body": "insult!", "payload": payload }));
+        // The message is not among the recent ones of the room.
+        (0..60).for_each(|_| write(&api, from, to, "kept"));
+        assert_eq!(bodies(&read(&api, to, &format!("archive?limit=1&after={id}"))), json!(["insult!"]));
+        call(&api, &format!(r#"POST /accounts/{JULIET}/conversations/{peer}/read {{"id":"{id}"}}"#));
+        assert_eq!(read(&api, JULIET, "conversations")["conversations"][0]["unread"], 60);
+        (0..2).for_each(|_| assert_eq!(call(&api, &format!("DELETE /{owner}/archive/{id}")).0, 200));
+        for archive in [to, peer] {
+            let page = read(&api, archive, "archive").to_string();
+            assert!(page.contains(id) && page.contains("kept") && !page.contains("insult"), "{page}");
+        }
+    }
+    juliet.until("<removed ");
+    juliet.until(" target=");
+}
+
+#[test]
+fn a_sender_cannot_direct_a_removal_to_another_message_or_domain() {
+    let api = start();
+    let sent = post(&api, json!({ "from": NURSE, "to": JULIET, "body": "kept" })).1;
+    let entry = read(&api, JULIET, "archive")["messages"][0]["archive_id"].take();
+    api.add("tybalt@montague.lit");
+    let mut tybalt = api.bind("tybalt@montague.lit", "street");
+    let token = json!({ "name": "a", "scopes": ["accounts"], "domain": "capulet.lit" });
+    let token = api.does("POST", "/tokens", "/tokens", token);
+    let headers = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
+    for (id, status) in [(&sent["id"], 409), (&entry, 200), (&json!("../archive"), 200)] {
+        let message = format!("<message to='{JULIET}' type='chat' id={id}><body>insult</body></message>");
+        let ping = format!("<iq to='{JULIET}' type='get' id='after'><ping xmlns='urn:xmpp:ping'/></iq>");
+        tybalt.ask(&(message + &ping), &["id='after'"]);
+        let id = read(&api, JULIET, "archive?newest_first=true")["messages"][0]["id"].take();
+        assert_eq!(
+            api.send(&headers, &format!("DELETE /accounts/{JULIET}/archive/{}", id.as_str().unwrap())).0,
+            status
+        );
+    }
+    assert_eq!(bodies(&read(&api, JULIET, "archive")), json!(["kept", "insult", null, null]));
+    let following = read(&api, JULIET, &format!("archive?after={}", sent["id"].as_str().unwrap()));
+    assert_eq!(bodies(&following), json!(["insult", null, null]));
+    assert_eq!(bodies(&read(&api, "tybalt@montague.lit", "archive")), json!(vec!["insult"; 3]));
+}
+
+#[test]
+fn each_route_honours_or_refuses_an_idempotency_key() {
+    let mut api = start();
+    let send = |api: &Api, key: &str, request: &str| {
+        api.send(&vec![("authorization", api.token.clone()), ("idempotency-key", key.to_owned())], request)
+    };
+    for (request, _) in roles::table(&api) {
+        if !request.starts_with("GET") && !request.starts_with("POST /messages") {
+            // The server closes a connection whose body it has not read.
+            let request = Vec::from_iter(request.split(' ').take(2)).join(" ");
+            assert!(send(&api, "1", &request).1.to_string().contains("Idempotency-Key"), "{request}");
+        }
+    }
+    assert!(send(&api, &"x".repeat(256), "POST /messages").1.to_string().contains("255 ASCII"));
+    let message = |body| format!("POST /messages {}", json!({ "to": JULIET, "body": body }));
+    let first = send(&api, "1", &message("paid")).1;
+    api.restart();
+    assert_eq!(send(&api, "1", &message("shipped")).0, 409);
+    assert_eq!(send(&api, "1", &message("paid")).1["id"], first["id"]);
+    assert_eq!(bodies(&read(&api, JULIET, "archive")), json!(["paid"]));
+}
+
+#[test]
+fn the_api_changes_a_block_list_and_the_clients_are_told() {
+    let api = start();
+    let mut juliet = api.bind(JULIET, "balcony");
+    juliet.ask("<iq type='get' id='b'><blocklist xmlns='urn:xmpp:blocking'/></iq>", &["</iq>"]);
+    for (method, push, list, status) in
+        [("PUT", "<block ", json!([NURSE]), 400), ("DELETE", "<unblock ", json!([]), 200)]
+    {
+        assert_eq!(call(&api, &format!("{method} /accounts/{JULIET}/blocks/{NURSE}")).0, 200);
+        juliet.until(push);
+        assert_eq!(read(&api, JULIET, "blocks")["blocked"], list);
+        assert_eq!(post(&api, json!({ "from": NURSE, "to": JULIET, "body": "a" })).0, status);
+    }
+}
+
+#[test]
+fn the_subject_of_a_private_room_needs_the_scope_content() {
+    let api = start();
+    api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL, "members_only": true }));
+    call(&api, &format!(r#"PUT /rooms/{HALL}/subject {{"subject":"Masks"}}"#));
+    for (name, subject) in [("rooms", Value::Null), ("content", json!("Masks"))] {
+        let token = api.does("POST", "/tokens", "/tokens", json!({ "name": name, "scopes": ["read", name] }));
+        let headers = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
+        let Answer(status, room, _) = api.send(&headers, &format!("GET /rooms/{HALL}"));
+        assert_eq!((status, &room["subject"]), (200, &subject));
+    }
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl Api {
 }
 
 /// Sends a request, and returns the attributes of its answer.
-fn ask(client: &mut Client, kind: &str, to: &str, payload: &str) -> String {
+pub(super) fn ask(client: &mut Client, kind: &str, to: &str, payload: &str) -> String {
     client.say(&format!("<iq type='{kind}' id='ask' to='{to}'>{payload}</iq>"));
     let before = client.until("id='ask'");
     format!("{}{}", before.rsplit('<').next().unwrap(), client.until(">"))
@@ -107,12 +107,14 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     let counts =
         [PUBSUB_NODES.count("pubsub.verona.example"), PUBSUB_USAGE.count(JULIET), MEMBERSHIPS.count(JULIET)];
     assert_eq!(counts.map(|count| nodes[0].stored(count)), [0; 3]);
+    let history = nodes[0].outcome("GET /settings/revisions?domain=verona.example").1;
+    assert!(history.contains("active") && !history.contains(PRINCE), "{history}");
     nodes[0].add(PRINCE);
     nodes[1].bind(PRINCE, "a");
 }
 
 /// A node with uploads and the domain. Its second client listener has TLS.
-fn start(settings: Value) -> (Api, tempfile::TempDir) {
+pub(super) fn start(settings: Value) -> (Api, tempfile::TempDir) {
     let [plain, direct, upload] = [(); 3].map(|()| free_address());
     let (files, (chain, key)) = (tempfile::tempdir().unwrap(), certificate("capulet.lit"));
     let pem = files.path().join("pem");
@@ -271,4 +273,23 @@ fn a_damaged_domain_is_suspended_until_its_record_is_repaired() {
     leads_to(vec![DOMAINS.set(CLUSTER, VERONA, &damaged), DOMAIN_CHANGES.clear(CLUSTER)], "suspended");
     assert!(api.outcome("POST /domains/verona.example/resume").0 >= 500);
     leads_to(vec![DOMAINS.set(CLUSTER, VERONA, &intact)], "active");
+}
+
+#[test]
+fn a_changed_address_gets_no_stored_secret() {
+    let api = Api::new();
+    api.does("POST", "/domains", "/domains", json!({ "name": "a.test" }));
+    for domain in ["a.test", "capulet.lit"] {
+        let set = |ldap: &Value| {
+            let patch = json!({ "accounts": { "ldap": ldap } });
+            api.call("PATCH", &format!("/domains/{domain}"), &[("authorization", &api.token)], &patch)
+        };
+        let first = json!({ "preset": "openldap", "urls": ["ldap://127.0.0.1:1"], "base": "dc=a", "bind_dn": "cn=a", "password": "mandrake" });
+        assert_eq!([set(&first).0, set(&json!({ "base": "dc=b" })).0], [200; 2]);
+        for mut change in [json!({ "urls": ["ldap://127.0.0.1:2"] }), json!({ "plaintext": true })] {
+            assert!(set(&change).1.to_string().contains("another server"), "{domain} {change}");
+            change["password"] = "mandrake".into();
+            assert_eq!(set(&change).0, 200, "{domain} {change}");
+        }
+    }
 }

@@ -41,8 +41,9 @@ fn serve(mut tcp: &TcpStream, service: &Mutex<Service>) -> Option<()> {
             (action, text) => json!({ "action": action, "reason": text, "body": text.replace('-', "") }),
         };
         let mut service = service.lock();
+        let is_hung = service.is_hung || body == "hang";
         service.asked.push(body);
-        if !service.is_hung {
+        if !is_hung {
             write!(tcp, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{answer}", answer.to_string().len())
                 .ok()?;
         }
@@ -179,6 +180,27 @@ fn a_hung_filter_gets_no_further_messages_until_it_answers_a_probe() {
     assert!(scene.service.lock().asked.iter().filter(|body| !body.is_empty()).count() <= 3);
     scene.service.lock().is_hung = false;
     muster_kit::wait_until(|| send() == "new");
+}
+
+#[test]
+fn slow_messages_of_one_sender_are_reported_and_do_not_open_the_breaker() {
+    let scene = Scene::new("timeout_ms = 2000", asking());
+    let post =
+        |from, to, body| scene.status("POST", "/messages", json!({ "from": from, "to": to, "body": body }));
+    (0..3).for_each(|_| assert_eq!(post("nurse@capulet.lit", JULIET, "hang"), 503));
+    assert!(post(JULIET, "nurse@capulet.lit", "pass") < 300);
+    let health = scene.api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
+    assert!(health["warnings"].to_string().contains("refused, because the filter f "), "{health}");
+}
+
+#[test]
+fn a_domain_has_few_rules_that_decide_nothing() {
+    let scene = Scene::new("", json!([]));
+    for (count, status) in [(32, 200), (33, 400)] {
+        let rule = |number: u8| json!({ "name": number.to_string(), "action": "drop", "count_only": true });
+        let rules = json!({ "rules": Vec::from_iter((0..count).map(rule)) });
+        assert_eq!(scene.status("PUT", "/rules?domain=capulet.lit", rules), status);
+    }
 }
 
 fn next_request(service: &mut Client) -> String {

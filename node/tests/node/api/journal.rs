@@ -38,7 +38,7 @@ fn receive(listener: &TcpListener, count: usize) -> Vec<Value> {
 /// Runs `muster journal` in the folder of the node. Returns its success and its output.
 fn command(api: &Api, arguments: &str) -> (bool, String) {
     let config = "[node]\ndata = 'data'\n[storage]\npath = 'db'\n[[domain]]\nname = 'capulet.lit'\n\
-                  [[listener]]\nkind = 'http'\naddress = '127.0.0.1:5280'";
+                  [upload]\ndirectory = 'files'\n[[listener]]\nkind = 'http'\naddress = '127.0.0.1:5280'";
     std::fs::write(api.folder.path().join("cli.toml"), config).unwrap();
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_muster"));
     command.current_dir(api.folder.path()).args(format!("journal {arguments} --config cli.toml").split(' '));
@@ -58,11 +58,14 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
     api.restart();
     assert!((0..3).all(|_| send(&api)));
     api.configure(json!({ "webhook.vault.queue_max": 7 }));
-    let waiting = || api.config.options.journal_backlogs.read().get("vault").copied();
-    poll_until("the queue is full", waiting, |count| *count == Some(7));
+    let waiting = || api.config.options.journal_backlogs.read().get("vault").map(|it| it.waiting);
+    let is_full = || api.config.options.journal_backlogs.read().values().any(|it| !it.full.is_empty());
+    poll_until("the queue is full", || (waiting(), is_full()), |state| *state == (Some(7), true));
+    let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
+    assert!(health["warnings"].to_string().contains("full in the journal vault"), "{health}");
     assert!(!send(&api));
-    let (_, heads) = command(&api, "heads vault");
-    assert!(heads.contains(r#""number":0"#), "waiting records are not required: {heads}");
+    let (is_intact, text) = command(&api, "verify vault /dev/null");
+    assert!(!is_intact && text.contains("7 records still wait"), "{text}");
 
     api.configure(json!({ "webhook.vault.url": url }));
     drop(eventually(|| listener.accept().map_err(|error| error.to_string())));
@@ -74,6 +77,9 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
         command(&api, &format!("verify vault records{options}"))
     };
     assert!(verify(&records, "").0);
+    let doubled = json!(records).to_string().replacen('{', r#"{"body":"forged","#, 1);
+    std::fs::write(api.folder.path().join("records"), doubled).unwrap();
+    assert!(command(&api, "verify vault records").1.contains("a member twice"));
     std::fs::write(api.folder.path().join("heads"), command(&api, "heads vault").1).unwrap();
     for options in ["", " --heads heads"] {
         let (is_intact, text) = verify(&records[..6], options);
@@ -135,4 +141,126 @@ fn a_legal_hold_refuses_each_removal_and_keeps_expired_files_until_it_ends() {
             assert!(if is_held { status == 409 } else { status < 300 }, "{path}: {status}");
         }
     }
+}
+
+/// Waits until a member of the first webhook has this value, and returns the webhook.
+fn wait_for(api: &Api, member: &str, value: Value) -> Value {
+    let read = || api.does("GET", "/webhooks", "/webhooks", Value::Null)["webhooks"][0].take();
+    poll_until(member, read, |webhook| webhook[member] == value);
+    read()
+}
+
+/// Answers requests like a program with a size limit and a bug, until it has accepted the text `last`.
+fn receive_choosily(listener: &TcpListener) -> Vec<Value> {
+    use std::io::{BufRead, BufReader, Read, Write};
+    let mut events: Vec<Value> = vec![];
+    while !events.iter().any(|event| event["body"] == "last") {
+        let mut socket =
+            BufReader::new(eventually(|| listener.accept().map_err(|error| error.to_string())).0);
+        let head = socket.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+        let length = head.filter_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok()).sum();
+        let body = std::io::read_to_string(socket.by_ref().take(length)).unwrap();
+        let status = if length > 64_000 {
+            413
+        } else if body.contains("poison") {
+            500
+        } else {
+            204
+        };
+        events
+            .extend(serde_json::from_str::<Vec<Value>>(&body).unwrap().into_iter().filter(|_| status == 204));
+        write!(socket.get_mut(), "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+            .unwrap();
+    }
+    events
+}
+
+#[test]
+fn no_record_blocks_its_chain_and_a_period_can_be_replayed() {
+    let api = Api::new();
+    let listener = webhook(&api, json!({ "journal": true }));
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    for body in [&"x".repeat(50_000), "poison", "poison", "last"] {
+        post(&api, "/messages", json!({ "to": JULIET, "body": body }));
+    }
+    let replay = |start| {
+        api.does("POST", "/webhooks/{name}/replay", "/webhooks/vault/replay", json!({ "start": start }))
+    };
+    for _ in 0..2 {
+        std::fs::write(api.folder.path().join("records"), json!(receive_choosily(&listener)).to_string())
+            .unwrap();
+        assert_eq!(wait_for(&api, "state", json!("rejecting"))["rejected"], 2);
+        let (is_intact, text) = command(&api, "verify vault records");
+        assert!(
+            !is_intact && text.contains("records 2 to 3 are missing") && text.contains("2 records in"),
+            "{text}"
+        );
+        assert_eq!(
+            ["2999-01-01T00:00:00Z", "2000-01-01T00:00:00Z"].map(|it| replay(it)["events"].take()),
+            [0, 2]
+        );
+    }
+    drop(listener);
+    assert!(wait_for(&api, "state", json!("failing"))["error"]["text"].is_string());
+    assert_eq!(status(&api, "POST", "/webhooks/vault/test", Value::Null), 409);
+    let removed = api.does("DELETE", "/webhooks/{name}", "/webhooks/vault", Value::Null);
+    assert!(removed["warnings"].to_string().contains("4 events or records"), "{removed}");
+}
+
+#[test]
+fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
+    const HALL: &str = "hall@conference.capulet.lit";
+    let api = Api::with("[[domain]]\nname = 'capulet.lit'\n[upload]\ndirectory = 'files'");
+    post(&api, "/webhooks", json!({ "name": "vault", "url": "files:", "journal": true, "addresses": ["*"] }));
+    api.does("POST", "/webhooks/{name}/test", "/webhooks/vault/test", Value::Null);
+    for (jid, body) in [(JULIET, "<script>"), ("nurse@capulet.lit", "foreign")] {
+        post(&api, "/accounts", json!({ "jid": jid, "password": "secret" }));
+        post(&api, "/messages", json!({ "to": jid, "body": body }));
+    }
+    post(&api, "/cluster/rotation", json!({ "secret": "replace" }));
+    post(&api, "/rooms", json!({ "jid": HALL }));
+    for (affiliation, body) in [("member", "inside"), ("none", "foreign")] {
+        post(
+            &api,
+            &format!("/rooms/{HALL}/affiliations"),
+            json!({ "jid": JULIET, "affiliation": affiliation }),
+        );
+        post(&api, "/messages", json!({ "to": HALL, "body": body }));
+    }
+    wait_for(&api, "waiting", json!(0));
+    let export = |options: &str| command(&api, &format!("export vault files: --user {JULIET} {options}"));
+    let (is_intact, page) = export("--html");
+    assert!(is_intact, "{page}");
+    assert!(api.does("GET", "/audit", "/audit", Value::Null).to_string().contains("journal export"));
+    assert_eq!(
+        ["&lt;script&gt;", "inside", "<script", "foreign"].map(|it| page.contains(it)),
+        [true, true, false, false]
+    );
+    assert_eq!(export("--end 2000-01-01T00:00:00Z").1.parse::<Value>().unwrap()["records"], json!([]));
+    for addresses in ["nurse@capulet.lit", "*"] {
+        api.configure(json!({ "webhook.vault.addresses": [addresses] }));
+    }
+    for (is_intact, text) in [export("--html"), command(&api, "verify vault files:")] {
+        assert!(!is_intact && text.contains("*: not recorded from"), "{text}");
+    }
+    std::fs::write(api.folder.path().join("heads"), command(&api, "heads vault").1).unwrap();
+    assert!(command(&api, "verify vault files: --since heads").0);
+}
+
+#[test]
+fn the_journal_of_a_member_has_the_messages_of_a_room_that_the_member_never_joined() {
+    const HALL: &str = "hall@conference.capulet.lit";
+    let api =
+        Api::with("[[domain]]\nname = 'capulet.lit'\n[archive]\ninbox = true\n[upload]\ndirectory = 'files'");
+    post(
+        &api,
+        "/webhooks",
+        json!({ "name": "vault", "url": "files:", "journal": true, "addresses": [JULIET] }),
+    );
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    post(&api, "/rooms", json!({ "jid": HALL, "members_only": true, "public": false }));
+    post(&api, &format!("/rooms/{HALL}/affiliations"), json!({ "jid": JULIET, "affiliation": "member" }));
+    post(&api, "/messages", json!({ "to": HALL, "body": "Hist!" }));
+    let export = || command(&api, &format!("export vault files: --user {JULIET}")).1;
+    poll_until("the record is kept", export, |text| text.contains("Hist!"));
 }

@@ -12,6 +12,7 @@ mod link;
 mod live;
 mod password_links;
 mod push;
+mod revisions;
 mod roles;
 mod rules;
 mod settings;

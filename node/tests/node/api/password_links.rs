@@ -65,3 +65,48 @@ fn a_link_ends_with_its_account_and_with_the_access_of_its_issuer() {
     api.change(ADMIN, json!({ "password": "was stolen" }));
     assert_eq!(api.open(&link), 404, "the issuer has a new password");
 }
+
+#[test]
+fn the_links_of_a_token_end_with_it_in_each_way() {
+    let api = Api::with("[admin]\ntokens_file = 'tokens'\n[[domain]]\nname = 'capulet.lit'\n");
+    api.add(JULIET);
+    let file = api.folder.path().join("tokens");
+    for revocation in [Some("DELETE /tokens/shop"), Some("POST /settings/undo {}"), None] {
+        let mut secret = "fedcba9876543210".to_owned();
+        std::fs::write(&file, format!("shop accounts {secret}")).unwrap();
+        if revocation.is_some() {
+            let token =
+                api.does("POST", "/tokens", "/tokens", json!({ "name": "shop", "scopes": ["accounts"] }));
+            secret = token["secret"].as_str().unwrap().into();
+        }
+        let send = |request: &str| api.send(&vec![("authorization", format!("Bearer {secret}"))], request).1;
+        let (password, invitation) = (
+            send(&format!("POST /accounts/{JULIET}/password-link")),
+            send(r#"POST /invitations {"days":1}"#),
+        );
+        let invitation =
+            format!("/invite/{}", invitation["uri"].as_str().unwrap().split_once('=').unwrap().1);
+        let open = || {
+            [password["url"].as_str().unwrap(), &invitation]
+                .map(|path| api.open(&format!("http://{}{path}", api.address)))
+        };
+        assert_eq!(open(), [200; 2]);
+        match revocation {
+            Some(request) => {
+                assert_eq!(api.send(&vec![("authorization", api.token.clone())], request).0, 200)
+            }
+            None => std::fs::write(&file, "shop accounts another-secret-of-this-name").unwrap(),
+        }
+        assert_eq!(open(), [404; 2], "{revocation:?}");
+    }
+}
+
+#[test]
+fn a_revocation_names_the_tokens_that_the_token_has_created() {
+    let api = Api::new();
+    let token = api.does("POST", "/tokens", "/tokens", json!({ "name": "stolen", "scopes": ["all"] }));
+    let thief = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
+    api.send(&thief, r#"POST /tokens {"name":"spare","scopes":["all"]}"#);
+    let outcome = api.does("DELETE", "/tokens/{name}", "/tokens/stolen", Value::Null);
+    assert!(outcome["warnings"].to_string().contains("spare"), "{outcome}");
+}

@@ -58,6 +58,8 @@ const CHANGES: &[&str] = &[
     "DELETE /accounts/{jid}/sessions/{resource}",
     "PUT /accounts/{jid}/roster/{contact} {}",
     "DELETE /accounts/{jid}/roster/{contact}",
+    "PUT /accounts/{jid}/blocks/{contact}",
+    "DELETE /accounts/{jid}/blocks/{contact}",
     r#"POST /accounts/{jid}/push {"service":"fcm"}"#,
     "DELETE /accounts/{jid}/push/{id}",
     r#"POST /invitations {"from":"{jid}","days":1}"#,
@@ -83,10 +85,15 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /domains/{name}", "", ""),
     ("PATCH /settings {}", "", ""),
     (r#"POST /settings/undo {"revision":0}"#, "", ""),
+    (r#"POST /settings/undo?domain={jid} {"revision":0}"#, "capulet.lit", "capulet appointed"),
+    ("GET /settings/revisions", "", "viewer read"),
+    ("GET /settings/revisions?domain={jid}", "capulet.lit", READERS),
     (r#"POST /tokens {"name":"a","scopes":[]}"#, "", ""),
     ("DELETE /tokens/{name}", "", ""),
     (r#"POST /webhooks {"name":"a","url":"","events":[],"addresses":[]}"#, "", ""),
     ("DELETE /webhooks/{name}", "", ""),
+    ("POST /webhooks/{name}/test", "", ""),
+    (r#"POST /webhooks/{name}/replay {"start":""}"#, "", ""),
     ("POST /domains/{name}/{action}", "", ""),
     ("POST /cluster/join-tokens {}", "", ""),
     ("POST /sites/init {\"name\":\"\"}", "", ""),
@@ -100,6 +107,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /cluster/waiting", "", ALL_READERS),
     ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
     ("GET /accounts/{jid}/push", "user2@capulet.lit", READERS),
+    ("GET /accounts/{jid}/blocks", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/roster", "user2@capulet.lit", READERS),
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
@@ -117,8 +125,8 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("POST /groups/{domain}/{id}/members {}", "", "capulet appointed accounts"),
     ("GET /rules", "", "viewer read"),
     ("GET /rules?domain={jid}", "capulet.lit", READERS),
-    (r#"PUT /rules {"rules":[]}"#, "", "accounts"),
-    (r#"PUT /rules?domain={jid} {"rules":[]}"#, "capulet.lit", "capulet appointed accounts"),
+    (r#"PUT /rules {"rules":[]}"#, "", ""),
+    (r#"PUT /rules?domain={jid} {"rules":[]}"#, "capulet.lit", "capulet appointed"),
     ("GET /rules/counters?domain={jid}", "capulet.lit", READERS),
     ("GET /rules/explain?from=a@mantua.lit&to={jid}", "user2@capulet.lit", READERS),
     ("GET /reports/{domain}", "", "capulet appointed accounts"),
@@ -184,7 +192,7 @@ impl Api {
     }
 
     fn options(&self) -> muster_proto::options::Options {
-        self.running.as_ref().unwrap().system().unwrap().options().clone()
+        (*self.running.as_ref().unwrap().system().unwrap().options()).clone()
     }
 }
 

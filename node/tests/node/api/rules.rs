@@ -43,8 +43,15 @@ fn a_wall_is_set_explained_and_applied_to_the_api() {
     assert!(answer.contains("refuse") && !answer.contains("wall"), "{answer}");
 
     let lord = api.log_in("lord@capulet.lit");
+    let spy = json!({ "rules": [{ "name": "a", "text": ["merger"], "action": "drop", "count_only": true }] });
+    assert_eq!([&lord, &token].map(|it| send(it, "PUT", "/rules?domain=capulet.lit", &spy).0), [400, 200]);
     let remove_group = || send(&lord, "DELETE", "/groups/capulet.lit/trading", &Value::Null).0;
     assert_eq!(remove_group(), 403);
+    let app = api.does("POST", "/tokens", "/tokens", json!({ "name": "shop", "scopes": ["accounts"] }));
+    let app = vec![("authorization", format!("Bearer {}", app["secret"].as_str().unwrap()))];
+    let leave = r#"POST /groups/capulet.lit/trading/members {"remove":["bob@capulet.lit"]}"#;
+    assert_eq!(api.send(&app, leave).0, 403);
+    assert_eq!(api.send(&app, "DELETE /groups/capulet.lit/trading").0, 403);
 
     api.does("PUT", "/rules", "/rules", json!({ "rules": [] }));
     api.does("POST", "/messages", "/messages", message);

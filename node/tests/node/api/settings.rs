@@ -37,9 +37,9 @@ fn an_invalid_change_is_refused_whole_and_reads_no_file() {
             why,
         );
     }
-    api.is_refused(r#"PATCH /settings {"revision":0}"#, 409, "meanwhile");
+    api.is_refused(r#"PATCH /settings {"revision":7}"#, 409, "meanwhile");
     api.at("PATCH", "/settings", json!({ "changes": { "rooms.public": false }, "dry_run": true }));
-    assert_eq!(api.at("GET", "/settings", Value::Null)["revision"], 1);
+    assert_eq!(api.at("GET", "/settings", Value::Null)["revision"], 0);
 }
 
 #[test]

@@ -47,6 +47,7 @@ const SIZES: &[Limit] = &[
     ("POST /accounts/link", 100, "100 accounts", |_, n| link(n)),
     (CONTACT, 1_023, "1023 bytes", |_, n| json!({ "name": text(n) })),
     (CONTACT, 100, "100 groups", |_, n| json!({ "groups": names(n, "") })),
+    ("PUT /accounts/{jid}/blocks/{contact}", 1_000, "1000 addresses", |tenant, n| tenant.block_number(n)),
     (GROUP, 255, "255 bytes", |_, n| json!({ "name": text(n) })),
     (GROUP, 2_048, "2048 bytes", |_, n| json!({ "description": text(n) })),
     (GROUP, 100, "100 rooms", |_, n| json!({ "rooms": names(n, "@conference.a.test") })),
@@ -178,6 +179,7 @@ impl Tenant {
     fn run(&self, client: &mut Client, operation: &str, body: &Value) -> Result<(), String> {
         if operation.contains(' ') {
             let Answer(status, answer, _) = self.call(operation, body);
+            assert!(status < 500, "{operation}: {status} {answer}");
             return (status < 300).then_some(()).ok_or(answer.to_string());
         }
         let field = |(name, values): (&String, &Value)| {
@@ -237,6 +239,22 @@ impl Tenant {
         self.store([INVITATIONS.clear(BOSS)].into_iter());
         self.store((1..number).map(|id| INVITATIONS.with(Codec::JSON).set(BOSS, &id.to_string(), &json)));
         json!({ "from": BOSS, "days": 1 })
+    }
+
+    /// The request for the user's block with this number.
+    fn block_number(&self, number: usize) -> Value {
+        let items: String =
+            names(number - 1, ".test").iter().map(|jid| format!("<item jid='{jid}'/>")).collect();
+        self.0.does(
+            "PATCH",
+            "/accounts/{jid}",
+            &format!("/accounts/{USER}"),
+            json!({ "password": roles::PASSWORD }),
+        );
+        let mut client = self.0.bind(USER, "desk");
+        client.request("", &format!("<unblock xmlns='{}'/>", ns::BLOCKING));
+        client.request("", &format!("<block xmlns='{}'>{items}</block>", ns::BLOCKING));
+        json!({})
     }
 
     /// The request for a member. The quota has space only for the first one.

@@ -29,6 +29,8 @@ const STEPS: &[(&str, &str)] = &[
     ("user info romeo@capulet.lit --json", "\"enabled\": true"),
     ("contact set juliet@capulet.lit romeo@capulet.lit --name Romeo --groups a,b", "is a contact"),
     ("contact list juliet@capulet.lit", "Romeo none a, b\n"),
+    ("contact block juliet@capulet.lit example.net", "blocks example.net"),
+    ("contact blocked juliet@capulet.lit", "blocked example.net\n"),
     ("room add hall@conference.capulet.lit --owner juliet@capulet.lit --members-only", "added"),
     ("room set hall@conference.capulet.lit roomname='The hall, east' moderatedroom=1", "changed"),
     ("room settings hall@conference.capulet.lit", "\nroomname The hall, east "),

@@ -72,7 +72,7 @@ impl Scene {
 
 /// The secrets of logins, uploads and the component.
 fn secrets(running: &Running) -> ([u8; 32], [u8; 32], Vec<u8>) {
-    let options = running.system().unwrap().options().clone();
+    let options = (*running.system().unwrap().options()).clone();
     (
         options.sasl_secret.current(),
         options.upload.unwrap().secret.current(),
@@ -82,6 +82,23 @@ fn secrets(running: &Running) -> ([u8; 32], [u8; 32], Vec<u8>) {
 
 fn assert_refused(result: Result<String, String>, reason: &str) {
     assert!(result.as_ref().is_err_and(|words| words.contains(reason)), "{reason}: {result:?}");
+}
+
+#[test]
+fn a_join_token_ends_with_its_api_token() {
+    let (a, b) = (Scene::first_node(), Scene::empty());
+    let (_running, line) = (a.run(), "ci all 0123456789abcdef");
+    a.file("tokens", line);
+    let url = format!("http://{}/api/v1/cluster/join-tokens", a.config().admin_listener().unwrap().address);
+    let request = crate::http_client().post(url).header("authorization", "Bearer 0123456789abcdef");
+    let answer =
+        request.content_type("application/json").send("{}").unwrap().body_mut().read_to_string().unwrap();
+    let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
+    let join = || b.join_as(answer["token"].as_str().unwrap(), "b");
+    a.file("tokens", "");
+    assert_refused(join(), "has ended with the API token");
+    a.file("tokens", line);
+    join().unwrap();
 }
 
 #[test]
@@ -224,7 +241,12 @@ fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
         "{shown}"
     );
 
-    a.edit("[node]", "[limits]\nresume_seconds_max = 7\n[node]");
+    a.edit("[node]", "[limits]\nresume_seconds_max = 7\nresources_max = 7\n[node]");
     first.send(muster_cli::serve::Command::Reload);
-    wait_until(|| limit(&second) == 7);
+    wait_until(|| first.system().unwrap().options().limits.resources_max == 7);
+    assert_eq!([limit(&first), limit(&second)], [120; 2]);
+    assert!(!b.says(&["config", "history"], "").contains("resources_max"));
+    wait_until(|| {
+        String::from_utf8_lossy(&b.muster(&["cluster", "health"], "").stdout).contains("different settings")
+    });
 }

@@ -32,6 +32,32 @@ impl Scene {
     }
 }
 
+#[test]
+fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
+    let xmpp = free_address();
+    let scene = Scene::new(&format!(
+        "[admin]\nadmins = ['nurse@capulet.lit']\n[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n"
+    ));
+    let says = |line: &str| scene.says(&Vec::from_iter(line.split(' ')), "");
+    scene.says(&["user", "add", "nurse@capulet.lit"], "well a day\n");
+    let _node = scene.serve();
+    eventually(|| {
+        scene.muster(&["audit", "list"], "").status.success().then_some(()).ok_or_else(String::new)
+    });
+    says("room add hall@conference.capulet.lit --members-only");
+    says("archive export nurse@capulet.lit");
+    says("export -");
+    says(&format!("backup {}", text(scene.folder.path())));
+    let mut nurse = Client::connect(xmpp);
+    nurse.enter("nurse", "capulet.lit", "well a day", None);
+    nurse.request("to='hall@conference.capulet.lit'", "<query xmlns='urn:xmpp:mam:2'/>");
+    nurse.join("hall@conference.capulet.lit", "Nurse");
+    let log = says("audit list --search content --json");
+    for entry in ["archive export", "export", "backup", "urn:xmpp:mam:2", "join"] {
+        assert!(log.contains(&format!("{entry:?}")), "{entry}: {log}");
+    }
+}
+
 /// A webhook that refuses its first two requests. Returns its URL.
 fn start_webhook() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -31,7 +31,9 @@ impl Scene {
 
     /// Whether the node has decrypted that secret since its start.
     pub(super) fn has_unsealed_domain(&self) -> bool {
-        self.config().node.data.join("domains/verona.example/jwt-secret").exists()
+        let shown = self.says(&["domain", "show", "verona.example", "--json"], "");
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        shown["state"] == "active" && shown["problem"].is_null() && shown["secrets"][0] == "jwt.secret"
     }
 }
 
@@ -51,6 +53,9 @@ fn sealed_records_and_an_older_backup_outlast_the_server_secret() {
         let running = scene.run();
         assert_eq!(running.system().unwrap().options().components[0].secret.current(), b"mandrake");
         assert!(scene.has_unsealed_domain());
+        let mut search = std::process::Command::new("grep");
+        search.args(["-rl", "-e", "mandrake", "-e", &"j".repeat(32)]).arg(scene.config().node.data);
+        assert_eq!(search.status().unwrap().code(), Some(1), "a file has a decrypted secret");
     }
 }
 
@@ -64,7 +69,7 @@ fn a_node_follows_the_files_of_its_secrets() {
     );
     scene.secret("shared", OLD);
     let running = scene.run();
-    let options = running.system().unwrap().options().clone();
+    let options = (*running.system().unwrap().options()).clone();
     let (login_key, bucket) =
         (options.sasl_secret.current(), options.upload.unwrap().bucket.clone().unwrap());
     scene.add_sealed_domain();
@@ -73,7 +78,7 @@ fn a_node_follows_the_files_of_its_secrets() {
     scene.edit("first-id", "second-id");
     wait_until(|| bucket.access_key.current() == ("second-id".into(), NEW.into()));
     wait_until(|| {
-        let options = running.system().unwrap().options().clone();
+        let options = (*running.system().unwrap().options()).clone();
         let shared = [options.components[0].secret.clone(), options.calls.unwrap().secret.clone().unwrap()];
         shared.iter().all(|secret| secret.current() == NEW.as_bytes())
     });
@@ -99,6 +104,12 @@ fn the_primary_site_rotates_the_secrets_of_all_sites() {
     a.add_sealed_domain();
     a.says(&["site", "init", "a", "--address", &addresses[0]], "");
     succeeds(&b, &["site", "join", &a.says(&["site", "add", "b", "--address", &addresses[1]], "")]);
+    a.says(&["domain", "suspend", "verona.example"], "");
+    succeeds(&b, &["config", "history", "--domain", "verona.example"]);
+    assert!(b.refuses(&["config", "undo", "--domain", "verona.example"], "").1.contains("primary site"));
+    wait_until(|| second.system().unwrap().options().unavailability("verona.example").is_some());
+    a.says(&["config", "undo"], "");
+    wait_until(|| b.has_unsealed_domain());
     let serial = || second.system().unwrap().options().sites.table().unwrap().own().unwrap().certificate;
     let before = serial();
     for command in [["site", "rotate-certificates"], ["cluster", "rotate-secret"]] {

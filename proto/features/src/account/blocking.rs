@@ -154,7 +154,10 @@ fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     };
     match stanza.kind {
         // Stanzas to all occupants pass, unless the user has blocked the address in the room.
-        Kind::Presence(_) | Kind::Message(MessageType::Groupchat) => is_blocked(session, from),
+        Kind::Presence(_) => is_blocked(session, from),
+        Kind::Message(MessageType::Groupchat) if !stanza.facts.contains(Facts::AUTHOR) => {
+            is_blocked(session, from)
+        }
         Kind::Message(_) | Kind::Iq(_) => {
             author::all(stanza, env.options).iter().chain([from]).any(|jid| is_blocked_sender(session, jid))
         }
@@ -204,10 +207,11 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 }
 
 fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    let Some(sid) = cx.sid.filter(|_| is_own(cx, iq)) else {
-        return IqAnswer::Error(Condition::Forbidden.into());
-    };
-    cx.change_client::<WantsPushes>(sid, &());
+    match cx.sid.filter(|_| is_own(cx, iq)) {
+        Some(sid) => cx.change_client::<WantsPushes>(sid, &()),
+        None if cx.step.options.is_node_request(iq) => {}
+        None => return IqAnswer::Error(Condition::Forbidden.into()),
+    }
     let blocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
     IqAnswer::Result(Some(payload("blocklist", &blocked.0)))
 }
@@ -218,11 +222,11 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         return Err(StanzaError::from(Condition::BadRequest).text("The request names no address to block."));
     }
     let known = cx.session.features.get::<Blocked>().into_iter().flat_map(|blocked| &blocked.0);
-    let (count, bytes) =
-        known.chain(&new).fold((0, 0), |(count, bytes), jid| (count + 1, bytes + jid.as_str().len()));
-    if count > BLOCKED_MAX || bytes > BLOCKED_BYTES_MAX {
+    let all = BTreeSet::from_iter(known.chain(&new));
+    if all.len() > BLOCKED_MAX || all.iter().map(|jid| jid.as_str().len()).sum::<usize>() > BLOCKED_BYTES_MAX
+    {
         let text = format!("An account may block {BLOCKED_MAX} addresses of usual length.");
-        return Err(StanzaError::from(Condition::ResourceConstraint).text(text));
+        return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Cancel));
     }
     let added = Blocked(new.iter().cloned().collect());
     indirect::block_known_occupants(cx, &added);
@@ -269,9 +273,9 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     Ok(IqAnswer::Deferred)
 }
 
-/// The addresses of a request by the user.
+/// The addresses of a request by the user or the API.
 fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, StanzaError> {
-    if !is_own(cx, iq) {
+    if !is_own(cx, iq) && !cx.step.options.is_node_request(iq) {
         return Err(Condition::Forbidden.into());
     }
     let list = iq.child(name, ns::BLOCKING).ok_or(Condition::BadRequest)?;

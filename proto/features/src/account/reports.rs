@@ -13,6 +13,7 @@ use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder,
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Step, Timestamp};
 use muster_proto::registries::Registries;
+use muster_proto::rules::{Traffic, TrafficKind};
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
 use muster_proto::store::{FieldRange, table};
@@ -150,10 +151,15 @@ fn on_report(domain: &mut Host, message: &Stanza, report: Element, step: &mut St
     };
     let is_ours = |jid: &Jid| jid.domain() == domain.address.domain();
     let budget = if is_ours(from) { "own-reports" } else { "reports" };
+    let is_forbidden =
+        Traffic::new(TrafficKind::Message, from, &reported.to_domain()).decide(step.options).stops();
     match (is_ours(from), is_ours(&reported)) {
         _ if !domain.budgets.take(budget, &LOCAL_DOMAIN_RATE, step.now) => {
             let text = "This server has got too many reports. Please try again in an hour.";
             step.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+        }
+        (true, false) if is_forbidden => {
+            step.refuse(message, Condition::PolicyViolation.text("A rule excludes reports to that server."));
         }
         (true, false) => forward_to_origin(domain, reported, report, step),
         (false, true) => {

@@ -1,10 +1,14 @@
 //! Applies the operator's [delivery rules](muster_proto::rules) to the stanzas of accounts and rooms.
 
+use jid::Jid;
+use muster_proto::events::refusals::{enforce_at_account, enforce_at_room};
 use muster_proto::hooks::{Cx, Feature, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::rules::{Decision, Traffic, of_incoming, of_outgoing, of_room};
+use muster_proto::rules::{Decision, Traffic, of_incoming, of_outgoing, of_room, stops_membership};
+use muster_proto::session::strangers::Relation;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::{author, ns};
 
-use super::sleep;
+use super::{blocking, inbox, sleep};
 
 /// The filters of the delivery rules. They run before blocking, which removes the anonymous authors of a stanza.
 pub struct DeliveryRules;
@@ -15,13 +19,23 @@ impl Feature for DeliveryRules {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.filter(Filter::FromClient, |cx, it| of_outgoing(cx.session, it, cx.step).enforce(it, cx.step));
+        hooks.filter(Filter::FromClient, |cx, it| {
+            enforce_at_account(&of_outgoing(cx.session, it, cx.step), it, cx)
+        });
         hooks.filter(Filter::ToAccount, incoming);
-        hooks.room_filter(RoomFilter::Incoming, |cx, it| of_room(cx.room, it, cx.step).enforce(it, cx.step));
+        hooks.room_filter(RoomFilter::Incoming, |cx, it| {
+            enforce_at_room(&of_room(cx.room, it, cx.step), it, cx)
+        });
     }
 }
 
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    if author::take_inviter(stanza).is_some_and(|inviter| is_unwanted(cx, stanza, inviter)) {
+        if !stanza.is_answer() {
+            return Verdict::Drop;
+        }
+        stanza.set_children([]);
+    }
     remove_content_of_error(cx, stanza);
     let mut decision = of_incoming(cx.session, stanza, cx.step);
     // The room of a sleeping device is no stranger, although no client is in it.
@@ -31,7 +45,19 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     {
         decision = traffic.decide(cx.step.options);
     }
-    decision.enforce(stanza, cx.step)
+    enforce_at_account(&decision, stanza, cx)
+}
+
+/// A membership gives its inviter no further way to the user. Unless the user has chosen the room, the inviter counts as the sender.
+fn is_unwanted(cx: &Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
+    let (session, Some(from)) = (&*cx.session, &stanza.from) else { return false };
+    let is_blocked = blocking::is_blocked_sender(session, &inviter);
+    let mut direct = stanza.clone().with_from(inviter);
+    direct.kind = Kind::Message(MessageType::Chat);
+    (is_blocked || stops_membership(session, &direct, from, cx.step))
+        && session.relation(Some(from)) != Relation::Room
+        && !sleep::is_of_room(session, from)
+        && !inbox::item_ids(session, ns::BOOKMARKS).any(|room| room == from.as_bare_str())
 }
 
 fn stops_stranger(decision: &Decision) -> bool {

@@ -1,8 +1,10 @@
 //! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there get the message, if
 //! the owner of the room has enabled this.
 //!
-//! With `archive.inbox`, a private room also sends each message to the accounts of its other members. Such a *member copy* only
-//! causes push notifications: no client gets it, and no account stores it.
+//! With `archive.inbox`, a private room also sends each message to the accounts of its members. Such a *member copy*
+//! causes push notifications and notices to open apps. No account stores it.
+
+use std::collections::BTreeMap;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -55,24 +57,45 @@ pub(crate) fn is_member_copy(message: &Stanza) -> bool {
     message.child("member", ns::CONVERSATIONS).is_some()
 }
 
+/// Whether the receiver of a member copy has written the message.
+pub(crate) fn is_own_copy(message: &Stanza) -> bool {
+    message.child("member", ns::CONVERSATIONS).is_some_and(|mark| mark.attr("own").is_some())
+}
+
 /// Occupants get a copy too, because only an account knows whether all its devices are in the room.
 fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &mut Step<'_, Room>) {
-    if !matches!(classify(message).content, Content::Text | Content::Call | Content::Amendment) {
+    if !matches!(
+        classify(message).content,
+        Content::Text | Content::Call | Content::Amendment | Content::Other
+    ) {
         return;
     }
     let (sender, mut members) = (room.author_of(message), room.notified_members(step));
-    members.retain(|user| !mentioned.contains(user) && sender.is_none_or(|sender| sender.user != **user));
+    if let Some(sender) = sender {
+        if members.remove(&sender.user) {
+            let mark = el("member", ns::CONVERSATIONS).with("own", "true");
+            step.route(message.clone().with(&mark).with_to(sender.user.clone()));
+        }
+        // The admission of a member depends only on the occupants, and the sender can be absent.
+        if !step.options.rules.is_empty() {
+            members.retain(|user| !room.hides_author(&sender.user, user, step));
+        }
+    }
+    members.retain(|user| !mentioned.contains(user));
     if members.is_empty() {
         return;
     }
-    let (informed, others) = members
-        .into_iter()
-        .map(|user| Jid::from(user.clone()))
-        .partition(|user| room.shows_addresses(&Requester::of(user), step));
-    let mut copy = message.clone().with(&el("member", ns::CONVERSATIONS));
-    deliver(copy.clone(), others, step);
-    sender.into_iter().for_each(|sender| author::add(&mut copy, &sender.shown().jid));
-    deliver(copy, informed, step);
+    let mut by_marks = BTreeMap::<_, Vec<Jid>>::new();
+    for user in members {
+        let marks = (room.shows_addresses(&Requester::of(user), step), room.inviter_of(user, step));
+        by_marks.entry(marks).or_default().push(user.clone().into());
+    }
+    for ((is_informed, inviter), users) in by_marks {
+        let mut copy = message.clone().with(&el("member", ns::CONVERSATIONS));
+        sender.iter().filter(|_| is_informed).for_each(|sender| author::add(&mut copy, &sender.shown().jid));
+        inviter.iter().for_each(|inviter| author::add_inviter(&mut copy, inviter));
+        deliver(copy, users, step);
+    }
 }
 
 /// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
@@ -87,6 +110,7 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<Bar
     absent.sort_unstable();
     absent.dedup();
     absent.retain(|user| room.shows_content(&Requester::of(user), step));
+    absent.retain(|user| room.author_of(original).is_none_or(|it| !room.hides_author(&it.user, user, step)));
     let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else {
         return vec![];
     };
@@ -110,7 +134,9 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<Bar
     absent.truncate((BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX));
     for user in &absent {
         let notice = if room.shows_addresses(&Requester::of(user), step) { &signed } else { &anonymous };
-        step.route(notice.clone().with_to(user.clone()));
+        let mut notice = notice.clone().with_to(user.clone());
+        room.inviter_of(user, step).iter().for_each(|inviter| author::add_inviter(&mut notice, inviter));
+        step.route(notice);
     }
     absent
 }

@@ -22,22 +22,23 @@ use muster_proto::xml::{Build, el};
 use muster_proto::{codecs, datetime, ns};
 
 use crate::is_own;
+use by_administrator::Removal;
 
-/// The number of archived messages that are searched when the user retracts a message. Rooms find messages by their id.
+/// The number of a chat's messages that a retraction searches, and that a removal searches for corrections.
 const SEARCHED_MAX: usize = 2_000;
-/// The number of archived messages that are searched when a contact retracts a message. It is lower, because the user's account
-/// does the work.
-const SEARCHED_FOR_CONTACTS_MAX: usize = 500;
+const SEARCHED_FOR_REMOVAL_MAX: usize = 20_000;
 /// Messages that are read from the store at once.
 const PAGE_SIZE: usize = 250;
 /// How often a failed query of an archive is repeated.
 const RETRIES_MAX: u8 = 8;
-/// The rate limit for archive reads that the retractions of contacts cause. They do not count toward the user's own limit.
-const CONTACT_READS: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
+/// The rate limit for archive reads that the retractions of a peer cause. They do not count toward the user's own limit.
+const PEER_READS: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
+/// The number of budgets for contacts, and of those for strangers. A hash of the peer chooses one.
+const PEER_BUDGETS: usize = 16;
 
-/// The remaining budget for [`CONTACT_READS`].
+/// The remaining budgets for [`PEER_READS`]: those of strangers, and those of contacts.
 #[derive(Clone, Debug, Default)]
-struct ContactReads(TokenBucket);
+struct PeerReads([[TokenBucket; PEER_BUDGETS]; 2]);
 
 /// XEP-0424.
 pub struct Retraction;
@@ -79,30 +80,19 @@ pub(crate) fn retracted_id(message: &Stanza) -> Option<String> {
     Some(message.children().into_iter().find(is_retraction)?.attr("id")?.to_owned())
 }
 
-/// The tombstone of a retracted message: its attributes, and the ids that a server gave it. `None` if the message is a tombstone
-/// or a retraction itself, because those stay (§6).
-fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
+/// The tombstone of a retracted message: its attributes, and the ids that a server gave it.
+fn tombstone(message: &Stanza, retracted: &Element) -> Stanza {
     let children = message.children();
-    if message.facts.contains(Facts::RETRACT)
-        || children.iter().any(|child| child.is("retracted", ns::RETRACT))
-    {
-        return None;
-    }
     let is_id = |child: &&Element| child.is("stanza-id", ns::SID) || child.is("occupant-id", ns::OCCUPANT_ID);
     let mut tombstone = message.clone();
     tombstone.set_children(children.iter().filter(is_id).chain([retracted]));
-    Some(tombstone)
+    tombstone
 }
 
-/// Retractions of strangers do not change the archive, because a search costs more than a message.
 fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     in_accounts::on_incoming(cx, message);
     if message.facts.contains(Facts::RETRACT) {
-        let from = message.from.as_ref().map(Jid::to_bare);
-        let is_known = is_own(cx, message) || from.is_some_and(|from| cx.session.roster.contains(&from));
-        if is_known {
-            retract_in_archive(cx, message);
-        }
+        retract_in_archive(cx, message);
     }
     Verdict::Pass
 }
@@ -120,24 +110,9 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
     let is_direct = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
     let id = message.child("retract", ns::RETRACT).and_then(|retract| Some(retract.attr("id")?.to_owned()));
-    let (Some(id), Some(from), true) = (id, message.from.as_ref().map(Jid::to_bare), is_direct) else {
-        return;
-    };
-    let search = Search {
-        id,
-        from,
-        retraction: message.clone(),
-        to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
-        retracted: retracted(message.id.as_deref(), cx.step.date),
-        corrections: vec![],
-        before: None,
-        retries: 0,
-        is_of_contact: !is_own(cx, message),
-        remaining: if is_own(cx, message) { SEARCHED_MAX } else { SEARCHED_FOR_CONTACTS_MAX },
-    };
-    if cx.session.exists && !cx.session.anonymous {
-        in_accounts::remember(cx, message, [search.id.as_str()]);
-        search.run(cx.session, cx.step);
+    if let Some(id) = id.filter(|_| is_direct && cx.session.exists && !cx.session.anonymous) {
+        in_accounts::remember(cx, message, [id.as_str()]);
+        Search::new(cx, message, id, None).run(cx.session, cx.step);
     }
 }
 
@@ -149,21 +124,48 @@ struct Search {
     corrections: Vec<(u64, String, Stanza)>,
     from: BareJid,
     to: BareJid,
+    /// The retraction, or the message that an administrator removes.
     retraction: Stanza,
+    removal: Option<Removal>,
     retracted: Element,
     before: Option<u64>,
-    is_of_contact: bool,
+    is_of_peer: bool,
     remaining: usize,
     retries: u8,
 }
 
 impl Search {
+    fn new(cx: &Cx<'_, '_>, message: &Stanza, id: String, removal: Option<Removal>) -> Self {
+        let [from, to] = [&message.from, &message.to]
+            .map(|it| it.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare));
+        Self {
+            id,
+            from,
+            to,
+            retraction: message.clone(),
+            retracted: retracted(message.id.as_deref().filter(|_| removal.is_none()), cx.step.date),
+            corrections: vec![],
+            before: None,
+            retries: 0,
+            is_of_peer: !is_own(cx, message),
+            remaining: if removal.is_some() { SEARCHED_FOR_REMOVAL_MAX } else { SEARCHED_MAX },
+            removal,
+        }
+    }
+
     /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived,
     /// too.
     fn run(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
-        let may_read = match self.is_of_contact {
+        let may_read = match self.is_of_peer {
+            _ if self.removal.is_some() => true,
             true => {
-                session.transient().value::<ContactReads>().0.take(1, &CONTACT_READS, step.now.since_origin())
+                let class = usize::from(session.roster.contains(&self.from));
+                let number = crate::hash(step.options.quota_key(&self.from)) as usize % PEER_BUDGETS;
+                session.transient().value::<PeerReads>().0[class][number].take(
+                    1,
+                    &PEER_READS,
+                    step.now.since_origin(),
+                )
             }
             false => session.try_charge_work(muster_proto::archive::reading_points(0), step),
         };
@@ -184,15 +186,16 @@ impl Search {
                 return;
             };
             for (id, xml) in entries.iter().rev() {
-                let is_named = attribute(xml, "id").is_some_and(|id| id == self.id);
+                let is_named = attribute(xml, "id").is_some_and(|id| id == self.id)
+                    && self.removal.as_ref().is_none_or(|removal| *id <= removal.entry);
                 let is_relevant =
                     (is_named || memchr::memmem::find(xml, b"replace").is_some()) && self.is_of_author(xml);
                 let old = is_relevant.then(|| codecs::stanza(&ARCHIVE, &session.address, id, xml));
                 let Some(old) = old.flatten() else { continue };
-                if self.is_of_contact && self.is_of_other_occupant(&old) {
+                if self.is_of_peer && self.is_of_other_occupant(&old) {
                     continue;
                 }
-                let tombstone = tombstone(&old, &self.retracted);
+                let tombstone = self.tombstone(&old);
                 match versions::corrected(&old.to_element()) {
                     Some(corrected) => {
                         if is_named {
@@ -226,6 +229,9 @@ impl Search {
                 tombstones.push((id, tombstone));
             }
         }
+        if let Some(removal) = self.removal {
+            return removal.finish(&self.retraction, tombstones, cx);
+        }
         if !tombstones.is_empty() {
             in_accounts::remember(cx, &self.retraction, names.iter().map(String::as_str));
             if cx.step.options.is_held(&cx.session.address) {
@@ -235,6 +241,12 @@ impl Search {
                 tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect(),
             );
         }
+    }
+
+    /// A retraction stays, unless an administrator removes it (§6).
+    fn tombstone(&self, old: &Stanza) -> Option<Stanza> {
+        let stays = || old.facts.contains(Facts::RETRACT) || old.child("retracted", ns::RETRACT).is_some();
+        (self.removal.is_some() || !stays()).then(|| tombstone(old, &self.retracted))
     }
 
     /// Whether an archived message has the same sender and receiver as the retraction (§6).

@@ -1,16 +1,20 @@
 //! Events, journals and legal holds.
 
-use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::accounts::{self, AccountError, Operation, files};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
-use muster_proto::events::journal::{JOURNAL_HEADS, QUEUE_MAX};
+use muster_proto::events::backlog::{Backlog, share_of_field};
+use muster_proto::events::journal::{Head, JOURNAL_HEADS, SigningKey};
 use muster_proto::events::verify::Verifier;
 use muster_proto::events::{self, EVENTS, EventKind, Events, QUEUES, Receiver};
 use muster_proto::machine::{Effect, Env, Input, Machine, Order, Step};
 use muster_proto::ns;
 use muster_proto::options::{Domain, Options};
-use muster_proto::store::{Codec, Log, Page};
+use muster_proto::rules::{ALL_DOMAINS, RuleList};
+use muster_proto::store::{Codec, Log, Page, QueueState};
+use muster_proto::upload::FileLocation;
 use serde_json::{Value, json};
 
+use crate::testing::accounts::finish;
 use crate::testing::{Client, World, options};
 
 const JULIET: &str = "juliet@capulet.lit";
@@ -37,11 +41,11 @@ fn column(world: &World, address: &str, name: &str) -> String {
 }
 
 fn problems(world: &World, address: &str, records: Vec<Value>) -> String {
-    let mut verifier = Verifier::default();
+    let mut verifier = Verifier::new("j", vec![SigningKey::of(&world.options.server_secret.current())]);
     verifier.expect(address, &world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap());
     records.into_iter().for_each(|record| verifier.add(record));
-    let report = verifier.finish();
-    assert_eq!((report.chains, report.uncovered.len()), (1, 0));
+    let report = verifier.finish(u64::MAX);
+    assert_eq!(report.uncovered.len(), 0);
     report.problems.join("; ").replace(&format!("{address}: "), "")
 }
 
@@ -77,6 +81,17 @@ fn retraction(id: &str) -> String {
 fn has_secret(world: &World, log: Log<muster_proto::Stanza>, owner: &str) -> bool {
     let entries = world.store.select(log.page(owner, Page { limit: 100, ..Page::default() }));
     entries.iter().any(|(_, message)| message.child_text("body").is_some_and(|body| body == "secret"))
+}
+
+#[test]
+fn a_receiver_for_a_domain_gets_nothing_of_a_hosted_subdomain() {
+    for (domain, is_covered) in [("capulet.lit", true), ("lit", false)] {
+        let (kinds, addresses) = (vec![EventKind::Message], vec![domain.into()]);
+        let (mut world, _, romeo) =
+            stage(Receiver { name: "j".into(), kinds, addresses, ..Receiver::default() });
+        say(&mut world, romeo, JULIET, "<body>a</body>");
+        assert_eq!(!queued(&world, JULIET).is_empty(), is_covered);
+    }
 }
 
 #[test]
@@ -237,13 +252,70 @@ fn the_verifier_finds_each_missing_and_changed_record() {
     }
 }
 
+/// Marks these shares as full.
+fn fill(world: &World, shares: &[(&str, &str)]) {
+    let full =
+        shares.iter().map(|it| (it.0.to_owned(), [(it.1.to_owned(), QueueState::Full)].into())).collect();
+    world.options.journal_backlogs.write().insert("j".into(), Backlog { waiting: 1, full });
+}
+
+#[test]
+fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
+    let (mut world, juliet, romeo) = stage(Receiver::journal("j", &["capulet.lit"]));
+    join(&mut world, romeo, "R");
+    set_persistent(&mut world, romeo, true);
+    say(&mut world, romeo, JULIET, "<body>a</body>");
+    say(&mut world, romeo, HALL, "<body>a</body>");
+    let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
+    let senders = fields.map(|(field, _)| share_of_field(&field, &world.options).account.to_owned());
+    assert_eq!(Vec::from_iter(senders.filter(|it| it != HALL)), [ROMEO; 3]);
+    fill(&world, &[("montague.lit", ROMEO)]);
+    join(&mut world, juliet, "J");
+    for (client, to, is_refused) in
+        [(romeo, JULIET, true), (romeo, HALL, true), (juliet, ROMEO, false), (juliet, HALL, false)]
+    {
+        assert_eq!(say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"), is_refused);
+    }
+    let guest = format!("{}@masks.lit", "a".repeat(32));
+    let masks = Domain { name: "masks.lit".into(), anonymous: true, ..Domain::default() };
+    world.options.domains.apply([(masks.name.clone(), Some(masks))]);
+    for (sender, domain, account) in [
+        ("a@b.far.example", "other servers", "far.example"),
+        (&guest, "all guests", &guest),
+        (&format!("@{JULIET}"), "errors and receipts", JULIET),
+    ] {
+        let field = format!("capulet.lit {JULIET} 1-&{sender}");
+        let share = share_of_field(&field, &world.options);
+        assert_eq!((share.domain, share.account), (domain, account));
+    }
+}
+
+#[test]
+fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_shares() {
+    let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
+    join(&mut world, romeo, "R");
+    set_persistent(&mut world, romeo, true);
+    join(&mut world, juliet, "J");
+    for (flooder, to, children) in
+        [(romeo, HALL, "<body>a</body>"), (juliet, ROMEO, "<received xmlns='urn:xmpp:receipts' id='m'/>")]
+    {
+        say(&mut world, flooder, to, children);
+        let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
+        let (last, _) = fields.max().unwrap();
+        let share = share_of_field(&last, &world.options);
+        fill(&world, &[(share.domain, share.account)]);
+        assert!(say(&mut world, flooder, to, children).contains("resource-constraint"));
+        assert!(!say(&mut world, juliet, to, "<body>a</body>").contains("resource-constraint"));
+    }
+}
+
 #[test]
 fn a_full_journal_refuses_the_messages_of_its_addresses() {
     let (mut world, juliet, romeo) = stage(Receiver::journal("j", &["capulet.lit"]));
     join(&mut world, romeo, "R");
     set_persistent(&mut world, romeo, true);
     for is_full in [true, false] {
-        world.options.journal_backlogs.write().insert("j".into(), QUEUE_MAX - u64::from(!is_full));
+        fill(&world, if is_full { &[("capulet.lit", ""), ("montague.lit", "")] } else { &[] });
         for (client, to, log) in [(juliet, ROMEO, ARCHIVE), (romeo, JULIET, ARCHIVE), (romeo, HALL, HISTORY)]
         {
             let heard = say(&mut world, client, to, "<body>secret</body>");
@@ -253,6 +325,50 @@ fn a_full_journal_refuses_the_messages_of_its_addresses() {
             );
         }
         assert!(!say(&mut world, romeo, ROMEO, "<body>note</body>").contains("resource-constraint"));
+    }
+}
+
+#[test]
+fn only_the_server_secret_makes_records_and_heads() {
+    let (mut world, _, romeo) = stage(Receiver::journal("j", &[JULIET]));
+    let mut write = |change: &dyn Fn(Head) -> Option<Head>| {
+        let head = world.store.select(JOURNAL_HEADS.get(JULIET, "j")).and_then(change);
+        world.store.persist(&[JOURNAL_HEADS.set_or_remove(JULIET, "j", head.as_ref())]);
+        world.lose_silently(&|address| address.as_str() == JULIET);
+        world.now.0 += 1_000;
+        say(&mut world, romeo, JULIET, "<body>a</body>");
+        (queued(&world, JULIET).pop().unwrap(), problems(&world, JULIET, queued(&world, JULIET)))
+    };
+    let (first, found) = write(&Some);
+    assert_eq!(found, "");
+    let from_record = |head| Some(Head { signature: first["signature"].as_str()?.into(), ..head });
+    assert_eq!(write(&from_record).1, "the stored head was changed before record 2");
+    assert!(write(&|_| None).1.contains("no head covers the records from 1 on; a second chain begins"));
+    world.options.server_secret.replace(vec![b"other".to_vec()]);
+    assert!(problems(&world, JULIET, vec![first]).contains("record 1 was changed"));
+}
+
+#[test]
+fn the_journal_of_either_party_has_the_attempts_that_a_rule_has_stopped() {
+    for (covered, action, of_room) in [(ROMEO, "refuse", "wall"), (JULIET, "drop", "")] {
+        let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[covered]));
+        let wall =
+            json!([{ "name": "wall", "from": [ROMEO], "to": [JULIET], "both_ways": true, "action": action }]);
+        world
+            .options
+            .rules
+            .set(vec![RuleList::new(ALL_DOMAINS, serde_json::from_value(wall).unwrap()).unwrap()]);
+        say(&mut world, romeo, JULIET, "<body>sell</body>");
+        say(&mut world, romeo, JULIET, "<composing xmlns='http://jabber.org/protocol/chatstates'/>");
+        world.says(romeo, &format!("<presence to='{JULIET}' type='subscribe'/>"));
+        assert_eq!(
+            ["event", "type", "body"].map(|it| column(&world, ROMEO, it)),
+            ["refused refused", "chat subscribe", "sell"]
+        );
+        join(&mut world, juliet, "J");
+        set_persistent(&mut world, juliet, true);
+        join(&mut world, romeo, "R");
+        assert_eq!(column(&world, HALL, "rule"), of_room);
     }
 }
 
@@ -277,6 +393,21 @@ fn a_legal_hold_stops_retraction_moderation_and_removal() {
         assert_eq!(as_owner(&mut world, juliet, "<destroy/>").contains("legal hold"), is_held);
         let removed = world.operate(&JULIET.parse().unwrap(), Operation::Remove);
         assert_eq!(removed.err(), is_held.then_some(AccountError::Held));
+    }
+}
+
+#[test]
+fn the_files_of_a_removed_account_stay_until_the_hold_of_another_one_ends() {
+    let (mut world, ..) = stage(Receiver::default());
+    let (romeo, file) = (ROMEO.parse().unwrap(), FileLocation::new("1", &"A".repeat(24), "a.jpg").unwrap());
+    world.store.persist(&files::record(&romeo, 1, &file, 0));
+    world.options.legal_hold = [JULIET.to_owned()].into();
+    world.operate(&romeo, Operation::Remove).unwrap();
+    for deleted in [0, 1] {
+        let host = world.host();
+        finish(accounts::resume(&host, "montague.lit")).unwrap();
+        assert_eq!(host.deleted.into_inner().len(), deleted);
+        world.options.legal_hold.clear();
     }
 }
 

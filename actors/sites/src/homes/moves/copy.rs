@@ -162,7 +162,7 @@ impl Homes {
             false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
         });
         // A branch knows the keys that it sends, so it must not send those of an administrator.
-        if !self.options.trusts(from) && (!is_permitted || self.options.has_role(address)) {
+        if !self.options.load().trusts(from) && (!is_permitted || self.options.load().has_role(address)) {
             self.refuse_site(from, CopiedRows::NAME);
             return Ok(());
         }
@@ -174,7 +174,8 @@ impl Homes {
         if is_last {
             let room = self.read_moved_room(address).await?;
             let index =
-                references::of_holder(&*self.storage, address, room.as_deref(), &self.options).await?;
+                references::of_holder(&*self.storage, address, room.as_deref(), &self.options.load_full())
+                    .await?;
             for some in index.chunks(INDEX_WRITES_MAX) {
                 self.write_unfenced(some.to_vec()).await?;
             }
@@ -196,7 +197,7 @@ impl Homes {
         address: &BareJid,
         mut rows: Vec<Row>,
     ) -> Result<(), HomeError> {
-        let (parts, is_trusted) = (Part::all(address), self.options.trusts(from));
+        let (parts, is_trusted) = (Part::all(address), self.options.load().trusts(from));
         let bytes: usize = rows.iter().map(Row::state_bytes).sum();
         let count = |found: &StoredHome| {
             let incoming_bytes = Some(found.decision.incoming_bytes.unwrap_or(0).saturating_add(bytes));

@@ -33,7 +33,9 @@ impl Request for ReadFileDays {
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<u64, String> {
         let left = LEFT_UPLOADS.size(CLUSTER, newest()).read(&*homes.storage).await;
         let left = left.map_err(|error| error.to_string())?;
-        let Some(upload) = homes.options.upload.as_ref().filter(|_| left.entries > 0) else { return Ok(0) };
+        let Some(upload) = homes.options.load().upload.clone().filter(|_| left.entries > 0) else {
+            return Ok(0);
+        };
         let expiry = (day(Timestamp(left.last / 1_000)) + 1).saturating_add(upload.days_max);
         Ok(expiry.saturating_sub(day(now())))
     }

@@ -103,7 +103,7 @@ impl SiteNotice for HeldEntries {
         }
         for mut held in std::mem::take(&mut self.entries) {
             if held.is_replay {
-                held.content.restrict_to_replay(&local.options);
+                held.content.restrict_to_replay(&local.options.load());
             }
             let is_for_address =
                 matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
@@ -117,7 +117,7 @@ impl SiteNotice for HeldEntries {
     }
 
     fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
-        let (options, refusal) = (&local.options, Refusal::Expired);
+        let (options, refusal) = (&local.options.load(), Refusal::Expired);
         for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay) {
             let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
             error
@@ -137,7 +137,7 @@ impl Homes {
     ) {
         let mut gates = self.gates.lock();
         // The record changes under this lock.
-        let location = self.options.location(address);
+        let location = self.options.load().location(address);
         if location != Location::Moving {
             drop(gates);
             return self.pass_content(location, content, delivery);
@@ -270,7 +270,7 @@ impl Homes {
             let Some(gate) = gates.get_mut(address).filter(is_due) else { return };
             if gate.paused.is_empty() {
                 (gate.paused_until, gate.is_opening) = (None, false);
-                if self.options.location(address) != Location::Moving {
+                if self.options.load().location(address) != Location::Moving {
                     gates.remove(address);
                 }
                 return;
@@ -356,7 +356,7 @@ impl Homes {
         if !is_current || !self.holds_address(address) {
             return Err(HomeError::busy("The address has another home or another owner now."));
         }
-        let (me, home) = (self.options.sites.me(), self.options.home(address));
+        let (me, home) = (self.options.sites.me(), self.options.load().home(address));
         let pass = async |(partition, entries)| {
             let notice = HeldEntries { address: address.clone(), entry: entry.clone(), now: now(), entries };
             if home == me {
@@ -440,7 +440,7 @@ impl Homes {
             return delivery.completion.settle();
         }
         if arrival.is_backlog {
-            content.stamp(arrival.written_at, &self.options);
+            content.stamp(arrival.written_at, &self.options.load());
         }
         let me = self.options.sites.me();
         let location = match self.record_in_use(address) {
@@ -448,7 +448,7 @@ impl Homes {
                 Location::Here
             }
             // The address has begun its next move, or its data has not been replayed yet.
-            _ => self.options.location(address),
+            _ => self.options.load().location(address),
         };
         delivery.arrival =
             (arrival.is_replay || !matches!(location, Location::At(_))).then(|| Box::new(arrival));

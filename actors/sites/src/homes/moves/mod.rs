@@ -87,7 +87,7 @@ fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
 impl Homes {
     async fn control_move(&self, address: &BareJid, command: MoveCommand) -> Result<MoveStatus, SiteError> {
         let ask = |site| self.sites.ask(site, ControlMove { address: address.clone(), command });
-        let asked = self.options.home(address);
+        let asked = self.options.load().home(address);
         let first = ask(asked).await?;
         // The old home reports the move until it has removed its data.
         let is_answered = first.home == asked || matches!(command, MoveCommand::Status) && first.to.is_some();
@@ -128,7 +128,7 @@ impl Homes {
             }
         };
         self.check_sites_for_move(to)?;
-        if me != SiteId::PRIMARY && self.options.has_role(address) {
+        if me != SiteId::PRIMARY && self.options.load().has_role(address) {
             return Err(format!(
                 "{address} has an administrative role, so it cannot leave a branch. Remove the role first."
             ));

@@ -103,7 +103,9 @@ impl Homes {
         Ok(match state {
             _ if found.decision.moving.is_some() => true,
             Some((HomeState::Releasing, _)) => true,
-            Some((HomeState::Moving | HomeState::Copying, is_home)) if self.options.is_moving(address) => {
+            Some((HomeState::Moving | HomeState::Copying, is_home))
+                if self.options.load().is_moving(address) =>
+            {
                 is_home
             }
             _ => self.has_held(address).await?,

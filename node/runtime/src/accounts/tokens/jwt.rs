@@ -20,7 +20,7 @@ impl JwtIssuer {
     /// The file of the keys cannot be used.
     pub(super) fn new(settings: &Jwt) -> Result<Self, String> {
         let client =
-            web_client("jwt", settings.jwks_url.as_deref().unwrap_or_default(), settings.ca_file.as_deref());
+            web_client("jwt", settings.jwks_url.as_deref().unwrap_or_default(), settings.ca_file.as_ref());
         let issuer = Self { settings: settings.clone(), published: PublishedKeys::default(), client };
         issuer.local_keys().transpose()?;
         Ok(issuer)
@@ -32,11 +32,12 @@ impl JwtIssuer {
         let file = secret_file.as_ref().or(public_key_file.as_ref())?;
         let keys = match secret_file {
             Some(_) => secret_text(file).and_then(|text| Keys::of_secrets(&text)),
-            None => std::fs::read_to_string(file)
+            None => file
+                .read_public()
                 .map_err(|error| error.to_string())
-                .and_then(|it| Keys::of_public(&it)),
+                .and_then(|it| Keys::of_public(&String::from_utf8_lossy(&it))),
         };
-        Some(keys.map_err(|why| format!("{} cannot be used: {why}", file.display())))
+        Some(keys.map_err(|why| format!("{file} cannot be used: {why}")))
     }
 
     /// The account and the subject of a valid token.

@@ -9,13 +9,13 @@ mod signature;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
 use jsonwebtoken::Header;
 use muster_actors::{AccountSource, CodeFlow, TokenVerifier};
+use muster_config::SecretSource;
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::federation::Federation;
 use muster_proto::sasl::bearer::{BearerError, BearerSupport};
@@ -169,7 +169,7 @@ impl PublishedKeys {
     }
 }
 
-fn web_client(source: &'static str, url: &str, ca_file: Option<&Path>) -> WebClient {
+fn web_client(source: &'static str, url: &str, ca_file: Option<&SecretSource>) -> WebClient {
     WebClient::new(source, url, ca_file, REQUEST_TIME_MAX, REQUESTS_MAX)
 }
 

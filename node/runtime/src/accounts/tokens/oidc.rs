@@ -50,8 +50,7 @@ type User = (BareJid, String);
 
 impl OpenIdProvider {
     pub(super) fn new(settings: &Oidc, rules: &Federation) -> Self {
-        let client =
-            web_client("oidc", &settings.issuer, settings.ca_file.as_deref()).with_other_hosts(rules);
+        let client = web_client("oidc", &settings.issuer, settings.ca_file.as_ref()).with_other_hosts(rules);
         Self {
             settings: settings.clone(),
             metadata: Fetched::default(),
@@ -148,7 +147,7 @@ impl OpenIdProvider {
     async fn post(&self, url: &str, form: &[(&str, &str)]) -> Result<Response, BearerError> {
         let Oidc { client_id, client_secret_file, .. } = &self.settings;
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-        let secret = client_secret_file.as_deref().map(secret_text).transpose().map_err(Unavailable)?;
+        let secret = client_secret_file.as_ref().map(secret_text).transpose().map_err(Unavailable)?;
         let authorization = secret.map(|secret| basic(&encoded(client_id), &encoded(&secret)));
         let public = authorization.is_none().then_some(("client_id", client_id.as_str()));
         let form: Vec<_> = form.iter().copied().chain(public).collect();

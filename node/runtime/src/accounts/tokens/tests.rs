@@ -257,7 +257,7 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
     let curve = || PKey::from_ec_key(EcKey::generate(&group).unwrap()).unwrap();
     let pem = |key: PKey<Private>| (key.public_key_to_pem().unwrap(), key);
     let shared = |byte| ([&[byte; 32][..], b"\n"].concat(), PKey::hmac(&[byte; 32]).unwrap());
-    let path = Some(file.path().to_owned());
+    let path = Some(file.path().into());
     for (alg, jwt, old, new) in [
         ("HS256", Jwt { secret_file: path.clone(), ..Jwt::default() }, shared(b'a'), shared(b'b')),
         ("ES256", Jwt { public_key_file: path, ..Jwt::default() }, pem(curve()), pem(curve())),

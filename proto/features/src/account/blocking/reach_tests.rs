@@ -220,9 +220,11 @@ fn a_mention_by_a_blocked_user_is_forwarded_only_if_the_room_hides_its_author() 
             field("forwardmentions", "1")
         );
         let member = format!("<item affiliation='member' jid='{ROMEO}' nick='R'/>");
+        // A block of the user who has granted the membership would silence the whole room.
+        let admin = world.enter("admin@capulet.lit/desk");
         for (ns, content) in [(ns::MUC_OWNER, form), (ns::MUC_ADMIN, member)] {
             world.says(
-                juliet,
+                admin,
                 &format!("<iq to='{HALL}' type='set' id='c'><query xmlns='{ns}'>{content}</query></iq>"),
             );
         }

@@ -9,7 +9,7 @@ use muster_proto::room::Room;
 use muster_proto::stanza::{IqType, Stanza, StanzaError};
 use muster_proto::store::Page;
 use muster_proto::xml::{Build, el};
-use muster_proto::{codecs, ns};
+use muster_proto::{author, codecs, ns};
 use parking_lot::Mutex;
 
 use super::conversation::{Conversation, Update, UpdateKind, hash};
@@ -155,7 +155,7 @@ fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
         .with("shown", id.to_string())
         .with("unread", conversation.unread().to_string());
     if id == 0 || request.attr("message").is_none() {
-        return step.route(iq.result((id > 0).then_some(&counted)));
+        return send_count(iq.result((id > 0).then_some(&counted)), room, step);
     }
     room.read_archive(super::only(id), step, move |room, entries, step| {
         let entry = match room.may_read(&iq, step).and(entries) {
@@ -168,6 +168,12 @@ fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
                 archive::result(room.address.as_str(), id, Some(message))
             },
         );
-        step.route(iq.result(Some(&counted.children_of(result))));
+        send_count(iq.result(Some(&counted.children_of(result))), room, step);
     });
+}
+
+fn send_count(mut result: Stanza, room: &Room, step: &mut Step<'_, Room>) {
+    let inviter = result.to.as_ref().and_then(|to| room.inviter_of(&to.to_bare(), step));
+    inviter.iter().for_each(|inviter| author::add_inviter(&mut result, inviter));
+    step.route(result);
 }

@@ -47,8 +47,10 @@ pub(super) const REQUEST_BATCHES_MAX: u32 = 200;
 pub(super) const BACKGROUND_BATCHES_MAX: u32 = 8;
 /// The number of callers that can wait for the next refresh. Further ones get an error.
 const WAITING_MAX: usize = 256;
-/// An account keeps the newest read positions of this number of rooms.
-const ROOM_POSITIONS_MAX: usize = 1_000;
+/// An account keeps the newest read positions of rooms up to this size, which suffices for about 30,000 rooms.
+const ROOM_POSITIONS_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The stored size of a read position without the address of its room.
+const POSITION_BYTES: usize = 20;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Totals {
@@ -217,7 +219,12 @@ impl Refresh {
             if updates.len() < writes.len() {
                 let mut sorted = Vec::from_iter(rooms);
                 sorted.sort_by_key(|(_, id)| *id);
-                rooms = sorted.into_iter().rev().take(ROOM_POSITIONS_MAX).collect();
+                let mut bytes = 0;
+                let fits = |(room, _): &(BareJid, u64)| {
+                    bytes += room.as_str().len() + POSITION_BYTES;
+                    bytes <= ROOM_POSITIONS_BYTES_MAX
+                };
+                rooms = sorted.into_iter().rev().take_while(fits).collect();
                 writes.push(ROOM_POSITIONS.put(&cx.session.address, &rooms));
             }
             refresh.snapshot.room_positions = rooms;

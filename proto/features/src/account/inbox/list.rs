@@ -10,7 +10,7 @@ use muster_proto::hooks::{Cx, IqAnswer};
 use muster_proto::stanza::{Condition, ErrorType, Facts, MessageType, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Query, Select};
 use muster_proto::xml::{Build, el};
-use muster_proto::{codecs, ns};
+use muster_proto::{author, codecs, ns};
 
 use super::index::{
     self, ALL, CHATS, Chat, ORDER, REQUEST_BATCHES_MAX, Snapshot, Totals, UNREAD, sort_key, split_key,
@@ -157,9 +157,9 @@ impl ListQuery {
     }
 
     fn merge(mut self, rooms: Rooms, cx: &mut Cx<'_, '_>) {
-        self.is_complete = !rooms.has_failed && !rooms.is_truncated;
+        self.is_complete = !rooms.has_failed;
         if self.sid.is_some() {
-            cx.session.charge_work(rooms.entries.len() as u64, cx.step);
+            cx.session.charge_work(rooms.count, cx.step);
         }
         for room in rooms.entries {
             self.totals.add(room.unread, 1);
@@ -261,8 +261,13 @@ fn read_message(
                 let message = result
                     .get_child("forwarded", ns::FORWARD)
                     .and_then(|it| it.get_child("message", ns::CLIENT));
-                let message = message.and_then(|it| Stanza::from_element(it).ok());
-                message.is_some_and(|it| !cx.step.features.withholds(cx.session, &it, cx.step))
+                let item =
+                    message.and_then(|it| it.get_child("x", ns::MUC_USER)?.get_child("item", ns::MUC_USER));
+                let real = item.and_then(|it| Jid::stored(it.attr("jid")?).ok());
+                message.and_then(|it| Stanza::from_element(it).ok()).is_some_and(|mut it| {
+                    real.iter().for_each(|real| author::add(&mut it, real));
+                    !cx.step.features.withholds(cx.session, &it, cx.step)
+                })
             };
             let result = entry.map(|entry| entry?.result.filter(is_shown));
             then(cx, result);

@@ -7,6 +7,7 @@ mod conversation;
 mod in_rooms;
 mod index;
 mod list;
+mod notices;
 mod open_requests;
 mod positions;
 mod rooms;
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 use conversation::UpdateKind;
 use index::BACKGROUND_BATCHES_MAX;
 pub use index::erasure_writes;
+pub(super) use notices::on_member_copy;
 pub(super) use rooms::{has_cached_count, on_room_message};
 
 /// On average, one in this number of messages refreshes the index. So a request has few entries to read.
@@ -81,6 +83,7 @@ pub fn unread_total(cx: &mut Cx<'_, '_>, then: impl FnOnce(&mut Cx<'_, '_>, Opti
 /// An administrator has removed the message with this id from the account's archive, so it does not count any more.
 pub fn on_removed(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     if let Some(peer) = peer_of(cx, message).filter(|peer| is_enabled(cx) && !is_room(peer, cx.step)) {
+        notices::on_removed(cx, peer.as_str(), id, message);
         positions::record(cx, peer, id, UpdateKind::Removed);
     }
 }
@@ -121,7 +124,7 @@ fn peer_of(cx: &Cx<'_, '_>, message: &Stanza) -> Option<Jid> {
 }
 
 /// The ids of the items of a personal eventing node.
-fn item_ids<'a>(session: &'a Session, node: &'a str) -> impl Iterator<Item = &'a str> {
+pub(super) fn item_ids<'a>(session: &'a Session, node: &'a str) -> impl Iterator<Item = &'a str> {
     let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(node));
     node.into_iter().flat_map(|node| &node.items).map(|item| item.id.as_str())
 }

@@ -97,6 +97,9 @@ struct ReadRequest {
 impl ReadRequest {
     fn look_up(self, snapshot: &Snapshot, cx: &mut Cx<'_, '_>) {
         if is_room(&self.peer, cx.step) {
+            if cx.session.hides_presence(&self.peer.to_bare(), cx.step) {
+                return self.advance(Ok(None), cx);
+            }
             let read = snapshot.room_positions.get(&self.peer.to_bare()).copied().unwrap_or_default();
             return rooms::ask(cx, self.peer.clone(), read, false, move |cx, entry| {
                 self.advance(entry.map(|entry| entry.map(|it| (read, it.shown))), cx);

@@ -1,6 +1,7 @@
 //! Rooms as conversations. An account stores only its read positions, and asks each room for the count.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -17,8 +18,10 @@ use super::list::Entry;
 use super::{Join, is_room, item_ids, query};
 use crate::account::sleep;
 
-/// The number of rooms in one user's list.
-const ROOMS_MAX: usize = 200;
+/// The number of rooms that one list asks at a time.
+const CONCURRENT_MAX: usize = 64;
+/// After this time, a list asks no further rooms and is incomplete.
+const ALL_ROOMS_MILLIS: u64 = 6_000;
 /// The time limit for the answer of a room.
 const TIMEOUT_MILLIS: u64 = 3_000;
 /// The time for which notifications use the answer of a room that has sent the account nothing.
@@ -37,16 +40,20 @@ struct Cache {
 }
 
 /// The rooms of a user that have messages.
+#[derive(Default)]
 pub(super) struct Rooms {
     pub entries: Vec<Entry>,
     /// A room has not answered, or the memberships could not be read.
     pub has_failed: bool,
-    /// The user has more than [`ROOMS_MAX`] rooms.
-    pub is_truncated: bool,
+    /// The number of answers, including those without a message.
+    pub count: u64,
+    /// The rooms that are not asked yet, with their read positions.
+    waiting: VecDeque<(BareJid, u64)>,
 }
 
 impl Rooms {
     fn add(&mut self, answer: RoomAnswer) {
+        self.count += 1;
         self.has_failed |= answer.is_err();
         self.entries.extend(answer.ok().flatten());
     }
@@ -76,11 +83,10 @@ fn candidates(cx: &Cx<'_, '_>, memberships: Vec<BareJid>) -> Vec<BareJid> {
         .chain(memberships)
         .filter(|room| is_room(room, cx.step) && !session.hides_presence(room, cx.step))
         .filter(|room| seen.insert(room.clone()))
-        .take(ROOMS_MAX + 1)
         .collect()
 }
 
-/// Asks all rooms of the user at once.
+/// Asks all rooms of the user.
 pub(super) fn ask_all(
     cx: &mut Cx<'_, '_>,
     snapshot: Snapshot,
@@ -88,33 +94,45 @@ pub(super) fn ask_all(
     then: impl FnOnce(&mut Cx<'_, '_>, Rooms) + Send + 'static,
 ) {
     query(MEMBERSHIPS.all_names(&cx.session.address), cx, move |cx, memberships| {
-        let (has_failed, now) = (memberships.is_err(), cx.step.now);
-        let rooms = candidates(cx, memberships.unwrap_or_default());
-        let join =
-            Join::new(Rooms { entries: vec![], has_failed, is_truncated: rooms.len() > ROOMS_MAX }, then);
+        let (mut rooms, now) = (Rooms { has_failed: memberships.is_err(), ..Rooms::default() }, cx.step.now);
+        let all = candidates(cx, memberships.unwrap_or_default());
         let cache = cx.session.transient().value::<Cache>();
         if !uses_cache || cache.until.is_none_or(|until| until <= now) {
             (cache.until, cache.answers) = (Some(now.after_millis(CACHED_MILLIS)), BTreeMap::new());
         }
-        let messages = cache.messages;
-        for room in rooms.into_iter().take(ROOMS_MAX) {
-            let (join, read) =
-                (join.clone(), snapshot.room_positions.get(&room).copied().unwrap_or_default());
-            let cached = cx.session.transient().value::<Cache>().answers.get(&room);
-            if let Some((_, answer)) = cached.filter(|(position, _)| *position == read).cloned() {
-                join.finish(cx, |rooms| rooms.add(answer));
-                continue;
+        for room in all {
+            let read = snapshot.room_positions.get(&room).copied().unwrap_or_default();
+            match cache.answers.get(&room).filter(|(position, _)| *position == read) {
+                Some((_, answer)) => rooms.add(answer.clone()),
+                None => rooms.waiting.push_back((room, read)),
             }
-            ask(cx, room.clone().into(), read, false, move |cx, answer| {
-                // A missing answer is cached too, so an unreachable room does not delay each notification.
-                let cache = cx.session.transient().value::<Cache>();
-                if uses_cache && (cache.messages == messages || answer.is_err()) {
-                    cache.answers.insert(room, (read, answer.clone()));
-                }
-                join.finish(cx, |rooms| rooms.add(answer));
-            });
         }
+        let (join, until) = (Join::new(rooms, then), now.after_millis(ALL_ROOMS_MILLIS));
+        (0..CONCURRENT_MAX).for_each(|_| ask_next(cx, join.clone(), uses_cache, until));
         join.finish(cx, |_| {});
+    });
+}
+
+/// Asks the waiting rooms one after another, until none is left or the time is over.
+fn ask_next(cx: &mut Cx<'_, '_>, join: Arc<Join<Rooms>>, uses_cache: bool, until: ClusterTime) {
+    let (next, now) = (join.0.lock().0.waiting.pop_front(), cx.step.now);
+    let Some((room, read)) = next else { return join.finish(cx, |_| {}) };
+    if now >= until {
+        return join.finish(cx, |rooms| rooms.has_failed = true);
+    }
+    let messages = cx.session.transient().value::<Cache>().messages;
+    ask(cx, room.clone().into(), read, false, move |cx, answer| {
+        // The account has too many open requests, so the next one would fail too.
+        if answer.is_err() && cx.step.now == now {
+            return join.finish(cx, |rooms| rooms.add(answer));
+        }
+        // A missing answer is cached too, so an unreachable room does not delay each notification.
+        let cache = cx.session.transient().value::<Cache>();
+        if uses_cache && (cache.messages == messages || answer.is_err()) {
+            cache.answers.insert(room, (read, answer.clone()));
+        }
+        join.0.lock().0.add(answer);
+        ask_next(cx, join, uses_cache, until);
     });
 }
 

@@ -291,6 +291,33 @@ fn a_room_counts_from_the_read_position_up_to_its_limit() {
 }
 
 #[test]
+fn the_list_and_the_read_positions_cover_more_than_1000_rooms() {
+    let mut it = Fixture::new();
+    it.world.options.limits.work_per_minute_max = 1_000_000;
+    for number in 0..1_010 {
+        let room = format!("r{number:04}@conference.capulet.lit");
+        let create = format!("<room xmlns='{}' owner='{JULIET}'/>", ns::INSPECTION).parse().unwrap();
+        let create = Stanza::iq(muster_proto::stanza::IqType::Set, "c", Some(&create));
+        let message = muster_proto::testing::stanza("<message type='groupchat'><body>x</body></message>");
+        for stanza in [create, message] {
+            it.world.arrives_stanza(
+                stanza.with_from(Jid::new("capulet.lit").unwrap()).with_to(Jid::new(&room).unwrap()),
+            );
+        }
+        if number < 1_005 {
+            let write = index::pending_write(
+                &JULIET.parse().unwrap(),
+                room.parse().unwrap(),
+                u64::MAX,
+                UpdateKind::Read,
+            );
+            it.world.store.write(&[write]).unwrap();
+        }
+    }
+    assert_eq!(it.page("", "<max>1</max>").0, "r1009:1:x 1010/5/5");
+}
+
+#[test]
 fn each_device_of_a_member_is_notified_once_and_no_member_causes_a_write() {
     let mut it = Fixture::with_hall(20);
     let phone = it.world.enter("juliet@capulet.lit/phone");
@@ -307,15 +334,22 @@ fn each_device_of_a_member_is_notified_once_and_no_member_causes_a_write() {
     let batches = it.world.store.batches;
     assert_eq!(notifications(&mut it, romeo, &text), 1);
     assert_eq!(it.world.store.batches, batches + 1, "only the room writes");
-    assert!(it.world.hears(juliet).is_empty(), "no client gets the copy");
+    let notices = |it: &mut Fixture| it.world.hears_xml(juliet).concat().matches("<room-message ").count();
+    let heard = it.world.hears_xml(juliet);
+    assert!(
+        matches!(&heard[..], [it] if it.contains("Hist</room-message>") && !it.contains("<body")),
+        "{heard:?}"
+    );
     assert_eq!(notifications(&mut it, romeo, &marker(1)), 0);
     for (verb, expected) in [("block", 0), ("unblock", 1)] {
         it.set(&format!("<{verb} xmlns='urn:xmpp:blocking'><item jid='{ROMEO}'/></{verb}>"));
         assert_eq!(notifications(&mut it, romeo, &text), expected, "{verb}");
+        assert_eq!(notices(&mut it), expected, "{verb}");
     }
     it.join(juliet, "Juliet");
     assert_eq!(notifications(&mut it, romeo, &text), 1, "only another device is in the room");
     assert_eq!(notifications(&mut it, juliet, &text), 0, "the message is her own");
+    assert_eq!(notices(&mut it), 0, "the client is in the room");
     it.world.options.inbox = false;
     assert_eq!(notifications(&mut it, romeo, &text), 0);
     it.world.options.inbox = true;

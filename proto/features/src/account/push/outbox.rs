@@ -264,8 +264,8 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     let timeout = if target.device.is_some() { DIRECT_TIMEOUT } else { RESPONSE_TIMEOUT };
     let due = cx.step.now.after(timeout.limit(notification.retries));
     put(cx, Notification { request: Some(request), due, ..notification.clone() });
-    report(cx, target, PushOutcome::Sent);
     if let Some(device) = target.device.as_deref() {
+        report(cx, target, PushOutcome::Sent);
         let shown = notification.shown.as_ref().filter(|alert| !alert.is_blocked(cx.session));
         let push = direct::build(cx, id, device.clone(), shown, notification.messages);
         return send_directly(cx, target.number, push);
@@ -276,7 +276,13 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));
     let pubsub = el("pubsub", ns::PUBSUB).child(publish).children_of(options);
     let iq = Stanza::iq(IqType::Set, &id, Some(&pubsub));
-    cx.step.route(iq.with_from(cx.session.address.clone()).with_to(target.service.clone()));
+    let iq = iq.with_from(cx.session.address.clone()).with_to(target.service.clone());
+    if !cx.session.may_send(&iq, cx.step) {
+        report(cx, target, PushOutcome::Failed(PushFailure::NoRoute));
+        return cancel(cx, target.number);
+    }
+    report(cx, target, PushOutcome::Sent);
+    cx.step.route(iq);
 }
 
 /// Gives a notification to the node, with the number of all unread messages. A call does not wait for that number.

@@ -137,6 +137,9 @@ pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
     let (enable, service) = parse_request(cx, iq, "enable")?;
     let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
     let new = parse(cx, &enable, service, resource)?;
+    if new.device.is_none() && !cx.session.may_send(&iq.clone().with_to(new.service.clone()), cx.step) {
+        return Err(Condition::PolicyViolation.text("A rule or a block excludes this app server."));
+    }
     insert(cx, iq, new, None)
 }
 

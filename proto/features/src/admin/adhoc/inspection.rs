@@ -1,6 +1,6 @@
 //! Details of accounts and rooms for administrators who use the HTTP API or the dashboard.
 
-use muster_proto::hooks::{AddressKind, Cx, Hooks, IqAnswer, RoomCx};
+use muster_proto::hooks::{AddressKind, Cx, Hooks, IqAnswer, RoomCx, RoomFilter, Verdict};
 use muster_proto::machine::Clocks;
 use muster_proto::ns;
 use muster_proto::room;
@@ -13,6 +13,10 @@ use crate::account::last_activity::LastLogout;
 pub(super) fn register(hooks: &mut Hooks) {
     hooks.iq_get(AddressKind::Account, ns::INSPECTION, "account", account);
     hooks.room_iq(IqType::Get, ns::INSPECTION, "room", room);
+    hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
+        cx.room.audit_role(stanza, cx.step);
+        Verdict::Pass
+    });
 }
 
 /// The answer to requests without permission: the same as to unknown requests.

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Env, Step};
 use muster_proto::ns;
 use muster_proto::options::Domain;
+use muster_proto::revisions::Revision;
 use muster_proto::runtime_settings::{LIST_MAX, Settings};
 use muster_proto::stanza::StanzaError;
 
@@ -64,10 +66,13 @@ pub(super) fn change(
     result: Option<Element>,
     step: &mut Step<'_, impl Responder>,
 ) {
-    let Ok(domain) = BareJid::stored(call.domain()) else {
+    let (Ok(domain), Some(requester)) = (BareJid::stored(call.domain()), call.requester()) else {
         return call.fail("The domain is not valid.", step);
     };
-    step.operate(domain, Operation::Configure(field.into(), json), move |_, outcome, step| match (outcome, result) {
+    let is_tenant = step.options.domain(call.domain()).is_some_and(|it| it.is_stored)
+        && !step.options.role_allows(Principal::Client(&requester), Scope::Accounts, Target::Cluster);
+    let draft = Box::new(Revision { is_tenant, ..Revision::by(requester.account.as_str()) });
+    step.operate(domain, Operation::Configure(field.into(), json, draft), move |_, outcome, step| match (outcome, result) {
         (Ok(()), Some(result)) => call.report(result, step),
         (Ok(()), None) => call.complete("Done.", step),
         (Err(AccountError::Unconfirmed), _) => call.warn(

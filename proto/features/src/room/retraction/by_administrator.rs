@@ -1,14 +1,16 @@
-//! The HTTP API removes one message from the archive of an account. In a room, it uses moderation (XEP-0425).
+//! The HTTP API removes one message with its corrections from the archive of an account. In a room, it uses moderation (XEP-0425).
+
+use std::collections::BTreeMap;
 
 use muster_proto::archive::ARCHIVE;
 use muster_proto::archive::imported::ARCHIVE_IDS;
 use muster_proto::hooks::{Cx, IqAnswer};
 use muster_proto::machine::store_error;
 use muster_proto::ns;
-use muster_proto::stanza::{Condition, Facts, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::store::Page;
 
-use super::{in_accounts, retracted, tombstone};
+use super::{Search, in_accounts, retracted, tombstone};
 use crate::account::inbox;
 
 /// Answers `<remove id='…'/>` when the tombstone is stored. The id is one that queries return, so an import can have brought it.
@@ -32,24 +34,47 @@ pub(super) fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
 fn remove_entry(cx: &mut Cx<'_, '_>, iq: Stanza, id: u64) {
     let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
     cx.step.query(ARCHIVE.page(&cx.session.address, page), move |session, entries, step| {
-        let mut message = match entries.map(|mut entries| entries.pop()) {
+        let message = match entries.map(|mut entries| entries.pop()) {
             Ok(Some((found, message))) if found == id && session.exists => message,
             Ok(_) => return step.refuse(&iq, unknown()),
             Err(error) => return step.refuse(&iq, store_error(&error)),
         };
         let cx = &mut Cx::of_account(session, step);
-        inbox::on_removed(cx, id, &message);
-        // The author can omit the id of a message, or use it again.
-        let entry = in_accounts::entry_name(id);
-        in_accounts::remember(cx, &message, message.id.as_deref().into_iter().chain([entry.as_str()]));
-        // An author must not protect a text by adding these elements.
-        let children = message.children();
-        message.set_children(children.iter().filter(|child| !child.has_ns(ns::RETRACT)));
-        message.facts.remove(Facts::RETRACT);
-        let tombstone = tombstone(&message, &retracted(None, cx.step.date));
-        let writes = tombstone.iter().map(|it| ARCHIVE.append(&cx.session.address, id, it)).collect();
-        cx.step.persist_then(writes, move |_, step| step.route(iq.result(None)));
+        let element = message.to_element();
+        let removal = Removal { iq, entry: id };
+        match message.id.as_deref().or(super::versions::corrected(&element)) {
+            Some(name) => Search::new(cx, &message, name.to_owned(), Some(removal)).run(cx.session, cx.step),
+            None => removal.finish(&message, vec![], cx),
+        }
     });
+}
+
+/// A request that waits for the other versions of its message.
+pub(super) struct Removal {
+    iq: Stanza,
+    /// The id of the named message in the archive. Its author can have used its other id again.
+    pub entry: u64,
+}
+
+impl Removal {
+    /// Stores the tombstones of the named message and of its versions, and answers.
+    pub fn finish(self, named: &Stanza, versions: Vec<(u64, Stanza)>, cx: &mut Cx<'_, '_>) {
+        if !cx.session.exists {
+            return cx.step.refuse(&self.iq, unknown());
+        }
+        let (mut tombstones, mut names) = (BTreeMap::from_iter(versions), vec![]);
+        tombstones.insert(self.entry, tombstone(named, &retracted(None, cx.step.date)));
+        for (id, tombstone) in &tombstones {
+            inbox::on_removed(cx, *id, if *id == self.entry { named } else { tombstone });
+            // The author can omit the id of a message, or use it again.
+            names.extend(
+                tombstone.id.as_deref().map(str::to_owned).into_iter().chain([in_accounts::entry_name(*id)]),
+            );
+        }
+        in_accounts::remember(cx, named, names.iter().map(String::as_str));
+        let writes = tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect();
+        cx.step.persist_then(writes, move |_, step| step.route(self.iq.result(None)));
+    }
 }
 
 fn unknown() -> StanzaError {

@@ -118,15 +118,15 @@ fn archives_of_accounts_take_no_correction_of_a_retracted_message() {
 }
 
 #[test]
-fn strangers_and_other_people_retract_nothing() {
+fn only_the_author_retracts_a_message_and_need_not_be_a_contact() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let romeo = world.enter("romeo@montague.lit/orchard");
     world.says(romeo, "<message to='juliet@capulet.lit' type='chat' id='m'><body>kept</body></message>");
-    world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));
-    assert!(archive(&mut world, juliet, "juliet@capulet.lit")[0].contains("kept"), "he is no contact");
     world.says(juliet, &format!("<message to='romeo@montague.lit' type='chat' {}", retract("m", "s")));
     assert!(archive(&mut world, juliet, "juliet@capulet.lit")[0].contains("kept"), "she did not write it");
+    world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));
+    assert!(!archive(&mut world, juliet, "juliet@capulet.lit").concat().contains("kept"));
 }
 
 /// A room with three messages of Romeo; yields their ids.

@@ -7,6 +7,7 @@ use muster_proto::store::CLUSTER;
 use proptest::prelude::*;
 
 use super::*;
+use crate::account::push::tests::accept;
 
 const WALL: &str = include_str!("../../../../../docs/rules/wall.toml");
 const DOMAINS: &str = include_str!("../../../../../docs/rules/domains.toml");
@@ -413,6 +414,200 @@ fn a_damaged_list_opens_no_wall() {
         receivers.map(|to| answer(&mut world, ann, &chat(to, "a")).contains(REFUSED)),
         [false, true, true]
     );
+}
+
+fn set_iq(to: &str, payload: &str) -> String {
+    format!("<iq type='set' id='s' to='{to}'>{payload}</iq>")
+}
+
+fn configure(to: &str, more: &str) -> String {
+    let fields = ["membersonly", "forwardmentions"]
+        .map(|it| format!("<field var='muc#roomconfig_{it}'><value>1</value></field>"))
+        .concat();
+    set_iq(
+        to,
+        &format!(
+            "<query xmlns='{MUC_OWNER}'><x xmlns='jabber:x:data' type='submit'>{fields}{more}</x></query>"
+        ),
+    )
+}
+
+const ENABLE: &str =
+    "<iq type='set' id='e'><enable xmlns='urn:xmpp:push:0' jid='push.example' node='n'/></iq>";
+
+fn block(jid: &str) -> String {
+    format!("<iq type='set' id='b'><block xmlns='urn:xmpp:blocking'><item jid='{jid}'/></block></iq>")
+}
+
+#[test]
+fn a_membership_gives_its_inviter_no_way_to_a_user_who_has_not_chosen_the_room() {
+    let grants = [
+        set_iq(
+            HALL,
+            &format!("<query xmlns='{MUC}#admin'><item affiliation='member' jid='ann@capulet.lit'/></query>"),
+        ),
+        configure(HALL, "<field var='muc#roomconfig_roomadmins'><value>ann@capulet.lit</value></field>"),
+        invite("ann@capulet.lit"),
+    ];
+    let to_ann =
+        |rest| format!("rules = [{{ name = 'a', to = ['ann@capulet.lit'], kinds = ['message'], {rest} }}]");
+    let guards = [
+        None,
+        Some(STRANGERS.into()),
+        Some(to_ann("text = ['spam'], action = 'drop'")),
+        Some(to_ann("action = 'ask', filter = 'f'")),
+    ];
+    for (grant, guard) in grants.iter().flat_map(|grant| guards.iter().map(move |it| (grant, it))) {
+        let (mut world, [ann, bob, _]) = bank();
+        world.options.inbox = true;
+        let phone = world.enter("ann@capulet.lit/phone");
+        world.says(phone, ENABLE);
+        world.closes(phone);
+        join(&mut world, bob, HALL);
+        world.says(bob, &configure(HALL, ""));
+        world.says(bob, grant);
+        let reached = |world: &mut World| {
+            let post =
+                |more| format!("<message type='groupchat' to='{HALL}'><body>spam</body>{more}</message>");
+            accept(world);
+            world.says(bob, &post(""));
+            let is_pushed = !accept(world).is_empty();
+            world.says(
+                bob,
+                &post("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:ann@capulet.lit'/>"),
+            );
+            let is_heard = heard(world, ann).contains("spam");
+            let list = answer(world, ann, "<iq type='get' id='i'><inbox xmlns='urn:xmpp:inbox:1'/></iq>");
+            assert_has(&list, &["<fin"]);
+            [is_pushed, is_heard, list.contains("spam")]
+        };
+        assert_eq!(reached(&mut world), [true; 3], "{grant}");
+        match guard {
+            Some(file) => set(&mut world, ALL_DOMAINS, file),
+            None => world.says(ann, &block("bob@capulet.lit")),
+        }
+        assert_eq!(reached(&mut world), [false; 3], "{grant} {guard:?}");
+        let node = muster_proto::ns::BOOKMARKS;
+        let bookmark =
+            format!("<publish node='{node}'><item id='{HALL}'><conference xmlns='{node}'/></item></publish>");
+        world.says(ann, &set_iq("ann@capulet.lit", &format!("<pubsub xmlns='{PUBSUB}'>{bookmark}</pubsub>")));
+        // An administrator of the room knows the blocked author.
+        assert_eq!(reached(&mut world)[0], guard.is_some() || *grant != grants[1], "{grant} {guard:?}");
+    }
+}
+
+#[test]
+fn an_account_sends_nothing_by_itself_to_a_forbidden_address() {
+    for guard in ["none", "rule", "block"] {
+        let (mut world, [ann, bob, _]) = bank();
+        let pubsub = |end, body: &str| {
+            set_iq("ann@capulet.lit", &format!("<pubsub xmlns='{PUBSUB}{end}'>{body}</pubsub>"))
+        };
+        let form = "<x xmlns='jabber:x:data' type='submit'><field var='pubsub#access_model'><value>authorize</value></field></x>";
+        world.says(ann, &pubsub("", &format!("<create node='n'/><configure>{form}</configure>")));
+        world.says(ann, &pubsub("#owner", "<affiliations node='n'><affiliation jid='a@push.example' affiliation='owner'/></affiliations>"));
+        world.says(ann, ENABLE);
+        let file =
+            "rules = [{ name = 'a', from = ['ann@capulet.lit'], to = ['any:external'], action = 'drop' }]";
+        match guard {
+            "rule" => set(&mut world, ALL_DOMAINS, file),
+            "block" => world.says(ann, &block("push.example")),
+            _ => {}
+        }
+        assert_eq!(answer(&mut world, ann, ENABLE).contains(REFUSED), guard != "none");
+        let sent = |world: &mut World| !std::mem::take(&mut world.outside).is_empty();
+        let report = "><report xmlns='urn:xmpp:reporting:1'><report-origin/></report></item>";
+        world.says(ann, &block("a@far.example").replace("/>", report));
+        assert_eq!(sent(&mut world), guard != "rule");
+        world.says(bob, &pubsub("", "<subscribe node='n' jid='bob@capulet.lit'/>"));
+        assert_eq!(sent(&mut world), guard == "none", "{guard}");
+        world.closes(ann);
+        world.says(bob, &chat("ann@capulet.lit", "a"));
+        assert_eq!(sent(&mut world), guard == "none", "{guard}");
+    }
+}
+
+#[test]
+fn equivalent_text_matches_wherever_apps_show_it() {
+    let (mut world, [ann, bob, _]) = bank();
+    set(
+        &mut world,
+        ALL_DOMAINS,
+        "rules = [{ name = 'a', text = ['Straße', 'café', 'οδος', 'fix'], action = 'drop' }]",
+    );
+    for text in [
+        "STRASSE",
+        "STRAẞE",
+        "cafe\u{301}",
+        "cafe\u{34f}\u{301}",
+        "ΟΔΟΣ",
+        "ﬁx",
+        "f\u{7f}ix",
+        "f\u{80}ix",
+        "f<b>a</b>ix",
+        "ＦＩＸ",
+        "𝐅ix",
+        "f\u{fe0f}ix",
+        "cafe",
+    ] {
+        for xml in [
+            chat("bob@capulet.lit", text),
+            format!(
+                "<message to='bob@capulet.lit'><x xmlns='jabber:x:oob'><desc>{text}</desc></x></message>"
+            ),
+            format!("<presence to='bob@capulet.lit'><status>{text}</status></presence>"),
+            format!("<presence to='bob@capulet.lit' type='unavailable'><status>{text}</status></presence>"),
+        ] {
+            world.says(ann, &xml);
+            let got = heard(&mut world, bob);
+            assert_eq!(
+                [got.contains(text), got.contains("unavailable")],
+                [text == "cafe", xml.contains("unavailable")],
+                "{xml}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_rule_that_cannot_work_is_refused() {
+    for (rule, key) in [
+        ("kinds = ['message', 'subscription'], action = 'ask', filter = 'f'", "`ask`"),
+        ("kinds = ['request'], text = ['a'], action = 'drop'", "`text`"),
+        ("kinds = ['room'], contact = false, action = 'drop'", "`contact`"),
+        ("to = ['any:external'], same_domain = true, action = 'drop'", "`same_domain`"),
+    ] {
+        let rules = parse(&format!("rules = [{{ name = 'a', {rule} }}]"));
+        assert_has(&RuleList::new(ALL_DOMAINS, rules).unwrap_err(), &[key]);
+    }
+}
+
+#[test]
+fn only_an_administrator_of_the_cluster_reads_private_rooms_and_nodes() {
+    let (mut world, [ann, _, cat]) = bank();
+    world.options.roles.admins = vec![bare("cat")];
+    let tenant = online(&mut world, "admin");
+    join(&mut world, ann, HALL);
+    world.says(ann, &configure(HALL, ""));
+    world.says(ann, &chat(HALL, "secret").replace("'chat'", "'groupchat'"));
+    let pubsub =
+        |body: &str| set_iq("pubsub.capulet.lit", &format!("<pubsub xmlns='{PUBSUB}'>{body}</pubsub>"));
+    let form = "<x xmlns='jabber:x:data' type='submit'><field var='pubsub#access_model'><value>whitelist</value></field></x>";
+    world.says(ann, &pubsub(&format!("<create node='n'/><configure>{form}</configure>")));
+    world.says(ann, &pubsub("<publish node='n'><item><secret xmlns='n'/></item></publish>"));
+    for read in [
+        set_iq(HALL, &format!("<query xmlns='{MAM}'/>")),
+        format!("<presence to='{HALL}/boss'><x xmlns='{MUC}'/></presence>"),
+        pubsub("<items node='n'/>").replace("'set'", "'get'"),
+    ] {
+        assert_eq!(
+            [tenant, cat].map(|it| answer(&mut world, it, &read).contains("secret")),
+            [false, true],
+            "{read}"
+        );
+    }
+    let owners = set_iq(HALL, &format!("<query xmlns='{MUC}#admin'><item affiliation='owner'/></query>"));
+    assert_has(&answer(&mut world, tenant, &owners.replace("'set'", "'get'")), &["ann@"]);
 }
 
 proptest! {

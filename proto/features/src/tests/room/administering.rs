@@ -271,6 +271,10 @@ fn administrators_of_the_service_own_every_room() {
         .domains
         .update("montague.lit", |domain| domain.admins = vec!["hecate@shakespeare.lit".parse().unwrap()]);
     scene.says(HECATE, &join("queen"));
+    assert!(scene.hears(HECATE)[0].contains("registration-required"), "she lacks the scope content");
+    scene.sets(HECATE, "<item affiliation='member' jid='hecate@shakespeare.lit'/>");
+    scene.hears(HECATE);
+    scene.says(HECATE, &join("queen"));
     assert_eq!(scene.hears(HECATE)[1], format!("+queen owner/moderator {HECATE} 110"));
     assert_eq!(scene.sets(CRONE, "<item nick='queen' role='none'/>"), "result q", "owners are equals");
     assert_eq!(

@@ -72,7 +72,10 @@ fn unnoticed<T: Serialize + DeserializeOwned>(value: &T, required: &[&str]) -> S
 #[test]
 fn a_member_that_restricts_access_cannot_change_its_name() {
     use muster_proto::{groups, invitations, pubsub, room, sasl, site};
-    assert_eq!(unnoticed(&room::affiliations::Entry::default(), &["affiliation"]), "reason self_registered");
+    assert_eq!(
+        unnoticed(&room::affiliations::Entry::default(), &["affiliation"]),
+        "granted_by reason self_registered"
+    );
     assert_eq!(unnoticed(&room::config::Config::default(), &["password", "members_only"]), "");
     assert_eq!(unnoticed(&pubsub::Config::default(), &["access", "publishers"]), "");
     assert_eq!(unnoticed(&sasl::Credentials { disabled: true, ..Default::default() }, &[]), "");

@@ -255,7 +255,7 @@ fn the_notifications_of_a_block_list_reach_all_sites() {
                 world
                     .site(site)
                     .nodes
-                    .ask(place, |it| it.replace_options(Options { block_lists, ..it.options().clone() }));
+                    .ask(place, |it| it.replace_options(Options { block_lists, ..(*it.options()).clone() }));
             }
         }
         sleep(seconds(60)).await;

@@ -35,7 +35,7 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
                     Operation::SetPassword(Box::default(), None),
                     Operation::Remove,
                     Operation::RevokeRights,
-                    Operation::Configure("admins".into(), None),
+                    Operation::Configure("admins".into(), None, Box::default()),
                 ] {
                     let refusal = host.operate(&victim, operation).await.unwrap_err();
                     assert!(refusal.to_string().contains("may not"), "{refusal}");

@@ -62,9 +62,9 @@ impl NodeTasks for Runtime {
         let settings = Arc::new(StoredSettings::new(&config, Certificates::load(&config).unwrap()));
         tokio::task::spawn_local(async move {
             // A real node does this before its actors start.
-            let mut options = system.options().clone();
+            let mut options = (*system.options()).clone();
             settings.open(system.storage(), system.providers().clone(), &mut options).await;
-            assert!(system.replace_options(options));
+            system.replace_options(options);
             settings.follow(system.clone());
             muster_runtime::retention::start(system.clone());
             let new_client = move |url: &str, limits| webhooks.client(url, limits);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_actors::System;
 use muster_config::Config;
 use muster_proto::store::CLUSTER;
-use muster_runtime::settings::{CLUSTER_SETTINGS, Edit, Editor, SettingsError, SettingsPatch};
+use muster_runtime::settings::{CLUSTER_SETTINGS, Edit, Editor, SettingChange, SettingsError, SettingsPatch};
 use muster_simulation::{Fault, FaultTargets, ScheduledFault, play_with_tasks};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,7 +24,7 @@ const FAILURE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The values of [`KEYS`] in the options of a node. Null: the node has no process.
 fn in_use(scene: &FaultTargets, place: usize) -> Value {
     json!(scene.nodes.ask(place, |system| {
-        let options = system.options();
+        let options = &*system.options();
         json!([options.limits.resources_max, options.archive_days_max, options.archive_messages_max])
     }))
 }
@@ -85,7 +85,8 @@ fn concurrent_changes_under_random_faults_are_kept_and_reach_all_nodes() {
             let document = scene.store.select(CLUSTER_SETTINGS.get(CLUSTER)).await.unwrap();
             assert!(confirmed.borrow().len() >= KEYS.len());
             for (number, key, value) in confirmed.take() {
-                let changes = document.revisions.iter().find(|it| it.number == number).unwrap().changes();
+                let changes =
+                    SettingChange::all(document.revisions.iter().find(|it| it.number == number).unwrap());
                 assert_eq!(
                     Vec::from_iter(changes.iter().map(|it| (&*it.key, &it.new))),
                     [(key, &json!(value))]

@@ -124,3 +124,17 @@ fn access_is_for_contacts_unless_the_user_says_otherwise() {
     assert!(asks(&mut world, juliet, "set", "", &retract).contains("item-not-found"));
     assert_eq!(asks(&mut world, juliet, "get", "", &items()).matches("<item ").count(), 2);
 }
+
+#[test]
+fn a_user_who_subscribes_to_her_own_node_gets_each_event_once() {
+    for jid in ["juliet@capulet.lit", "juliet@capulet.lit/balcony"] {
+        let mut world = crate::testing::new_world();
+        let [balcony, desk] = ["balcony", "desk"].map(|it| world.enter(&format!("juliet@capulet.lit/{it}")));
+        asks(&mut world, desk, "set", "", &publish("a", "1"));
+        for (verb, events) in [("subscribe", 1), ("unsubscribe", 0)] {
+            asks(&mut world, balcony, "set", "", &format!("<{verb} node='{NODE}' jid='{jid}'/>"));
+            asks(&mut world, desk, "set", "", &publish("a", verb));
+            assert_eq!(world.hears(balcony).len(), events, "{verb} {jid}");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! `muster journal export`: the records that name a user, and the messages of rooms while the user was an occupant or a member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use jid::BareJid;
+use muster_proto::datetime;
+use muster_runtime::escape;
+use serde_json::{Value, json};
+
+use super::{Input, Journal, records, require_intact, stamp};
+use crate::{Failure, output};
+
+#[derive(Args)]
+pub(crate) struct Export {
+    #[command(flatten)]
+    input: Input,
+    /// The address of the user
+    #[arg(long, value_name = "JID")]
+    user: BareJid,
+    /// The earliest time, such as 2026-01-31T08:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    start: Option<u64>,
+    /// The latest time. Default: now
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    end: Option<u64>,
+    /// Print a page for a browser, in place of JSON
+    #[arg(long)]
+    html: bool,
+}
+
+fn time(text: &str) -> Result<u64, &'static str> {
+    datetime::parse(text).map(|at| at.0).ok_or("write a time as 2026-01-31T08:00:00Z")
+}
+
+fn text<'a>(record: &'a Value, name: &str) -> &'a str {
+    record[name].as_str().unwrap_or_default()
+}
+
+impl Export {
+    fn is_named(&self, record: &Value) -> bool {
+        ["address", "from", "to", "sender", "user"]
+            .iter()
+            .any(|it| text(record, it).split('/').next() == Some(self.user.as_str()))
+    }
+
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        let (name, user) = (&self.input.name, self.user.as_str());
+        let (start, end) = (self.start.unwrap_or(0), self.end.unwrap_or(muster_actors::now().0));
+        let (journal, mut addresses) =
+            (Journal::open(name, &self.input.file, Some(user))?, BTreeSet::from([user.to_owned()]));
+        records::read(&self.input, &journal.config, |it| {
+            addresses.extend(self.is_named(&it).then(|| text(&it, "address").to_owned()))
+        })?;
+        let is_in_period =
+            |record: &Value| record["at"].as_u64().is_some_and(|at| (start..=end).contains(&at));
+        // The key removes duplicates, and sorts each chain.
+        let mut found = BTreeMap::new();
+        let collect = |it: &Value| {
+            if it["user"] == user || is_in_period(it) && (self.is_named(it) || it["event"] == "room_message")
+            {
+                found.insert(
+                    (it["chain"].as_u64(), it["number"].as_u64(), it["hash"].to_string()),
+                    it.clone(),
+                );
+            }
+        };
+        let report = journal.verify(&self.input, |address| addresses.contains(address), collect)?;
+        // For each room: the user's clients in it, and an empty name for a membership.
+        let (mut rooms, mut records) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::from_iter(found.values()));
+        records.retain(|&record| {
+            let clients = rooms.entry(text(record, "address")).or_default();
+            match (text(record, "event"), text(record, "affiliation")) {
+                ("left", _) | (_, "none" | "outcast") => _ = clients.remove(text(record, "client")),
+                ("joined" | "affiliation", _) => _ = clients.insert(text(record, "client")),
+                _ => {}
+            }
+            is_in_period(record) && (self.is_named(record) || !clients.is_empty())
+        });
+        records.sort_by_key(|record| record["at"].as_u64());
+        let (start, end, problems) = (stamp(start), stamp(end), &report.problems);
+        let all = json!({ "journal": name, "user": user, "start": start, "end": end, "problems": problems, "records": records });
+        output::print(&all, || say!("{}", if self.html { page(&all) } else { format!("{all:#}") }));
+        require_intact(name, &report)
+    }
+}
+
+/// The export as a page without scripts, links or further files.
+fn page(export: &Value) -> String {
+    let html = |value: &Value, names: &[&str]| {
+        escape::html(&Vec::from_iter(names.iter().filter_map(|name| value[name].as_str())).join("\n"))
+    };
+    let row = |it: &Value| {
+        let [event, from, to, body, xml] = [
+            &["event", "affiliation", "rule"][..],
+            &["sender", "user", "from"],
+            &["to", "room"],
+            &["body"],
+            &["xml"],
+        ]
+        .map(|names| html(it, names));
+        let xml =
+            if xml.is_empty() { xml } else { format!("<details><summary>XML</summary>{xml}</details>") };
+        let (at, number) = (stamp(it["at"].as_u64().unwrap_or(0)), it["number"].as_u64().unwrap_or(0));
+        format!(
+            "<tr><td>{}<td>{event}<td>{from}<td>{to}<td>{body}{xml}<td>{} #{number}</tr>",
+            at.replace('T', " "),
+            html(it, &["address"])
+        )
+    };
+    let problem = |it| format!("<p><strong>Not verified: {}</strong>", escape::html(&output::text(it)));
+    let problems = String::from_iter(output::elements(&export["problems"]).iter().map(problem));
+    let rows = Vec::from_iter(output::elements(&export["records"]).iter().map(row)).join("\n");
+    let [journal, user, start, end] = ["journal", "user", "start", "end"].map(|name| html(export, &[name]));
+    format!(
+        "<!doctype html><html lang=en><meta charset=utf-8><title>{user}</title>\n\
+         <meta http-equiv=Content-Security-Policy content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
+         <style>body{{font:14px sans-serif}} table{{width:100%;table-layout:fixed;border-collapse:collapse}} th:nth-child(5){{width:30%}}\n\
+         td,th{{border-top:1px solid #ccc;padding:6px;text-align:left;vertical-align:top;white-space:pre-wrap;overflow-wrap:anywhere}}</style>\n\
+         <h1>{user}</h1><p>The records of the journal {journal} from {start} to {end}.{problems}\n\
+         <table><tr><th>Time<th>Event<th>From<th>To<th>Text<th>Record</tr>\n{rows}</table>"
+    )
+}

@@ -1,0 +1,68 @@
+//! Notices that tell open apps of changed conversations.
+//!
+//! A notice is a headline with one unknown element, which other clients ignore. It forwards no message, because some clients
+//! show a `<body/>` at any depth.
+
+use jid::BareJid;
+use minidom::Element;
+use muster_proto::archive;
+use muster_proto::classify::{Content, classify};
+use muster_proto::hooks::Cx;
+use muster_proto::session::Change;
+use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::store::QueueState;
+use muster_proto::xml::{Build, el};
+
+use crate::room::retraction::{retracted_id, versions};
+
+const NOTICES: &str = "muster:conversations:0";
+
+/// Passes the member copy of a room's message to the clients that are not in that room.
+pub(in crate::account) fn on_member_copy(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    let Some(from) = &message.from else { return };
+    let room = from.to_bare();
+    let clients = clients_outside(cx, Some(&room));
+    if clients.is_empty() {
+        return;
+    }
+    let corrected = || versions::corrected(&message.to_element()).map(str::to_owned);
+    let class = classify(message);
+    let notice = element("room-message", message, archive::id_in(message, &room).unwrap_or_default())
+        .with_some("nick", from.resource().map(|nick| nick.as_str()))
+        .with_some("target", retracted_id(message).or_else(corrected))
+        .with("content", class.name())
+        .text_of(message.child_text("body").filter(|_| class.content == Content::Text).unwrap_or_default());
+    // After an outage of the store, a room can repeat more messages than the sockets remember.
+    if cx.step.queue != QueueState::Normal {
+        cx.commit(Change::InputRecorded);
+    }
+    send(cx, clients, room, &notice);
+}
+
+/// Tells all clients that an administrator has removed a message of the chat with `peer`.
+pub(super) fn on_removed(cx: &mut Cx<'_, '_>, peer: &str, id: u64, message: &Stanza) {
+    let (clients, account) = (clients_outside(cx, None), cx.session.address.clone());
+    send(cx, clients, account, &element("removed", message, id).with("jid", peer));
+}
+
+fn element(name: &'static str, message: &Stanza, archive_id: u64) -> Element {
+    let archive_id = archive_id.to_string();
+    el(name, NOTICES)
+        .with("id", archive::message_id(message.id.as_deref(), &archive_id))
+        .with("archive-id", &archive_id)
+}
+
+fn clients_outside(cx: &Cx<'_, '_>, room: Option<&BareJid>) -> Vec<u64> {
+    let is_room = |to: &jid::Jid| room.is_some_and(|room| to.as_bare_str() == room.as_str());
+    let clients =
+        cx.session.resources.iter().filter(|it| it.wants_messages() && !it.directed.iter().any(is_room));
+    clients.map(|client| client.sid).collect()
+}
+
+fn send(cx: &mut Cx<'_, '_>, clients: Vec<u64>, from: BareJid, notice: &Element) {
+    let headline = Stanza::message(MessageType::Headline)
+        .with_from(from)
+        .with_to(cx.session.address.clone())
+        .with(notice);
+    clients.into_iter().for_each(|sid| cx.deliver(sid, headline.clone()));
+}

@@ -1,0 +1,64 @@
+//! The events of attempts that a rule has stopped. The deciding account or room writes them, for the journals of both parties.
+
+use jid::BareJid;
+
+use super::{EventKind, Receiver, backlog, message, write};
+use crate::hooks::{Cx, FeatureChange, RoomCx, States, Verdict};
+use crate::machine::{Machine, Step};
+use crate::rules::Decision;
+use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
+use crate::store::QueueState;
+use crate::{room, session};
+
+/// [`Decision::enforce`] at an account, with the event.
+pub fn enforce_at_account(decision: &Decision, stanza: &mut Stanza, cx: &mut Cx<'_, '_>) -> Verdict {
+    if cx.session.exists
+        && let Some(change) = record(decision, stanza, (&cx.session.address, &cx.session.features), cx.step)
+    {
+        cx.commit(session::Change::Feature(change));
+    }
+    decision.enforce(stanza, cx.step)
+}
+
+/// [`Decision::enforce`] at a room, with the event.
+pub fn enforce_at_room(decision: &Decision, stanza: &mut Stanza, cx: &mut RoomCx<'_, '_>) -> Verdict {
+    if cx.room.exists()
+        && let Some(change) = record(decision, stanza, (&cx.room.address, &cx.room.features), cx.step)
+    {
+        cx.room.commit(room::Change::Feature(change), cx.step);
+    }
+    decision.enforce(stanza, cx.step)
+}
+
+fn record<M: Machine>(
+    decision: &Decision,
+    stanza: &Stanza,
+    owner: (&BareJid, &States),
+    step: &mut Step<'_, M>,
+) -> Option<FeatureChange> {
+    let (options, from) = (step.env.options, stanza.from.as_ref()?);
+    let rule = decision.refusing_rule(stanza).filter(|_| !options.receivers.is_empty())?;
+    let indirect = [session::indirect_receivers(stanza), crate::author::all(stanza, options)].concat();
+    let filter = |receiver: &Receiver| {
+        // Apps and servers send the other stanzas without an action of the user.
+        let is_attempt = match stanza.kind {
+            Kind::Message(_) => receiver.takes(stanza),
+            Kind::Presence(kind) => kind == PresenceType::Subscribe || stanza.facts.contains(Facts::MUC),
+            Kind::Iq(kind) => kind == IqType::Set,
+        };
+        let mut parties = stanza.from.iter().chain(&stanza.to).chain(&indirect).map(|it| it.to_bare());
+        let state =
+            |party| backlog::queue_state(&party, (from, stanza), options, |it| it.name == receiver.name);
+        is_attempt
+            && parties
+                .find(|it| receiver.covers(it, options))
+                .is_some_and(|it| state(it) < QueueState::Overfull)
+    };
+    let details = || {
+        let mut details = message(stanza, None);
+        details["rule"] = rule.name.clone().into();
+        details["user"] = indirect.first().map(|it| it.as_bare_str()).into();
+        details
+    };
+    write(EventKind::Refused, owner, filter, details, step)
+}
