@@ -89,7 +89,7 @@ def read():
     else:
         messages = call(archives_of_account, user(), with_=peer, newest_first=True).messages
     if messages:
-        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].archive_id))
+        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].id))
     return [message.to_dict() for message in reversed(messages) if message.body]
 
 

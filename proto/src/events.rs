@@ -159,7 +159,7 @@ pub fn event_id(receiver: &str, field: &str) -> String {
 
 impl Receiver {
     /// Whether it gets the events of this address. A domain includes its rooms, and no other hosted domain.
-    fn covers(&self, address: &BareJid, options: &Options) -> bool {
+    pub fn covers(&self, address: &BareJid, options: &Options) -> bool {
         let host = address.domain().as_str();
         let matches = |name: &String| name == "*" || name == address.as_str() || name == host;
         self.addresses.iter().any(matches)
@@ -190,13 +190,14 @@ impl Receiver {
     /// The write of an event. `complete` can add members.
     fn enqueue(
         &self,
-        address: &BareJid,
+        (address, options): (&BareJid, &Options),
         id: &str,
         mut event: Members,
         complete: impl FnOnce(&mut Members),
     ) -> Write {
         // The names of fields sort the events by domain, address and time.
-        let sender = self.journal_max.map(|_| backlog::field_suffix(address, &event)).unwrap_or_default();
+        let sender =
+            self.journal_max.map(|_| backlog::field_suffix(address, &event, options)).unwrap_or_default();
         let field = format!("{} {address} {id}{sender}", address.domain());
         event.insert("event_id".into(), event_id(&self.name, &field).into());
         complete(&mut event);
@@ -243,14 +244,15 @@ fn prepare<M: Machine>(
     let mut last = states.get::<LastEvent>().cloned().unwrap_or_default();
     last.id = archive::next_id(last.id, step.date);
     for receiver in receivers {
-        let write = receiver.enqueue(address, &format!("{:016}", last.id), event.clone(), |record| {
-            if receiver.journal_max.is_some() {
-                let head = last.heads.entry(receiver.name.clone()).or_default();
-                let key = journal::SigningKey::of(&options.server_secret.current());
-                head.append(&receiver.name, address.as_str(), last.id, key, record);
-                writes.push(journal::JOURNAL_HEADS.set(address, &receiver.name, head));
-            }
-        });
+        let write =
+            receiver.enqueue((address, options), &format!("{:016}", last.id), event.clone(), |record| {
+                if receiver.journal_max.is_some() {
+                    let head = last.heads.entry(receiver.name.clone()).or_default();
+                    let key = journal::SigningKey::of(&options.server_secret.current());
+                    head.append(&receiver.name, address.as_str(), last.id, key, record);
+                    writes.push(journal::JOURNAL_HEADS.set(address, &receiver.name, head));
+                }
+            });
         writes.push(write);
     }
     Some((FeatureChange::new::<LastEvent>(&last), writes))
@@ -267,7 +269,7 @@ pub(crate) fn of_operation(
     let write = |receiver: &Receiver| {
         // The entity can use the same time, so the id has a random end.
         let id = format!("{:016}-{:x}", archive::next_id(0, host.now()), host.random());
-        receiver.enqueue(account, &id, event(kind, account, host.now(), details()), |_| ())
+        receiver.enqueue((account, &options), &id, event(kind, account, host.now(), details()), |_| ())
     };
     options.receivers.iter().filter(|it| it.wants(kind, account, options)).map(write).collect()
 }

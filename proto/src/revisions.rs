@@ -28,6 +28,8 @@ table! {
 pub const REVISIONS_MAX: usize = 100;
 /// Their size without the last one, in bytes.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
+/// The same for a tenant, who can read the history often.
+const TENANT_BYTES_MAX: usize = 512 << 10;
 /// The number of domains in an [`overview`], for each kind of author.
 const LISTED_DOMAINS_MAX: usize = 20;
 /// The bytes of one tenant in an [`overview`].
@@ -132,8 +134,9 @@ impl Revision {
         if self.values.is_empty() {
             return Ok(vec![]);
         }
-        let kind = if self.is_tenant { TENANT } else { OPERATOR };
-        let (mut kept, mut expired) = newest(host, owner, kind, HISTORY_BYTES_MAX).await?;
+        let (kind, bytes_max) =
+            if self.is_tenant { (TENANT, TENANT_BYTES_MAX) } else { (OPERATOR, HISTORY_BYTES_MAX) };
+        let (mut kept, mut expired) = newest(host, owner, kind, bytes_max).await?;
         let last = kept.first().and_then(|name| name.split(' ').nth(1)?.parse().ok()).unwrap_or(0);
         expired.extend(kept.drain(..).skip(REVISIONS_MAX - 1));
         (self.id, self.at) = (host.random(), host.now().0);

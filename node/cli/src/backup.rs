@@ -113,7 +113,7 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
         })?;
     }
     if let Err(error) = recorded {
-        eprintln!("warning: the dashboard will not list this backup: {error}");
+        eprintln!("warning: the dashboard and the audit log will not list this backup: {error}");
     }
     if is_piped {
         eprint!("{}", describe(&summary, false));

@@ -289,7 +289,10 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
         );
     }
     sections.admin.check(errors);
-    receivers::check(&sections.webhook, &sections.redis_stream, errors);
+    // `muster doctor` checks that all nodes share the directory of uploads. All nodes of SQLite have one machine.
+    let shares_files =
+        sections.upload.store == crate::upload::Store::Directory || storage.kind == StoreKind::Sqlite;
+    receivers::check(&sections.webhook, &sections.redis_stream, shares_files, errors);
     super::rules::check(sections, errors);
     secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
 }

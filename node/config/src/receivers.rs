@@ -149,7 +149,12 @@ pub(super) fn is_plain_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
-pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], errors: &mut ConfigErrors) {
+pub(super) fn check(
+    webhooks: &[Webhook],
+    streams: &[RedisStream],
+    shares_files: bool,
+    errors: &mut ConfigErrors,
+) {
     for (index, webhook) in webhooks.iter().enumerate() {
         let path = |key: &str| format!("webhook.{index}.{key}");
         let url = match webhook.url.as_str() {
@@ -157,6 +162,10 @@ pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], errors: &mut 
             url => url.strip_prefix("s3:").filter(|_| webhook.journal).unwrap_or(url),
         };
         check_endpoint(&format!("webhook.{index}"), url, webhook.secret_file.as_ref(), errors);
+        if webhook.url == "files:" && !shares_files {
+            let fix = "set upload.store = \"directory\", or name a bucket with s3:";
+            errors.at(&path("url"), "needs a directory that all nodes share", fix);
+        }
         if !(1..=100).contains(&webhook.batch_max) {
             errors.at(&path("batch_max"), "must be between 1 and 100", "1 sends each event alone");
         }

@@ -36,6 +36,22 @@ fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
 }
 
 #[test]
+fn a_journal_in_files_needs_a_directory_that_all_nodes_share() {
+    for (kind, upload, is_refused) in [
+        ("sqlite", "off", false),
+        ("postgres", "directory", false),
+        ("postgres", "s3", true),
+        ("redis", "off", true),
+    ] {
+        let text = format!(
+            "[storage]\nkind = '{kind}'\n[upload]\nstore = '{upload}'\n[[webhook]]\nurl = 'files:'\njournal = true"
+        );
+        let errors = format!("{:?}", parse(&text, &[]).unwrap_err().issues);
+        assert_eq!(errors.contains("that all nodes share"), is_refused, "{errors}");
+    }
+}
+
+#[test]
 fn the_number_of_partitions_has_bounds() {
     for section in ["peer", "component"] {
         let is_refused = |count: u8| {

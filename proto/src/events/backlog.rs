@@ -45,19 +45,29 @@ fn share<'a>(sender: &'a str, is_answer: bool, options: &Options) -> Share<'a> {
     if is_answer { Share { domain: ANSWERS, ..share } } else { share }
 }
 
-/// The sender of a message that an account gets from a room. Each nickname has its own share.
+/// Whether the address is a nickname in a room of this server.
+fn is_occupant(address: &str, options: &Options) -> bool {
+    let host = address.split_once('/').and_then(|(room, _)| room.rsplit('@').next());
+    host.is_some_and(|host| options.conference(host).is_some())
+}
+
+/// The sender of a stanza that an account gets from a room. Each nickname has its own share.
 fn occupant(address: &str) -> String {
     format!("{:.8}:{}", event_id("", address), shortened(address))
 }
 
 /// The end of the field of a record, which names its sender. An affiliation counts for its room.
-pub(super) fn field_suffix(address: &BareJid, record: &Members) -> String {
+pub(super) fn field_suffix(address: &BareJid, record: &Members, options: &Options) -> String {
     let member = |name| record.get(name)?.as_str();
-    let entrant =
-        member("room").and_then(|it| if it == address.as_str() { member("user") } else { Some(it) });
-    let sender = member("sender").or(member("from")).or(entrant).unwrap_or(address.as_str());
+    let is_room = options.conference(address.domain().as_str()).is_some();
+    let entrant = member("room").and_then(|room| match is_room {
+        true => member("user").map(str::to_owned),
+        false => Some(format!("{room}/{}", member("nick").unwrap_or_default())),
+    });
+    let sender = member("sender").or(member("from")).or(entrant.as_deref()).unwrap_or(address.as_str());
     let mark = if matches!(member("content"), Some("error" | "receipt")) { ANSWER_MARK } else { "" };
-    let is_of_room = (member("event"), member("type")) == (Some("message"), Some("groupchat"));
+    let is_of_room = !is_room && is_occupant(sender, options)
+        || (member("event"), member("type")) == (Some("message"), Some("groupchat"));
     format!("-&{mark}{}", shortened(&if is_of_room { occupant(sender) } else { sender.to_owned() }))
 }
 
@@ -93,9 +103,11 @@ pub(super) fn state_of(
             let accounts = full.get(share.domain)?;
             accounts.get(share.account).max(accounts.get("")).copied()
         };
-        let is_of_room = stanza.kind == Kind::Message(MessageType::Groupchat);
+        // Any occupant can fill the share of a room with invitations, so that share limits no occupant.
+        let is_occupant = is_occupant(sender.as_str(), options);
+        let is_of_room = is_occupant || stanza.kind == Kind::Message(MessageType::Groupchat);
         let of_occupant = is_of_room.then(|| of(&occupant(sender.as_str()))).flatten();
-        of(sender.as_str()).max(of_occupant).filter(|_| filter(receiver))
+        of(sender.as_str()).filter(|_| !is_occupant).max(of_occupant).filter(|_| filter(receiver))
     };
     options.receivers.iter().filter_map(state).max().unwrap_or_default()
 }

@@ -12,12 +12,17 @@ use crate::{room, session};
 
 /// [`Decision::enforce`] at an account, with the event.
 pub fn enforce_at_account(decision: &Decision, stanza: &mut Stanza, cx: &mut Cx<'_, '_>) -> Verdict {
+    record_at_account(decision, stanza, cx);
+    decision.enforce(stanza, cx.step)
+}
+
+/// Writes the event, if the decision stops the stanza.
+pub fn record_at_account(decision: &Decision, stanza: &Stanza, cx: &mut Cx<'_, '_>) {
     if cx.session.exists
         && let Some(change) = record(decision, stanza, (&cx.session.address, &cx.session.features), cx.step)
     {
         cx.commit(session::Change::Feature(change));
     }
-    decision.enforce(stanza, cx.step)
 }
 
 /// [`Decision::enforce`] at a room, with the event.

@@ -27,7 +27,7 @@ impl Room {
             Item::Affiliation { user: target, affiliation, nick, .. } => {
                 let requested =
                     nick.as_ref().map(|nick| comparable(nick)).filter(|requested| !requested.is_empty());
-                if requested.is_some_and(|requested| self.is_reserved(&requested, target)) {
+                if requested.is_some_and(|requested| self.nick_is_free(&requested, target).is_err()) {
                     return Err(Condition::Conflict.text("This nickname belongs to another user."));
                 }
                 self.check_affiliation_change(target, *affiliation, user, env)

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::index::RuleList;
 pub use self::live::{Decision, LiveRules, Match, Traffic};
+pub use self::stanzas::{against_inviter, of_incoming, of_outgoing, of_room};
 pub(crate) use self::stanzas::{of_external, of_service};
-pub use self::stanzas::{of_incoming, of_outgoing, of_room, stops_membership};
 pub use self::stored::{RULE_REVISIONS, RULES, reload, replace, reverted, store};
 use crate::groups::{GroupId, clean_name};
 

@@ -98,15 +98,16 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
     direct.and(authors.iter().map(of_author))
 }
 
-/// Whether the rules stop a message that an [inviter](author::add_inviter) would send directly, in place of `service`.
+/// The decision, if the rules stop a message that an [inviter](author::add_inviter) would send directly, in place of `service`.
 ///
 /// The message has passed only the filters for the service. So a rule that asks another filter stops it.
-pub fn stops_membership(session: &Session, direct: &Stanza, service: &Jid, env: &Env<'_>) -> bool {
-    let Some(traffic) = Traffic::of(direct, env.options) else { return false };
+pub fn against_inviter(session: &Session, direct: &Stanza, service: &Jid, env: &Env<'_>) -> Option<Decision> {
+    let traffic = Traffic::of(direct, env.options)?;
     let traffic = Traffic { kinds: TrafficKind::Message.bit() | TrafficKind::Invitation.bit(), ..traffic };
     let decision = session.decide(traffic, env);
     let is_unasked = |filter| !Traffic { to: service, ..traffic }.decide(env.options).asks(filter);
-    decision.stops() || decision.matches.iter().filter_map(|it| it.rule().asks()).any(is_unasked)
+    let stops = decision.stops() || decision.matches.iter().filter_map(|it| it.rule().asks()).any(is_unasked);
+    stops.then_some(decision)
 }
 
 /// Whether an occupant of another hosted domain's room sends the stanza. That room has not applied the receiver's list.

@@ -17,6 +17,7 @@ fn fold(text: &str) -> Vec<u8> {
 /// The text, in which only ASCII letters can be capitals. A message with one plain body is not parsed.
 pub(super) fn of(stanza: &Stanza) -> Cow<'_, [u8]> {
     match stanza.kind {
+        Kind::Message(_) | Kind::Presence(_) if stanza.tags("nick").next().is_some() => {}
         Kind::Message(_)
             if !stanza
                 .facts

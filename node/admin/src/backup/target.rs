@@ -14,6 +14,7 @@ use super::{BackupError, is_of_processes, refused};
 use crate::password_links;
 use muster_config::Config;
 use muster_runtime::acme::CERTIFICATES;
+use muster_runtime::events::coverage::JOURNAL_FACTS;
 use muster_runtime::settings::CLUSTER_SETTINGS;
 use muster_runtime::{data_dir, setup};
 
@@ -27,8 +28,12 @@ use muster_runtime::{data_dir, setup};
 pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, BackupError> {
     let admin = config.admin.admins.first().map_or("", String::as_str);
     let (mut keys, mut other, mut has_link) = (HashSet::new(), None, false);
-    let of_any_start =
-        [CERTIFICATES.name, CLUSTER_SETTINGS.name, muster_proto::revisions::REVISION_NUMBER.name];
+    let of_any_start = [
+        CERTIFICATES.name,
+        CLUSTER_SETTINGS.name,
+        muster_proto::revisions::REVISION_NUMBER.name,
+        JOURNAL_FACTS.name,
+    ];
     let mut visit = |record: Record<'_>| {
         let is = |name: &str| record.collection == name;
         if !is(CERTIFICATES.name) && is_of_processes(&record) {

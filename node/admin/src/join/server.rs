@@ -209,7 +209,9 @@ impl Attempt {
         let editor = Editor::new(&config, &*storage);
         let patch =
             SettingsPatch { changes: editor.read().await?.left_to_file(&config), ..Default::default() };
-        editor.change(&format!("join of {node}"), &Edit::Patch(&patch)).await?;
+        editor
+            .change(&format!("{}{node}", crate::cluster_settings::JOIN_AUTHOR), &Edit::Patch(&patch))
+            .await?;
         Ok(())
     }
 

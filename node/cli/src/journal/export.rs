@@ -47,17 +47,21 @@ impl Export {
     pub(super) fn run(&self) -> Result<(), Failure> {
         let (name, user) = (&self.input.name, self.user.as_str());
         let (start, end) = (self.start.unwrap_or(0), self.end.unwrap_or(muster_actors::now().0));
-        let (journal, mut addresses) =
-            (Journal::open(name, &self.input.file, Some(user))?, BTreeSet::from([user.to_owned()]));
+        let journal = Journal::open(name, &self.input.file, Some(user))?;
+        let is_covered = journal.coverage.covers(user, &journal.config.options);
+        let mut rooms = BTreeSet::new();
         records::read(&self.input, &journal.config, |it| {
-            addresses.extend(self.is_named(&it).then(|| text(&it, "address").to_owned()))
+            rooms.extend((it["user"] == user).then(|| text(&it, "address").to_owned()))
         })?;
         let is_in_period =
             |record: &Value| record["at"].as_u64().is_some_and(|at| (start..=end).contains(&at));
         // The key removes duplicates, and sorts each chain.
         let mut found = BTreeMap::new();
         let collect = |it: &Value| {
-            if it["user"] == user || is_in_period(it) && (self.is_named(it) || it["event"] == "room_message")
+            if it["user"] == user
+                || is_in_period(it)
+                    && (self.is_named(it)
+                        || it["event"] == "room_message" && rooms.contains(text(it, "address")))
             {
                 found.insert(
                     (it["chain"].as_u64(), it["number"].as_u64(), it["hash"].to_string()),
@@ -65,7 +69,10 @@ impl Export {
                 );
             }
         };
-        let report = journal.verify(&self.input, |address| addresses.contains(address), collect)?;
+        let mut report = journal.verify(&self.input, collect)?;
+        report
+            .problems
+            .extend((!is_covered).then(|| format!("{user}: the journal does not cover this user")));
         // For each room: the user's clients in it, and an empty name for a membership.
         let (mut rooms, mut records) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::from_iter(found.values()));
         records.retain(|&record| {

@@ -84,7 +84,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             Ok(())
         }
         Command::Verify(input) => {
-            let report = Journal::open(&input.name, &input.file, None)?.verify(&input, |_| true, |_| ())?;
+            let report = Journal::open(&input.name, &input.file, None)?.verify(&input, |_| ())?;
             output::print(&report, || {
                 report.uncovered.iter().chain(&report.problems).for_each(|line| say!("{line}"));
                 say!("{} records in {} chains", report.records, report.chains);
@@ -155,31 +155,24 @@ impl Journal {
         Ok(Snapshot { at, coverage: self.coverage.clone(), heads, forged })
     }
 
-    /// Checks the chains of the addresses that pass `filter`, and visits their records.
-    fn verify(
-        mut self,
-        input: &Input,
-        filter: impl Fn(&str) -> bool,
-        mut visit: impl FnMut(&Value),
-    ) -> Result<Report, Failure> {
+    /// Checks all chains, and visits their records.
+    fn verify(mut self, input: &Input, mut visit: impl FnMut(&Value)) -> Result<Report, Failure> {
         let (starts, mut ends) = (snapshots(&input.since)?, snapshots(&input.heads)?);
         let covered_until = ends.iter().map(|it| it.at.saturating_sub(DELAY_MAX)).min().unwrap_or(u64::MAX);
         if ends.is_empty() {
             ends.push(self.snapshot(&input.name)?);
         }
-        for (address, head) in ends.iter().flat_map(|it| &it.heads).filter(|it| filter(it.0)) {
+        for (address, head) in ends.iter().flat_map(|it| &it.heads) {
             self.verifier.expect(address, head);
         }
-        for (address, head) in starts.iter().flat_map(|it| &it.heads).filter(|it| filter(it.0)) {
+        for (address, head) in starts.iter().flat_map(|it| &it.heads) {
             self.verifier.start_after(address, head);
         }
         let mut first = u64::MAX;
         records::read(input, &self.config, |record| {
             first = first.min(record["at"].as_u64().unwrap_or(u64::MAX));
-            if filter(record["address"].as_str().unwrap_or_default()) {
-                visit(&record);
-                self.verifier.add(record);
-            }
+            visit(&record);
+            self.verifier.add(record);
         })?;
         let (mut report, since) = (self.verifier.finish(covered_until), starts.iter().map(|it| it.at).min());
         let problems = &mut report.problems;
@@ -195,12 +188,15 @@ impl Journal {
             problems.push(format!("the store has lost the pauses before {}", stamp(known_since)));
         }
         for Pause { address, start, end } in ends.iter().flat_map(|it| &it.coverage.pauses) {
-            if since < end.or(Some(*start)) && (!address.contains('@') || filter(address)) {
-                problems.push(format!(
-                    "{address}: not recorded from {} until {}",
-                    stamp(*start),
-                    end.map_or("now".into(), stamp)
-                ));
+            let line = format!(
+                "{address}: not recorded from {} until {}",
+                stamp(*start),
+                end.map_or("now".into(), stamp)
+            );
+            if since < end.or(Some(*start)) {
+                problems.push(line);
+            } else if end.is_none() {
+                report.uncovered.push(line);
             }
         }
         Ok(report)

@@ -24,7 +24,7 @@ pub(super) struct HistoryOwner {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Undo {
-    /// The revision to revert. Default: the last one that is not undone. Without `domain`, the default skips those of tenants.
+    /// The revision to revert. Default: the last one that is not undone. Without `domain`, the default skips those of tenants and of joins.
     revision: Option<u64>,
 }
 

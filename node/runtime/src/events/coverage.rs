@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use jid::BareJid;
 use muster_actors::storage::Storage;
 use muster_config::Config;
+use muster_proto::events::Receiver;
 use muster_proto::events::journal::SigningKey;
 use muster_proto::options::Options;
 use muster_proto::store::{StoreError, table};
@@ -14,7 +16,7 @@ use crate::sealing::SealingKey;
 
 table! {
     /// Sealed JSON. Each record owner is also the label of its seal.
-    JOURNAL_FACTS: Document<Vec<u8>> = "journal-facts", Codec::BYTES,
+    pub JOURNAL_FACTS: Document<Vec<u8>> = "journal-facts", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
 }
 
@@ -47,16 +49,22 @@ pub struct Pause {
 }
 
 impl Coverage {
-    fn set(&mut self, addresses: &[String], now: u64) {
-        let covers = |old: &str| {
-            addresses.iter().any(|it| it == "*" || it == old || old.rsplit('@').next() == Some(it))
-        };
-        for pause in self.pauses.iter_mut().filter(|it| it.end.is_none() && covers(&it.address)) {
+    /// Whether the journal now has all records of this account, room, domain or `*`.
+    pub fn covers(&self, address: &str, options: &Options) -> bool {
+        let journal = Receiver { addresses: self.addresses.clone(), ..Receiver::default() };
+        self.addresses.iter().any(|it| it == "*")
+            || BareJid::new(address).is_ok_and(|address| journal.covers(&address, options))
+    }
+
+    fn set(&mut self, addresses: &[String], options: &Options, now: u64) {
+        let before = std::mem::replace(&mut self.addresses, addresses.to_vec());
+        let mut pauses = std::mem::take(&mut self.pauses);
+        for pause in pauses.iter_mut().filter(|it| it.end.is_none() && self.covers(&it.address, options)) {
             pause.end = Some(now);
         }
-        let removed =
-            std::mem::replace(&mut self.addresses, addresses.to_vec()).into_iter().filter(|it| !covers(it));
-        self.pauses.extend(removed.map(|address| Pause { address, start: now, end: None }));
+        let removed = before.into_iter().filter(|it| !self.covers(it, options));
+        pauses.extend(removed.map(|address| Pause { address, start: now, end: None }));
+        self.pauses = pauses;
         for forgotten in self.pauses.drain(..self.pauses.len().saturating_sub(PAUSES_MAX)) {
             self.since = self.since.max(forgotten.end.unwrap_or(now));
         }
@@ -100,7 +108,8 @@ pub(crate) async fn record(storage: &dyn Storage, config: &Config) -> Result<(),
             all.entry(journal.name.clone()).or_insert(Coverage { since: now, ..Coverage::default() });
         }
         for (name, coverage) in all {
-            coverage.set(journals.iter().find(|it| it.name == *name).map_or(&[], |it| &it.addresses), now);
+            let journal = journals.iter().find(|it| it.name == *name);
+            coverage.set(journal.map_or(&[], |it| &it.addresses), &config.options, now);
         }
     };
     update(storage, &config.options, COVERAGE, change).await

@@ -72,9 +72,10 @@ fn is_set_aside(field: &str) -> bool {
 }
 
 impl Event {
-    /// The name of its field after it is set aside.
+    /// The name of its field after it is set aside. The domain has the mark too, so these events get turns of their own.
     fn field_aside(&self) -> String {
         let (start, id) = self.field.rsplit_once(' ').unwrap_or_default();
+        let start = start.replacen(' ', &format!("{ASIDE_MARK} "), 1);
         format!("{start}{ASIDE_MARK}{} {id}", id.split('/').next().unwrap_or(id))
     }
 

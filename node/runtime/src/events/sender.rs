@@ -160,7 +160,12 @@ impl Sender {
             let domain = first.split(' ').next().unwrap_or_default();
             // A space ends the name of the domain, and this character follows the space.
             following.after = format!("{domain}!");
-            let state = self.system.options().domains.find(domain).map(|(it, _)| it.state);
+            let state = self
+                .system
+                .options()
+                .domains
+                .find(domain.trim_end_matches(ASIDE_MARK))
+                .map(|(it, _)| it.state);
             if self.receiver().is_journal() || state != Some(DomainState::Suspended) {
                 let after = previous.remove(domain).unwrap_or_default();
                 let range = FieldRange { prefix: format!("{domain} "), after, limit: PAGE };

@@ -111,7 +111,7 @@ impl FileDirectory {
             let day = day.map_err(&failed)?;
             let name = day.file_name().to_string_lossy().into_owned();
             if name.parse::<u64>().is_err() || day.path().is_file() {
-                others += u64::from(name != INCOMING);
+                others += u64::from(name != INCOMING && name != super::journal::DIRECTORY);
                 continue;
             }
             for file in entries(&day.path())? {

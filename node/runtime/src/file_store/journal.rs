@@ -16,6 +16,8 @@ use super::FileDirectory;
 use crate::events::WebhookClient;
 use crate::http_client::HttpClient;
 
+/// The directory of all journals, below that of uploads.
+pub(super) const DIRECTORY: &str = "journal";
 /// The timeout of a write or a read.
 const TIME_MAX: Duration = Duration::from_secs(15);
 /// The size of an answer of the bucket, in bytes.
@@ -43,7 +45,7 @@ impl JournalFiles {
         };
         (url == "files:" || url.starts_with("s3:")).then(|| Self {
             name: name.to_owned(),
-            directory: config.upload.directory.join("journal").join(name),
+            directory: config.upload.directory.join(DIRECTORY).join(name),
             client: super::client(&bucket, TIME_MAX),
             bucket: (url != "files:").then_some(bucket),
         })

@@ -142,6 +142,12 @@ fn a_removed_message_leaves_the_archive_the_preview_and_the_offline_delivery() {
     assert_eq!(bodies(&read(&api, ROMEO, "archive")), json!(["Good night", "A secret"]));
     let list = read(&api, JULIET, "conversations");
     assert!(list["unread_messages"] == 1 && !list.to_string().contains("A secret"), "{list}");
+    // The retractions of a sender displace no removal.
+    let retract = |id| {
+        format!("<message to='{JULIET}'><retract xmlns='{}' id='{id}'/></message>", muster_proto::ns::RETRACT)
+    };
+    let ping = format!("<iq to='{JULIET}' type='get' id='after'><ping xmlns='urn:xmpp:ping'/></iq>");
+    api.bind(NURSE, "kitchen").ask(&(String::from_iter((0..200).map(retract)) + &ping), &["id='after'"]);
     write(&api, ROMEO, JULIET, "Farewell");
     assert!(!api.bind(JULIET, "balcony").ask("<presence/>", &["Farewell"]).contains("A secret"));
 }
@@ -269,6 +275,32 @@ fn members_and_bots_keep_their_nicknames_through_a_restart() {
     assert_eq!(post(&api, json!({ "from": "Jule", "to": HALL, "body": "a" })).0, 409);
     affiliate(&api, json!({ "jid": JULIET, "affiliation": "none" }));
     nurse.ask(&join("Jule"), &["<subject"]);
+}
+
+#[test]
+fn a_member_gets_no_nickname_of_an_occupant_and_a_notice_for_each_mention() {
+    let api = start_with_hall();
+    let mut nurse = api.bind(NURSE, "kitchen");
+    let (muc, room) = (muster_proto::ns::MUC, "inn@conference.capulet.lit");
+    nurse.ask(&format!("<presence to='{room}/Host'><x xmlns='{muc}'/></presence>"), &["<subject"]);
+    let fields = ["membersonly", "persistentroom", "forwardmentions"]
+        .map(|name| format!("<field var='muc#roomconfig_{name}'><value>1</value></field>"));
+    let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat());
+    nurse.ask(
+        &format!("<iq to='{room}' type='set' id='c'><query xmlns='{muc}#owner'>{form}</query></iq>"),
+        &["id='c'"],
+    );
+    for (nick, status) in [("Host", 409), ("Jule", 200)] {
+        let entry = json!({ "jid": JULIET, "affiliation": "member", "nick": nick });
+        assert_eq!(call(&api, &format!("POST /rooms/{room}/affiliations {entry}")).0, status);
+    }
+    let mut juliet = online(&api, JULIET);
+    let mention = format!("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:{JULIET}'/>");
+    nurse.ask(
+        &format!("<message to='{room}' type='groupchat'><body>Lady</body>{mention}</message>"),
+        &["Lady"],
+    );
+    assert!(juliet.until("Lady</room-message>").contains("<mentions "));
 }
 
 #[test]

@@ -237,6 +237,16 @@ fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
         [true, true, false, false]
     );
     assert_eq!(export("--end 2000-01-01T00:00:00Z").1.parse::<Value>().unwrap()["records"], json!([]));
+    let is_of_hall =
+        |path: &Path| std::fs::read_to_string(path).unwrap().contains(&format!("\"address\":\"{HALL}\""));
+    let entries = |path: PathBuf| std::fs::read_dir(path).into_iter().flatten().map(|it| it.unwrap().path());
+    let files = entries(api.folder.path().join("files/journal/vault")).flat_map(entries);
+    let of_hall =
+        Vec::from_iter(files.filter(|it| is_of_hall(it)).map(|it| (std::fs::read(&it).unwrap(), it)));
+    of_hall.iter().for_each(|(_, path)| std::fs::remove_file(path).unwrap());
+    let (is_intact, text) = export("");
+    assert!(!is_intact && text.contains(&format!("{HALL}: records 1 to")), "{text}");
+    of_hall.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
     for addresses in ["nurse@capulet.lit", "*"] {
         api.configure(json!({ "webhook.vault.addresses": [addresses] }));
     }
@@ -263,4 +273,11 @@ fn the_journal_of_a_member_has_the_messages_of_a_room_that_the_member_never_join
     post(&api, "/messages", json!({ "to": HALL, "body": "Hist!" }));
     let export = || command(&api, &format!("export vault files: --user {JULIET}")).1;
     poll_until("the record is kept", export, |text| text.contains("Hist!"));
+    let (is_intact, text) = command(&api, "export vault files: --user nurse@capulet.lit");
+    assert!(!is_intact && text.contains("does not cover this user"), "{text}");
+    for addresses in [json!([JULIET, HALL]), json!(["capulet.lit"])] {
+        api.configure(json!({ "webhook.vault.addresses": addresses }));
+    }
+    let text = command(&api, "verify vault files:").1;
+    assert!(!text.contains("not recorded"), "a domain includes its rooms: {text}");
 }

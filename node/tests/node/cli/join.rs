@@ -249,4 +249,7 @@ fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
     wait_until(|| {
         String::from_utf8_lossy(&b.muster(&["cluster", "health"], "").stdout).contains("different settings")
     });
+    // A further undo reverts the applied file, and the next one would revert the join.
+    b.says(&["config", "undo"], "");
+    assert!(b.refuses(&["config", "undo"], "").1.contains("no such revision"));
 }

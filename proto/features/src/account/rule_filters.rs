@@ -1,9 +1,9 @@
 //! Applies the operator's [delivery rules](muster_proto::rules) to the stanzas of accounts and rooms.
 
 use jid::Jid;
-use muster_proto::events::refusals::{enforce_at_account, enforce_at_room};
+use muster_proto::events::refusals::{enforce_at_account, enforce_at_room, record_at_account};
 use muster_proto::hooks::{Cx, Feature, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::rules::{Decision, Traffic, of_incoming, of_outgoing, of_room, stops_membership};
+use muster_proto::rules::{Decision, Traffic, against_inviter, of_incoming, of_outgoing, of_room};
 use muster_proto::session::strangers::Relation;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use muster_proto::{author, ns};
@@ -49,15 +49,18 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 }
 
 /// A membership gives its inviter no further way to the user. Unless the user has chosen the room, the inviter counts as the sender.
-fn is_unwanted(cx: &Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
+fn is_unwanted(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
     let (session, Some(from)) = (&*cx.session, &stanza.from) else { return false };
     let is_blocked = blocking::is_blocked_sender(session, &inviter);
     let mut direct = stanza.clone().with_from(inviter);
     direct.kind = Kind::Message(MessageType::Chat);
-    (is_blocked || stops_membership(session, &direct, from, cx.step))
+    let decision = against_inviter(session, &direct, from, cx.step);
+    let is_unwanted = (is_blocked || decision.is_some())
         && session.relation(Some(from)) != Relation::Room
         && !sleep::is_of_room(session, from)
-        && !inbox::item_ids(session, ns::BOOKMARKS).any(|room| room == from.as_bare_str())
+        && !inbox::item_ids(session, ns::BOOKMARKS).any(|room| room == from.as_bare_str());
+    decision.iter().filter(|_| is_unwanted).for_each(|decision| record_at_account(decision, stanza, cx));
+    is_unwanted
 }
 
 fn stops_stranger(decision: &Decision) -> bool {

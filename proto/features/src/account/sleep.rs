@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::occupancies::{Occupancies, Occupancy, OwnPresence};
 use super::{inbox, push};
-use crate::room::mentions::{is_member_copy, is_own_copy};
+use crate::room::mentions::{is_member_copy, is_silent_copy};
 
 /// The time for which a device stays in a room after its session: 14 days.
 const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
@@ -403,7 +403,7 @@ fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
         session.resources.iter().filter(is_inside).map(|it| push::registration_numbers(session, it.sid));
     let asleep = sleepers(session).iter().filter(|it| it.occupancies.of(from).is_some());
     let occupants: Vec<_> = clients.chain(asleep.map(|it| it.registrations(session))).collect();
-    if !is_own_copy(message) {
+    if !is_silent_copy(message) {
         push::notify_member(cx, message, &occupants);
     }
     inbox::on_member_copy(cx, message);

@@ -57,9 +57,9 @@ pub(crate) fn is_member_copy(message: &Stanza) -> bool {
     message.child("member", ns::CONVERSATIONS).is_some()
 }
 
-/// Whether the receiver of a member copy has written the message.
-pub(crate) fn is_own_copy(message: &Stanza) -> bool {
-    message.child("member", ns::CONVERSATIONS).is_some_and(|mark| mark.attr("own").is_some())
+/// Whether a member copy causes no push notification, because its receiver is the author or gets a mention.
+pub(crate) fn is_silent_copy(message: &Stanza) -> bool {
+    message.child("member", ns::CONVERSATIONS).is_some_and(|mark| mark.attr("silent").is_some())
 }
 
 /// Occupants get a copy too, because only an account knows whether all its devices are in the room.
@@ -73,7 +73,7 @@ fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &
     let (sender, mut members) = (room.author_of(message), room.notified_members(step));
     if let Some(sender) = sender {
         if members.remove(&sender.user) {
-            let mark = el("member", ns::CONVERSATIONS).with("own", "true");
+            let mark = el("member", ns::CONVERSATIONS).with("silent", "true");
             step.route(message.clone().with(&mark).with_to(sender.user.clone()));
         }
         // The admission of a member depends only on the occupants, and the sender can be absent.
@@ -81,17 +81,15 @@ fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &
             members.retain(|user| !room.hides_author(&sender.user, user, step));
         }
     }
-    members.retain(|user| !mentioned.contains(user));
-    if members.is_empty() {
-        return;
-    }
     let mut by_marks = BTreeMap::<_, Vec<Jid>>::new();
     for user in members {
-        let marks = (room.shows_addresses(&Requester::of(user), step), room.inviter_of(user, step));
+        let is_informed = room.shows_addresses(&Requester::of(user), step);
+        let marks = (is_informed, room.inviter_of(user, step), mentioned.contains(user));
         by_marks.entry(marks).or_default().push(user.clone().into());
     }
-    for ((is_informed, inviter), users) in by_marks {
-        let mut copy = message.clone().with(&el("member", ns::CONVERSATIONS));
+    for ((is_informed, inviter, is_mentioned), users) in by_marks {
+        let mark = el("member", ns::CONVERSATIONS).with_some("silent", is_mentioned.then_some("true"));
+        let mut copy = message.clone().with(&mark);
         sender.iter().filter(|_| is_informed).for_each(|sender| author::add(&mut copy, &sender.shown().jid));
         inviter.iter().for_each(|inviter| author::add_inviter(&mut copy, inviter));
         deliver(copy, users, step);

@@ -55,6 +55,7 @@ impl Feature for Retraction {
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, on_sent);
         hooks.state::<in_accounts::RetractedIds>();
+        hooks.state::<in_accounts::RemovedIds>();
         hooks.withhold(|session, stanza, _| in_accounts::is_withheld(session, stanza));
         hooks.iq_set(AddressKind::Account, ns::INSPECTION, "remove", by_administrator::remove);
         in_rooms::register(hooks);

@@ -310,6 +310,45 @@ fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_share
 }
 
 #[test]
+fn private_messages_and_invitations_of_an_occupant_silence_no_other_occupant() {
+    let private = format!("<message to='{HALL}/J' type='chat' id='m'><body>a</body></message>");
+    let invite = format!("<x xmlns='{}'><invite to='{JULIET}'/></x>", ns::MUC_USER);
+    for flood in [private, format!("<message to='{HALL}' id='m'>{invite}</message>")] {
+        let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
+        join(&mut world, romeo, "R");
+        set_persistent(&mut world, romeo, true);
+        join(&mut world, juliet, "J");
+        world.says(romeo, &flood);
+        assert_eq!(column(&world, JULIET, "event").rsplit(' ').next(), Some("message"));
+        let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
+        let (last, _) = fields.max().unwrap();
+        let share = share_of_field(&last, &world.options);
+        fill(&world, &[(share.domain, share.account)]);
+        assert!(!say(&mut world, juliet, HALL, "<body>a</body>").contains("resource-constraint"), "{flood}");
+        world.says(romeo, &flood);
+        assert_eq!(world.hears_xml(romeo).concat().contains("resource-constraint"), flood.contains("/J"));
+    }
+}
+
+#[test]
+fn a_message_that_a_rule_keeps_from_a_member_is_a_refused_attempt() {
+    let (mut world, _, romeo) = stage(Receiver::journal("j", &[JULIET]));
+    world.options.inbox = true;
+    join(&mut world, romeo, "R");
+    let fields = "<field var='muc#roomconfig_membersonly'><value>1</value></field>\
+        <field var='muc#roomconfig_persistentroom'><value>1</value></field>";
+    as_owner(&mut world, romeo, &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"));
+    let query =
+        format!("<query xmlns='{}'><item affiliation='member' jid='{JULIET}'/></query>", ns::MUC_ADMIN);
+    world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
+    let rule = json!([{ "name": "a", "to": [JULIET], "contact": false, "action": "drop" }]);
+    world.options.rules.set(vec![RuleList::new(ALL_DOMAINS, serde_json::from_value(rule).unwrap()).unwrap()]);
+    say(&mut world, romeo, HALL, "<body>sell</body>");
+    let last = queued(&world, JULIET).pop().unwrap();
+    assert_eq!([&last["event"], &last["body"]], ["refused", "sell"]);
+}
+
+#[test]
 fn a_full_journal_refuses_the_messages_of_its_addresses() {
     let (mut world, juliet, romeo) = stage(Receiver::journal("j", &["capulet.lit"]));
     join(&mut world, romeo, "R");

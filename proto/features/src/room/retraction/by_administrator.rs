@@ -62,16 +62,14 @@ impl Removal {
         if !cx.session.exists {
             return cx.step.refuse(&self.iq, unknown());
         }
-        let (mut tombstones, mut names) = (BTreeMap::from_iter(versions), vec![]);
+        let mut tombstones = BTreeMap::from_iter(versions);
         tombstones.insert(self.entry, tombstone(named, &retracted(None, cx.step.date)));
         for (id, tombstone) in &tombstones {
             inbox::on_removed(cx, *id, if *id == self.entry { named } else { tombstone });
-            // The author can omit the id of a message, or use it again.
-            names.extend(
-                tombstone.id.as_deref().map(str::to_owned).into_iter().chain([in_accounts::entry_name(*id)]),
-            );
         }
-        in_accounts::remember(cx, named, names.iter().map(String::as_str));
+        in_accounts::remember(cx, named, tombstones.values().filter_map(|it| it.id.as_deref()));
+        // The author can omit the id of a message, or use it again.
+        cx.persist::<in_accounts::RemovedIds>(&tombstones.keys().copied().collect());
         let writes = tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect();
         cx.step.persist_then(writes, move |_, step| step.route(self.iq.result(None)));
     }

@@ -32,17 +32,27 @@ impl State for RetractedIds {
     }
 }
 
+/// The ids in the archive of the messages that administrators have removed, oldest first. No sender can displace them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RemovedIds(VecDeque<u64>);
+
+impl State for RemovedIds {
+    type Change = Vec<u64>;
+    const NAME: &'static str = "removed-ids";
+
+    fn apply(&mut self, ids: Self::Change) {
+        self.0.retain(|known| !ids.contains(known));
+        self.0.extend(ids);
+        self.0.drain(..self.0.len().saturating_sub(RETRACTED_MAX));
+    }
+}
+
 /// A hash of an id, and of the sender and the receiver of this message. Occupants of a room differ by their nicknames.
 fn reference(message: &Stanza, id: &str) -> String {
     let [from, to] = [&message.from, &message.to].map(|jid| jid.as_ref().map_or("", |jid| jid.as_str()));
     let [from, to] = [from, to].map(|jid| jid.split_once('/').unwrap_or((jid, "")));
     let nick = if message.facts.contains(Facts::MUC_USER) { from.1 } else { "" };
     HEXLOWER.encode(&Sha1::digest([from.0, nick, to.0, id].join("\n"))[..8])
-}
-
-/// A name for an entry of the archive. No sender can use it as an id, because XML has no null character.
-pub(super) fn entry_name(id: u64) -> String {
-    format!("\0{id}")
 }
 
 fn is_known(session: &Session, reference: &String) -> bool {
@@ -92,13 +102,16 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
 /// message from the archive. Version 0.3 of XEP-0424 names a message by its `origin-id`.
 pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
     let is_named = |id: Option<&str>| id.is_some_and(|id| is_known(session, &reference(message, id)));
-    if !message.facts.contains(Facts::DELAY) || session.features.get::<RetractedIds>().is_none() {
+    if !message.facts.contains(Facts::DELAY) {
         return false;
     }
-    if is_named(archive::id_in(message, &session.address).map(entry_name).as_deref()) {
+    if let Some(RemovedIds(removed)) = session.features.get()
+        && archive::id_in(message, &session.address).is_some_and(|id| removed.contains(&id))
+    {
         return true;
     }
-    is_direct(message)
+    session.features.get::<RetractedIds>().is_some()
+        && is_direct(message)
         && (is_named(message.id.as_deref())
             || message.child("origin-id", ns::SID).is_some_and(|origin| is_named(origin.attr("id")))
             || corrects_known(session, message))

@@ -529,6 +529,7 @@ fn an_account_sends_nothing_by_itself_to_a_forbidden_address() {
 
 #[test]
 fn equivalent_text_matches_wherever_apps_show_it() {
+    use muster_proto::ns::NICK;
     let (mut world, [ann, bob, _]) = bank();
     set(
         &mut world,
@@ -555,6 +556,10 @@ fn equivalent_text_matches_wherever_apps_show_it() {
             format!(
                 "<message to='bob@capulet.lit'><x xmlns='jabber:x:oob'><desc>{text}</desc></x></message>"
             ),
+            format!(
+                "<message to='bob@capulet.lit'><body>a</body><nick xmlns='{NICK}'>{text}</nick></message>"
+            ),
+            format!("<presence to='bob@capulet.lit'><nick xmlns='{NICK}'>{text}</nick></presence>"),
             format!("<presence to='bob@capulet.lit'><status>{text}</status></presence>"),
             format!("<presence to='bob@capulet.lit' type='unavailable'><status>{text}</status></presence>"),
         ] {
