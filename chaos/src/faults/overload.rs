@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use muster_testbed::{Member, Store, StoreServer};
+use muster_testbed::{Member, Status, Store, StoreServer};
 
 use super::{Fault, Injection};
 use crate::history::{ClientCommand, History, ServiceSecond, second_of};
@@ -105,14 +105,9 @@ fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let share = begin(injection)?;
     let node = affect_fullest_node(injection);
     let (name, peer) = (injection.testbed.nodes[node].name.clone(), injection.another(node));
-    let observer = injection.testbed.nodes[peer].observer.clone();
     let wait_for = |injection: &mut Injection<'_>, name: &str, state: &str| {
-        let deadline = injection.now() + 2 * RECOVERY_TIME;
-        while !observer.status().is_ok_and(|status| status.has(name, state)) {
-            anyhow::ensure!(injection.now() < deadline, "{name} is not {state}");
-            injection.wait(0.2)?;
-        }
-        Ok(())
+        let violation = format!("{name} is not {state}");
+        wait_for_view(injection, peer, 2 * RECOVERY_TIME, violation, |status| status.has(name, state))
     };
     // A join causes the handover, because a node this slow would cause its own failover instead.
     let spare = injection.testbed.config.nodes;
@@ -207,19 +202,29 @@ fn end_after(injection: &mut Injection<'_>, wait: Play) -> anyhow::Result<()> {
 
 /// A node that was slow takes its slots back in several views, which still belong to the fault.
 fn wait_for_full_shares(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    let deadline = injection.now() + RECOVERY_TIME;
     let running = injection.testbed.running();
-    let observer = injection.testbed.nodes[running[0]].observer.clone();
     let is_full = |member: &Member| member.state == "up" && member.share_percent.is_none();
-    while !observer
-        .status()
-        .is_ok_and(|status| status.nodes.iter().filter(|seen| is_full(&seen.member)).count() == running.len())
-    {
+    let violation = "a node has not taken all its slots back".into();
+    wait_for_view(injection, running[0], RECOVERY_TIME, violation, |status| {
+        status.nodes.iter().filter(|seen| is_full(&seen.member)).count() == running.len()
+    })
+}
+
+/// Waits until the status of a node passes `check`. Records the violation if that takes longer.
+fn wait_for_view(
+    injection: &mut Injection<'_>,
+    node: usize,
+    time_max: Duration,
+    violation: String,
+    check: impl Fn(&Status) -> bool,
+) -> anyhow::Result<()> {
+    let deadline = injection.now() + time_max;
+    while !injection.testbed.nodes[node].observer.status().is_ok_and(|status| check(&status)) {
         if injection.now() > deadline {
-            injection.record_violation(OVERLOAD_ENDS, "a node has not taken all its slots back".into());
+            injection.record_violation(OVERLOAD_ENDS, violation);
             break;
         }
-        injection.wait(0.5)?;
+        injection.wait(0.2)?;
     }
     Ok(())
 }

@@ -27,6 +27,9 @@ pub(super) struct PacedOutput<W, F> {
 pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration> {
     let node = Remote::find(config).ok().flatten().map(|node| node.with_timeout(STEP));
     let mut seed = node.is_none().then(|| find_seed(config)).flatten();
+    if node.is_none() && seed.is_none() && !config.cluster.seeds.is_empty() {
+        eprintln!("warning: no node answers, so this command does not slow down while users wait");
+    }
     let delay = move || {
         let began = Instant::now();
         let delay = node.as_ref().map_or_else(|| delay_in_metrics(seed?), delay_in_status);

@@ -50,7 +50,7 @@ use sentinels::Sentinels;
 pub use sites::{
     SITE_NAMES, SiteConfig, join_sites, round_trip, wait_until_linked, why_not_linked, why_registries_differ,
 };
-pub use status::{Member, Metrics, StatusClient};
+pub use status::{Member, Metrics, Status, StatusClient};
 pub use store_files::DICTIONARY;
 pub use wan::Wan;
 pub use writes::Commit;
