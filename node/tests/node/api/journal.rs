@@ -1,5 +1,7 @@
 //! Batches of events, a journal with its commands, and legal holds, on a running node.
 
+use std::path::{Path, PathBuf};
+
 use muster_kit::poll_until;
 
 use super::tenants::next_event;
