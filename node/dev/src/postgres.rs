@@ -16,6 +16,9 @@ use tempfile::TempDir;
 use crate::child::Process;
 use crate::{START_TIME_MAX, free_address, retry};
 
+/// The `max_connections` for the largest development cluster, whose 64 nodes need eight each.
+pub const CONNECTIONS_MAX: usize = 600;
+
 /// A server and its files. Dropping it ends the process of [`Postgres::run`].
 pub struct Postgres {
     /// The address, which stays the same after a restart.

@@ -5,7 +5,7 @@ use anyhow::{Result, anyhow};
 use super::files::write_secret;
 use super::nodes::Nodes;
 use super::plan::Plan;
-use crate::postgres::Postgres;
+use crate::postgres::{CONNECTIONS_MAX, Postgres};
 use crate::random_secret;
 use crate::redis::Redis;
 
@@ -15,7 +15,8 @@ const ROOT_ADVICE: &str = ". PostgreSQL does not run as root, and its user postg
 pub(super) async fn start_postgres(plan: &Plan, nodes: &mut Nodes) -> Result<String> {
     let directory = plan.dir.join("postgres");
     let server = Postgres::at(&directory)?;
-    let command = server.command()?;
+    let mut command = server.command()?;
+    command.args(["-c", &format!("max_connections={CONNECTIONS_MAX}")]);
     if !server.data().join("PG_VERSION").is_file() {
         write_secret(&directory.join("password"), random_secret().as_bytes())?;
         let advice = if rustix::process::getuid().is_root() { ROOT_ADVICE } else { "" };

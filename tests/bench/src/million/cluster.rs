@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use muster_dev::postgres::Postgres;
+use muster_dev::postgres::{CONNECTIONS_MAX, Postgres};
 use muster_testbed::client::{Security, Targets};
 use muster_testbed::interrupt;
 use muster_testbed::phones::population::{MEMBERS, phone};
@@ -28,7 +28,7 @@ const ACCOUNTS_PER_SECOND_MIN: usize = 100;
 const ROOMS_CHECKED_MAX: usize = 20;
 /// The time in which an added node must have received its slots.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(900);
-const POSTGRES_SETTINGS: &str = "max_connections = 300\nshared_buffers = 1GB\nmax_wal_size = 4GB\n";
+const POSTGRES_SETTINGS: &str = "shared_buffers = 1GB\nmax_wal_size = 4GB\n";
 
 /// A running cluster. Dropping it kills the nodes, and then stops the database.
 pub(super) struct Cluster<'a> {
@@ -58,7 +58,7 @@ impl<'a> Cluster<'a> {
         ];
         let mut database = options.postgres.then(Postgres::temporary).transpose()?;
         if let Some(database) = &mut database {
-            database.start_empty(POSTGRES_SETTINGS)?;
+            database.start_empty(&format!("{POSTGRES_SETTINGS}max_connections = {CONNECTIONS_MAX}"))?;
             settings.push(("MUSTER_STORAGE__KIND", "postgres".into()));
             settings.push(("MUSTER_STORAGE__URL", database.url()));
         }
