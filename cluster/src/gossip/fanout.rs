@@ -14,14 +14,24 @@ pub(super) struct Fanout {
     /// The members of the view that are not down. Gossip's own count falls under overload, which would add exchanges.
     pub(super) members: usize,
     skipped: usize,
+    skipped_loads: usize,
 }
 
 impl Fanout {
     /// Whether to begin the next exchange.
     pub(super) fn admits(&mut self) -> bool {
-        self.skipped = (self.skipped + 1) % (self.members / NODES_PER_STEP).clamp(1, STEPS_MAX);
-        self.skipped == 0
+        is_due(&mut self.skipped, self.members)
     }
+
+    /// Whether to publish the present load. It changes all the time, so each exchange would carry the loads of all nodes.
+    pub(super) fn admits_load(&mut self) -> bool {
+        is_due(&mut self.skipped_loads, self.members)
+    }
+}
+
+fn is_due(skipped: &mut usize, members: usize) -> bool {
+    *skipped = (*skipped + 1) % (members / NODES_PER_STEP).clamp(1, STEPS_MAX);
+    *skipped == 0
 }
 
 #[cfg(test)]
@@ -33,6 +43,7 @@ mod tests {
         for (members, expected) in [(3, 60), (17, 60), (18, 30), (54, 10), (200, 10)] {
             let mut fanout = Fanout { members, ..Fanout::default() };
             assert_eq!((0..60).filter(|_| fanout.admits()).count(), expected, "{members}");
+            assert_eq!((0..60).filter(|_| fanout.admits_load()).count(), expected, "{members}");
         }
     }
 }
