@@ -89,7 +89,7 @@ def read():
     else:
         messages = call(archives_of_account, user(), with_=peer, newest_first=True).messages
     if messages:
-        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].id))
+        call(conversations_mark_read, user(), peer, body=ReadPosition(id=messages[0].archive_id))
     return [message.to_dict() for message in reversed(messages) if message.body]
 
 
@@ -100,7 +100,7 @@ def group():
     call(rooms_create, body=NewRoom(jid=room, members_only=True, public=False))
     for member in members:
         call(room_admin_set_affiliation, room, body=AffiliationEntry(jid=member, affiliation=Affiliation.MEMBER))
-    call(messages_send, body=Message(from_="Support", to=room, body="A colleague has joined."))
+    call(messages_send, body=Message(from_="Support desk", to=room, body="A colleague has joined."))
     return {"jid": room}
 
 

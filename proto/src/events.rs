@@ -269,7 +269,7 @@ pub(crate) fn of_operation(
     let write = |receiver: &Receiver| {
         // The entity can use the same time, so the id has a random end.
         let id = format!("{:016}-{:x}", archive::next_id(0, host.now()), host.random());
-        receiver.enqueue((account, &options), &id, event(kind, account, host.now(), details()), |_| ())
+        receiver.enqueue((account, options), &id, event(kind, account, host.now(), details()), |_| ())
     };
     options.receivers.iter().filter(|it| it.wants(kind, account, options)).map(write).collect()
 }

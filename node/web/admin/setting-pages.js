@@ -20,7 +20,7 @@ export const PAGES = {
     title: "Registration and logins", text: "Who gets an account, and how users log in.",
     keys: /^auth\.|^limits\.(login|failures|registrations|resources)_|^domain\..*\.(anonymous\w*|registration|invitations|password_chars_min|search)$/,
     common: {
-      registration: "Anyone can register", invitations: "Invitations", anonymous: "Guests can log in", password_chars_min: "Shortest password", search: "Users can search for each other",
+      registration: "Anyone can register (sign up)", invitations: "Invitations", anonymous: "Guests can log in", password_chars_min: "Shortest password", search: "Users can search for each other",
       token_days_max: "Days that a device stays logged in", resources_max: "Devices of one account",
     },
   },

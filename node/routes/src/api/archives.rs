@@ -273,13 +273,13 @@ async fn to_remove(shared: &Shared, owner: &BareJid, id: &str) -> Result<Vec<Arc
     Ok(found)
 }
 
-/// The copy of a message of `account` in the archive of the other user.
-async fn copy_at(
+/// The copies of a message of `account` in the archive of the other user. A sender has one for each refused attempt.
+async fn copies_at(
     shared: &Shared,
     peer: &BareJid,
     account: &BareJid,
     message: &ArchivedMessage,
-) -> Result<Option<ArchivedMessage>, ApiError> {
+) -> Result<Vec<ArchivedMessage>, ApiError> {
     let id = (message.id != message.archive_id).then_some(message.id.as_str());
     let fields = [(SENDER_ID, id), ("with", Some(account.as_str()))];
     let mut all = read(shared, peer, &fields, (true, None, None)).await?.messages;
@@ -288,7 +288,10 @@ async fn copy_at(
         it.users() == message.users() && (id.is_some() || it.body.is_some() && it.body == message.body)
     });
     let time = |it: &ArchivedMessage| it.archive_id.parse::<u64>().unwrap_or_default();
-    Ok(all.into_iter().min_by_key(|it| (it.body != message.body, time(it).abs_diff(time(message)))))
+    all.sort_by_key(|it| (it.body != message.body, time(it).abs_diff(time(message))));
+    let equal = all.iter().take_while(|it| id.is_some() && it.body == all[0].body).count();
+    all.truncate(equal.max(1));
+    Ok(all)
 }
 
 pub(super) async fn remove_from_account(
@@ -312,12 +315,12 @@ pub(super) async fn remove_from_account(
     for message in to_remove(&shared, &account, &id).await? {
         let peer = message.users().into_iter().flatten().find(|user| *user != account).filter(may_change);
         // The copy goes first, so a repeated request still has the text by which it finds the copy.
-        if let Some(peer) = peer
-            && let Some(copy) = copy_at(&shared, &peer, &account, &message).await?
-        {
-            archives.push(peer.to_string());
-            caller.record(peer.clone());
-            remove(&peer, &copy).await?;
+        if let Some(peer) = peer {
+            for copy in copies_at(&shared, &peer, &account, &message).await? {
+                archives.push(peer.to_string());
+                caller.record(peer.clone());
+                remove(&peer, &copy).await?;
+            }
         }
         remove(&account, &message).await?;
     }

@@ -39,7 +39,7 @@ impl DomainRecord {
     pub fn reverted(self, draft: &Revision) -> Result<Self, String> {
         let mut values = draft.applied_to(self.snapshot())?;
         let state = values.remove(STATE).and_then(|state| serde_json::from_value(state.shown()).ok());
-        let state = state.ok_or("an undo erases no data; remove the domain with `muster domain remove`")?;
+        let state = state.ok_or("an undo erases no data; remove the domain with `muster domain remove`, or name an earlier revision")?;
         let mut new =
             Self { state, settings: Default::default(), secrets: BTreeMap::new(), uploaded: None, ..self };
         for (key, value) in values {

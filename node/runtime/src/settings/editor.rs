@@ -338,7 +338,7 @@ impl<'a> Editor<'a> {
                     Err(format!("a later revision has changed {key}"))
                 }
                 [Some(_), _] if key.starts_with(TOKEN) => {
-                    Err(format!("{key} stays revoked; create a new token"))
+                    Err(format!("{key} stays revoked; create a new token, or name an earlier revision"))
                 }
                 [Some(Value::Null), _] => Err(format!("the earlier value of {key} cannot be decrypted")),
                 [old, _] => Ok((key.clone(), old.unwrap_or_default())),

@@ -332,6 +332,28 @@ fn the_id_of_a_response_pages_marks_and_removes_all_versions_in_all_archives() {
 }
 
 #[test]
+fn a_bot_retracts_its_message_and_a_removal_finds_the_refused_attempts() {
+    let api = start_with_hall();
+    let sent = post(&api, json!({ "from": "Herald", "to": HALL, "body": "A feast" })).1;
+    let payload = format!("<retract xmlns='{}' id={}/>", muster_proto::ns::RETRACT, sent["id"]);
+    for (bot, remains) in [("Page", true), ("Herald", false)] {
+        assert_eq!(post(&api, json!({ "from": bot, "to": HALL, "payload": payload })).0, 200);
+        assert_eq!(read(&api, HALL, "archive").to_string().contains("A feast"), remains, "{bot}");
+    }
+    let headers = vec![("authorization", api.token.clone()), ("idempotency-key", "1".to_owned())];
+    let message = format!("POST /messages {}", json!({ "from": NURSE, "to": JULIET, "body": "insult" }));
+    let [_, sent] = ["PUT", "DELETE"].map(|method| {
+        call(&api, &format!("{method} /accounts/{JULIET}/blocks/{NURSE}"));
+        api.send(&headers, &message).1
+    });
+    assert_eq!(
+        call(&api, &format!("DELETE /accounts/{JULIET}/archive/{}", sent["id"].as_str().unwrap())).0,
+        200
+    );
+    assert!(!read(&api, NURSE, "archive").to_string().contains("insult"));
+}
+
+#[test]
 fn a_sender_cannot_direct_a_removal_to_another_message_or_domain() {
     let api = start();
     let sent = post(&api, json!({ "from": NURSE, "to": JULIET, "body": "kept" })).1;

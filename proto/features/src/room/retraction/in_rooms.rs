@@ -50,11 +50,14 @@ fn may_have(message: &Stanza, name: &str) -> bool {
         && memmem::find(&message.inner, name.as_bytes()).is_some()
 }
 
-/// The message that an occupant retracts.
+/// The message that an occupant or a bot retracts.
 fn target(room: &Room, message: &Stanza) -> Option<Target> {
-    let user = &may_have(message, "retract").then(|| room.author_of(message))??.user;
-    let id = retracted_id(message)?;
-    Some(Target { id, author: Some(occupant_id::of(room, user)), requester: user.clone().into() })
+    let from = message.from.as_ref().filter(|from| may_have(message, "retract") && from.is_full())?;
+    let (author, user) = match room.author_of(message) {
+        Some(occupant) => (occupant_id::of(room, &occupant.user), &occupant.user),
+        None => (from.to_string(), &room.address),
+    };
+    Some(Target { id: retracted_id(message)?, author: Some(author), requester: user.clone().into() })
 }
 
 /// Refuses a correction of a removed message, and a retraction by a user who has read too much of the archive.
