@@ -300,7 +300,7 @@ fn a_member_gets_no_nickname_of_an_occupant_and_a_notice_for_each_mention() {
         &format!("<message to='{room}' type='groupchat'><body>Lady</body>{mention}</message>"),
         &["Lady"],
     );
-    assert!(juliet.until("Lady</room-message>").contains("<mentions "));
+    juliet.ask("", &["Lady</room-message>", "<mentions "]);
 }
 
 #[test]

@@ -246,7 +246,7 @@ fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
     let of_hall =
         Vec::from_iter(files.filter(|it| is_of_hall(it)).map(|it| (std::fs::read(&it).unwrap(), it)));
     of_hall.iter().for_each(|(_, path)| std::fs::remove_file(path).unwrap());
-    let (is_intact, text) = export("");
+    let (is_intact, text) = export("--html");
     assert!(!is_intact && text.contains(&format!("{HALL}: records 1 to")), "{text}");
     of_hall.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
     for addresses in ["nurse@capulet.lit", "*"] {
