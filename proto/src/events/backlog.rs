@@ -56,7 +56,7 @@ fn occupant(address: &str) -> String {
     format!("{:.8}:{}", event_id("", address), shortened(address))
 }
 
-/// The end of the field of a record, which names its sender. An affiliation counts for its room.
+/// The end of the field of a record, which names its sender. The changes of the API count for their room.
 pub(super) fn field_suffix(address: &BareJid, record: &Members, options: &Options) -> String {
     let member = |name| record.get(name)?.as_str();
     let is_room = options.conference(address.domain().as_str()).is_some();

@@ -12,11 +12,11 @@ use crate::room::{Change, Room};
 use crate::stanza::{Kind, Stanza};
 use crate::store::QueueState;
 
-/// The state of the journals for a stanza to a room. The records of requests and of hosts can count for the room itself.
+/// The state of the journals for a stanza to a room. The records of hosts count for the room itself.
 pub(crate) fn queue_state(room: &Room, stanza: &Stanza, options: &Options) -> QueueState {
     let state = |sender: &Jid| backlog::queue_state(&room.address, (sender, stanza), options, |_| true);
     match (&stanza.from, stanza.kind) {
-        (Some(from), Kind::Presence(_)) => state(from),
+        (Some(from), Kind::Presence(_) | Kind::Iq(_)) if !options.is_host_address(from) => state(from),
         (Some(from), Kind::Message(_)) if from.node().is_some() => {
             // The accounts of occupants record the messages of a room outside their journal.
             let is_recorded = |it: &Receiver| {
@@ -72,6 +72,20 @@ pub(crate) fn on_invitation(room: &mut Room, sent: &Stanza, sender: &Jid, step: 
     emit(room, EventKind::RoomPrivateMessage, |_| true, details, step);
 }
 
+/// Writes the event of a new affiliation. `by` is the user who has changed it.
+pub(crate) fn on_affiliation(
+    room: &mut Room,
+    user: &BareJid,
+    affiliation: Affiliation,
+    by: Option<&BareJid>,
+    step: &mut Step<'_, Room>,
+) {
+    let sender = by.map(|it| it.as_str());
+    let details =
+        |_: &Room| json!({ "user": user.as_str(), "affiliation": affiliation.name(), "sender": sender });
+    emit(room, EventKind::Affiliation, |_| true, details, step);
+}
+
 /// The events of a change that is not applied yet.
 pub(crate) fn of_change(change: &Change, occupants: &Occupants) -> Vec<(EventKind, Value)> {
     let left = |occupant: &Occupant| {
@@ -88,13 +102,6 @@ pub(crate) fn of_change(change: &Change, occupants: &Occupants) -> Vec<(EventKin
             occupants.by_session(client).map(|it| (EventKind::Left, occupancy(&it.jid, client))),
         ),
         Change::Destroyed => occupants.iter().flat_map(left).collect(),
-        Change::Affiliation(user, entry) => {
-            let affiliation = entry.as_ref().map_or(Affiliation::None, |entry| entry.affiliation);
-            vec![(
-                EventKind::Affiliation,
-                json!({ "user": user.as_str(), "affiliation": affiliation.name() }),
-            )]
-        }
         _ => vec![],
     }
 }

@@ -143,6 +143,9 @@ impl Chain {
             false => format!("records {first} to {last} are missing"),
         };
         let (mut problems, mut last, mut last_hash) = (vec![], self.start.number, &self.start.hash);
+        if self.heads.iter().all(|head| head.number < last) && last > 0 {
+            problems.push(format!("the stored head was lost or set back after record {last}"));
+        }
         for (&number, (previous, hash, _)) in self.records.iter().filter(|it| *it.0 > self.start.number) {
             if number - last > 1 {
                 problems.push(missing(last + 1, number - 1));

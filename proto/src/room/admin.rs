@@ -223,7 +223,7 @@ impl Room {
     /// Applies permitted and stored items. Removed occupants are told first, then the sender, then all others (§8.2).
     pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, step: &mut Step<'_, Self>) {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
-        let mut updates = Vec::new();
+        let (by, mut updates) = (changer(iq, step), Vec::new());
         let are_few = items.len() <= CHANGES_MAX;
         let bans_domains = items.iter().any(|item| item.user().is_some_and(|user| user.node().is_none()));
         for item in items {
@@ -234,7 +234,13 @@ impl Room {
             }
             let managed = item.user().filter(|_| step.options.is_node_request(iq)).cloned();
             let entry = self.entry(&item, iq, step);
-            let absent = self.apply_item(item, entry, (actor.as_ref(), version.clone()), &mut updates, step);
+            let absent = self.apply_item(
+                item,
+                entry,
+                (actor.as_ref(), by.as_ref(), version.clone()),
+                &mut updates,
+                step,
+            );
             // Only local members get a nickname. The affiliation does not depend on it.
             managed.iter().for_each(|user| drop(self.assign_nick(user, step)));
             if let Some((user, old)) = absent.filter(|_| are_few) {
@@ -264,7 +270,7 @@ impl Room {
         // Outcasts have no reserved nickname (§9.1). An empty nickname removes the reservation (§9.5).
         let nick =
             nick.clone().or(old).filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
-        let by = iq.from.as_ref().filter(|from| !env.options.is_host_address(from)).map(Jid::to_bare);
+        let by = changer(iq, env);
         let granted_by =
             match self.affiliations.get(user).filter(|old| old.affiliation >= Affiliation::Member) {
                 Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
@@ -285,7 +291,7 @@ impl Room {
         &mut self,
         item: Item,
         entry: Option<Entry>,
-        (actor, version): (Option<&String>, Option<String>),
+        (actor, by, version): (Option<&String>, Option<&BareJid>, Option<String>),
         updates: &mut Vec<OccupantUpdate>,
         step: &mut Step<'_, Self>,
     ) -> Option<(BareJid, Affiliation)> {
@@ -300,7 +306,7 @@ impl Room {
             }
             Item::Affiliation { user, reason, .. } => {
                 let old = self.own_affiliation(&user);
-                self.set_affiliation(&user, entry, step);
+                self.set_affiliation(&user, entry, by, step);
                 let versions = self.versions_since(version);
                 let here: Vec<_> = self.occupants.of_user(&user).cloned().collect();
                 let is_absent = here.is_empty();
@@ -383,6 +389,11 @@ impl Room {
         }
         OccupantUpdate { occupant, notice, was_shown, gains_real_jids }
     }
+}
+
+/// The user who sends a request. `None`: the server sends it.
+fn changer(iq: &Stanza, env: &Env<'_>) -> Option<BareJid> {
+    iq.from.as_ref().filter(|from| !env.options.is_host_address(from)).map(Jid::to_bare)
 }
 
 fn occupant_item(occupant: &Occupant) -> Element {

@@ -38,7 +38,7 @@ impl Room {
         let owner = requested.attr("owner").and_then(|owner| jid::BareJid::new(owner).ok());
         if let Some(owner) = &owner {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
-            self.set_affiliation(owner, Some(entry), step);
+            self.set_affiliation(owner, Some(entry), None, step);
         }
         self.store_then(self.writes_for_whole_room(&config), iq, step, move |room, iq, step| {
             room.reconfigure(config, None, step);

@@ -15,13 +15,23 @@ impl Room {
         step.features.run_room_hooks(&mut RoomCx { room: self, step }, event);
     }
 
-    /// Sets or removes an affiliation, and tells the features.
+    /// Sets or removes an affiliation, and tells the features. `by` is the user who asks for it.
     pub(super) fn set_affiliation(
         &mut self,
         user: &BareJid,
         entry: Option<Entry>,
+        by: Option<&BareJid>,
         step: &mut Step<'_, Self>,
     ) {
+        let affiliation = entry.as_ref().map_or(Affiliation::None, |entry| entry.affiliation);
+        if let Some(by) = by.filter(|by| self.own_affiliation(by) < Affiliation::Admin)
+            && self.config.members_only
+            && step.options.is_administrator(by, self.address.domain().as_str())
+        {
+            let request = format!("affiliation {} for {user}", affiliation.name());
+            step.options.audit_access(&crate::authorization::Requester::of(by), &self.address, &request);
+        }
+        crate::events::rooms::on_affiliation(self, user, affiliation, by, step);
         self.commit(Change::Affiliation(user.clone(), entry), step);
         if self.own_affiliation(user) < Affiliation::Member {
             self.release_nicks(user, step);

@@ -142,7 +142,7 @@ impl Room {
         self.store_then(writes, stanza, step, move |room, stanza, step| {
             for user in strangers {
                 let version = room.version_if_wanted();
-                room.set_affiliation(&user, Some(entry.clone()), step);
+                room.set_affiliation(&user, Some(entry.clone()), entry.granted_by.as_ref(), step);
                 room.broadcast_absent_affiliation(&user, Affiliation::None, version, step);
             }
             let Some(from) = &stanza.from else { return };

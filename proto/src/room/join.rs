@@ -115,7 +115,7 @@ impl Room {
             self.commit(Change::Created { config, locked: true }, step);
             let granted_by = Some(user.account.clone());
             let owner = Entry { affiliation: Affiliation::Owner, granted_by, ..Entry::default() };
-            self.set_affiliation(&user, Some(owner), step);
+            self.set_affiliation(&user, Some(owner), Some(&user), step);
             self.await_configuration(step);
             self.look_up_quota(&user, step);
             notice.own_codes.push(201);

@@ -26,7 +26,7 @@ impl Room {
             if self.config.persistent {
                 step.persist(self.entry_writes(&user, None).to_vec());
             }
-            self.set_affiliation(&user, None, step);
+            self.set_affiliation(&user, None, None, step);
         }
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
         self.release_nicks(&user, step);

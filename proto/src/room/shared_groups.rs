@@ -194,7 +194,7 @@ impl Room {
         if self.config.persistent && !ended.is_empty() {
             step.persist(ended.iter().flat_map(|user| self.entry_writes(user, None)).collect());
         }
-        ended.iter().for_each(|user| self.set_affiliation(user, None, step));
+        ended.iter().for_each(|user| self.set_affiliation(user, None, None, step));
     }
 
     /// Whether a group grants this room, the room does not exist, and a user asks for it or enters it, or the API writes to it.

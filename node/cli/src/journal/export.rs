@@ -78,6 +78,7 @@ impl Export {
         records.retain(|&record| {
             let clients = rooms.entry(text(record, "address")).or_default();
             match (text(record, "event"), text(record, "affiliation")) {
+                _ if record["user"] != user => {}
                 ("left", _) | (_, "none" | "outcast") => _ = clients.remove(text(record, "client")),
                 ("joined" | "affiliation", _) => _ = clients.insert(text(record, "client")),
                 _ => {}

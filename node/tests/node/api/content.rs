@@ -300,7 +300,10 @@ fn a_member_gets_no_nickname_of_an_occupant_and_a_notice_for_each_mention() {
         &format!("<message to='{room}' type='groupchat'><body>Lady</body>{mention}</message>"),
         &["Lady"],
     );
-    juliet.ask("", &["Lady</room-message>", "<mentions "]);
+    let first = juliet.until("Lady</room-message>");
+    if !first.contains("<mentions ") {
+        juliet.until("<mentions ");
+    }
 }
 
 #[test]

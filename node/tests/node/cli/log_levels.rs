@@ -52,8 +52,14 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
     nurse.enter("nurse", "capulet.lit", "well a day", None);
     nurse.request("to='hall@conference.capulet.lit'", "<query xmlns='urn:xmpp:mam:2'/>");
     nurse.join("hall@conference.capulet.lit", "Nurse");
+    let item = "<item affiliation='member' jid='nurse@capulet.lit'/>";
+    nurse.request(
+        "to='hall@conference.capulet.lit'",
+        &format!("<query xmlns='{}'>{item}</query>", muster_proto::ns::MUC_ADMIN),
+    );
     let log = says("audit list --search content --json");
-    for entry in ["archive export", "export", "backup", "urn:xmpp:mam:2", "join"] {
+    let membership = "affiliation member for nurse@capulet.lit";
+    for entry in ["archive export", "export", "backup", "urn:xmpp:mam:2", "join", membership] {
         assert!(log.contains(&format!("{entry:?}")), "{entry}: {log}");
     }
 }

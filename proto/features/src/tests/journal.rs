@@ -368,6 +368,30 @@ fn a_full_journal_refuses_the_messages_of_its_addresses() {
 }
 
 #[test]
+fn an_affiliation_counts_for_the_user_who_changes_it() {
+    let (mut world, _, romeo) = stage(Receiver::journal("j", &["capulet.lit"]));
+    join(&mut world, romeo, "R");
+    let query =
+        format!("<query xmlns='{}'><item affiliation='outcast' jid='a@b.lit'/></query>", ns::MUC_ADMIN);
+    world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
+    assert_eq!(column(&world, HALL, "affiliation"), "owner outcast");
+    for (field, _) in (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it)))) {
+        assert!(!field.contains(HALL) || share_of_field(&field, &world.options).account == ROMEO, "{field}");
+    }
+}
+
+#[test]
+fn a_head_that_is_lost_or_older_than_a_saved_one_is_a_problem() {
+    let head = |number| Head { chain: 1, number, ..Head::default() };
+    for (end, is_intact) in [(None, false), (Some(1), false), (Some(2), true)] {
+        let mut verifier = Verifier::default();
+        verifier.start_after(JULIET, &head(2));
+        end.iter().for_each(|number| verifier.expect(JULIET, &head(*number)));
+        assert_eq!(verifier.finish(u64::MAX).problems.is_empty(), is_intact, "{end:?}");
+    }
+}
+
+#[test]
 fn only_the_server_secret_makes_records_and_heads() {
     let (mut world, _, romeo) = stage(Receiver::journal("j", &[JULIET]));
     let mut write = |change: &dyn Fn(Head) -> Option<Head>| {
