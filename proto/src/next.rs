@@ -15,13 +15,16 @@ use crate::wire::{NEXT, version};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fragile(pub u64);
 
-const BROKEN_ONE_IN: u64 = 8;
+/// The powers of two from this number on are broken. So the fault ends, and a test can wait until all replicas are complete.
+const BROKEN_MIN: u64 = 8;
 
 impl<'de> Deserialize<'de> for Fragile {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let is_named = deserializer.is_human_readable();
         match u64::deserialize(deserializer)? {
-            number if !is_named && number % BROKEN_ONE_IN == 0 => Err(D::Error::custom("broken on purpose")),
+            number if !is_named && number >= BROKEN_MIN && number.is_power_of_two() => {
+                Err(D::Error::custom("broken on purpose"))
+            }
             number => Ok(Self(number)),
         }
     }
