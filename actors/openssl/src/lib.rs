@@ -15,7 +15,7 @@ use openssl::ex_data::Index;
 use openssl::ssl::{SslContext, SslContextBuilder, SslRef, SslSession};
 use openssl_sys::{EVP_CIPHER_CTX, EVP_MAC_CTX, OSSL_PARAM, SSL, SSL_CTX, SSL_SESSION};
 
-pub use signals::record_fatal_signals;
+pub use signals::{CrashRecord, record_fatal_signals};
 
 /// The number of the extension `server_name` (RFC 6066 §3).
 const SERVER_NAME: c_uint = 0;

@@ -4,16 +4,33 @@ use std::ffi::c_int;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::ptr::null_mut;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 const SIGNALS: [c_int; 5] = [libc::SIGABRT, libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE];
 
-/// The file, and the former action of each of the [`SIGNALS`].
-static STATE: OnceLock<(File, [libc::sigaction; SIGNALS.len()])> = OnceLock::new();
+/// The record, and the former action of each of the [`SIGNALS`].
+static STATE: OnceLock<(Arc<CrashRecord>, [libc::sigaction; SIGNALS.len()])> = OnceLock::new();
 
-/// Writes the number of a fatal signal into the first byte of the file, before the signal has its usual effect.
-/// Only the first call in a process has an effect.
-pub fn record_fatal_signals(file: File) {
+/// Numbers in memory that a signal handler can save.
+pub struct CrashRecord {
+    /// The file that gets the numbers, in the byte order of this machine.
+    pub file: File,
+    /// The first number is that of the fatal signal.
+    pub numbers: [AtomicU64; 1024],
+}
+
+impl CrashRecord {
+    /// Writes the numbers to the file. Returns whether all were written.
+    pub fn save(&self) -> bool {
+        let (start, bytes) = (self.numbers.as_ptr().cast(), size_of_val(&self.numbers));
+        // SAFETY: the kernel only reads the numbers, which are valid during the call.
+        unsafe { libc::pwrite(self.file.as_raw_fd(), start, bytes, 0) == bytes.cast_signed() }
+    }
+}
+
+/// Saves the record at a fatal signal, before the signal has its usual effect. Only the first call in a process has an effect.
+pub fn record_fatal_signals(record: Arc<CrashRecord>) {
     let install = |signal| {
         // SAFETY: `sigaction` is plain data, for which zeros are valid. The handler calls only async-signal-safe functions.
         unsafe {
@@ -25,18 +42,18 @@ pub fn record_fatal_signals(file: File) {
             former
         }
     };
-    STATE.get_or_init(|| (file, SIGNALS.map(install)));
+    STATE.get_or_init(|| (record, SIGNALS.map(install)));
 }
 
 /// After the return, the instruction that has caused a fault runs again and meets the former action.
 extern "C" fn on_signal(signal: c_int) {
-    let Some(((file, former), index)) = STATE.get().zip(SIGNALS.iter().position(|it| *it == signal)) else {
+    let Some(((record, former), index)) = STATE.get().zip(SIGNALS.iter().position(|it| *it == signal)) else {
         return;
     };
-    let number = [signal as u8];
-    // SAFETY: the pointers are valid during the calls, and the file is never closed.
+    record.numbers[0].store(signal as u64, Ordering::SeqCst);
+    record.save();
+    // SAFETY: the pointer is valid during the call.
     unsafe {
-        libc::pwrite(file.as_raw_fd(), number.as_ptr().cast(), number.len(), 0);
         libc::sigaction(signal, &raw const former[index], null_mut());
         // Another process can have sent the signal. The action of SIGSEGV needs the original fault to report a stack overflow.
         if signal != libc::SIGSEGV {

@@ -3,6 +3,9 @@
 //! `in-progress` exists while a process runs, and has one entry for each thread. `crashes.json` lists the recent deaths.
 //! Neither is flushed to the disk: the page cache survives the process, and no input ends the machine.
 //!
+//! The threads record their inputs in memory, because a failover leaves no time for a system call for each input.
+//! A fatal signal saves the entries. A kill for lack of memory gives no signal, so a task also saves them often.
+//!
 //! A death blames its inputs only with evidence that the process has ended by itself. Either it has recorded a fatal signal, or the
 //! kernel has counted a kill for lack of memory. A process also blames an input whose step hangs.
 
@@ -11,10 +14,11 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use muster_openssl::CrashRecord;
 use muster_proto::machine::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -23,8 +27,6 @@ use super::Fingerprint;
 
 /// Threads beyond this number share their entries.
 const THREADS_MAX: usize = 511;
-/// An entry has two numbers. The first entry has a fatal signal and [`memory_kills`]. Each other one has a fingerprint and a serial number.
-const ENTRY_BYTES: usize = size_of::<u128>();
 /// The number of deaths that the file keeps.
 const CRASHES_MAX: usize = 32;
 /// A step hangs if this number of consecutive checks find it in progress.
@@ -51,7 +53,8 @@ impl Crash {
 /// The files of this process.
 pub(super) struct CrashLog {
     path: PathBuf,
-    in_progress: File,
+    /// An entry has two numbers. The first entry has a fatal signal and [`memory_kills`]. Each other one has a fingerprint and a serial number.
+    in_progress: Arc<CrashRecord>,
     /// The crashes of this process and of earlier ones with this data directory, oldest first.
     pub(super) crashes: Mutex<Vec<Crash>>,
     /// The entries at the last check, each with the number of checks that have found it.
@@ -64,13 +67,8 @@ pub(super) fn memory_kills() -> u64 {
     counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
 }
 
-fn entries(bytes: &[u8]) -> impl Iterator<Item = (u64, u64)> {
-    let entries = bytes.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| u128::from_le_bytes(*entry));
-    entries.map(|entry| (entry as u64, (entry >> 64) as u64))
-}
-
-fn entry(first: u64, second: u64) -> [u8; ENTRY_BYTES] {
-    (u128::from(second) << 64 | u128::from(first)).to_le_bytes()
+fn entries(mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = (u64, u64)> {
+    std::iter::from_fn(move || numbers.next().zip(numbers.next()))
 }
 
 impl CrashLog {
@@ -80,7 +78,7 @@ impl CrashLog {
         let listed = fs::read(&list).ok().and_then(|json| serde_json::from_slice(&json).ok());
         let mut crashes: Vec<Crash> = listed.unwrap_or_default();
         if let Ok(bytes) = fs::read(&path) {
-            let mut entries = entries(&bytes);
+            let mut entries = entries(bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes));
             let is_by_itself =
                 entries.next().is_some_and(|(signal, kills)| signal != 0 || memory_kills > kills);
             crashes.push(Crash::new(now, entries.filter(|_| is_by_itself)));
@@ -90,10 +88,14 @@ impl CrashLog {
             }
         }
         // The file keeps its blocks, so it also works on a full disk.
-        let in_progress = File::options().write(true).create(true).truncate(false).open(&path)?;
-        in_progress.write_all_at(&[0; (1 + THREADS_MAX) * ENTRY_BYTES], 0)?;
-        in_progress.write_all_at(&entry(0, memory_kills), 0)?;
-        muster_openssl::record_fatal_signals(in_progress.try_clone()?);
+        let file = File::options().write(true).create(true).truncate(false).open(&path)?;
+        let numbers = [const { AtomicU64::new(0) }; 2 * (1 + THREADS_MAX)];
+        numbers[1].store(memory_kills, Ordering::Relaxed);
+        let in_progress = Arc::new(CrashRecord { file, numbers });
+        if !in_progress.save() {
+            return Err(io::Error::last_os_error());
+        }
+        muster_openssl::record_fatal_signals(in_progress.clone());
         Ok(Self { path, in_progress, crashes: crashes.into(), checked: Mutex::default() })
     }
 
@@ -101,26 +103,31 @@ impl CrashLog {
     pub(super) fn record(&self, input: Option<Fingerprint>) -> Option<Fingerprint> {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
-            static OFFSET: usize = (1 + THREADS.fetch_add(1, Ordering::Relaxed) % THREADS_MAX) * ENTRY_BYTES;
+            // The factor keeps the entries of the first 63 threads in separate cache lines.
+            static INDEX: usize = 2 * (1 + THREADS.fetch_add(1, Ordering::Relaxed) * 8 % THREADS_MAX);
             static SERIAL: Cell<u64> = const { Cell::new(0) };
             static CURRENT: Cell<Option<Fingerprint>> = const { Cell::new(None) };
         }
-        let entry = entry(input.map_or(0, |input| input.0.get()), SERIAL.replace(SERIAL.get() + 1));
-        self.write(&entry, OFFSET.with(|offset| *offset));
+        let entry = &self.in_progress.numbers[INDEX.with(|index| *index)..];
+        entry[0].store(input.map_or(0, |input| input.0.get()), Ordering::Relaxed);
+        entry[1].store(SERIAL.replace(SERIAL.get() + 1), Ordering::Relaxed);
         CURRENT.replace(input)
     }
 
-    fn write(&self, bytes: &[u8], offset: usize) {
-        if self.in_progress.write_all_at(bytes, offset as u64).is_err() {
+    /// Writes the entries to the file.
+    pub(super) fn save(&self) {
+        if !self.in_progress.save() {
             crate::runtime::metrics::count_dropped("crash_log");
         }
     }
 
     /// Notes that this process has survived these [`memory_kills`], and adds a crash for the steps that hang.
     pub(super) fn check(&self, now: Timestamp, memory_kills: u64) {
-        self.write(&memory_kills.to_le_bytes(), size_of::<u64>());
-        let (bytes, mut checked) = (fs::read(&self.path).unwrap_or_default(), self.checked.lock());
-        let busy = entries(&bytes).skip(1).filter(|(input, _)| *input != 0);
+        let (numbers, mut checked) = (&self.in_progress.numbers, self.checked.lock());
+        numbers[1].store(memory_kills, Ordering::Relaxed);
+        self.save();
+        let numbers = numbers.iter().map(|number| number.load(Ordering::Relaxed));
+        let busy = entries(numbers).skip(1).filter(|(input, _)| *input != 0);
         *checked = busy.map(|entry| (entry, checked.get(&entry).map_or(1, |count| count + 1))).collect();
         let hung = checked.iter().filter(|(_, count)| **count == HANG_CHECKS).map(|(entry, _)| *entry);
         let (crash, mut crashes) = (Crash::new(now, hung), self.crashes.lock());

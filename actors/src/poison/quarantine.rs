@@ -11,7 +11,8 @@ use muster_cluster::{RoutingTable, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{CLUSTER, StoreError, table};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 use super::Fingerprint;
 use super::crash_log::{Crash, CrashLog, memory_kills};
@@ -34,6 +35,8 @@ const RECORDING_MS: u64 = 60_000;
 const CASCADE_TIME: Duration = Duration::from_secs(2);
 /// The failover of such a death waits for this time, in which the dead node can restart and publish its crash.
 const CASCADE_PAUSE: Duration = Duration::from_secs(3);
+/// The interval at which the recorded inputs are saved. A step needs longer to exhaust the memory of a node.
+pub(super) const SAVE_INTERVAL: Duration = Duration::from_millis(25);
 /// The timeout for one exchange with the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -41,6 +44,7 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub struct Quarantine {
     is_active: AtomicBool,
+    activated: Notify,
     log: OnceLock<CrashLog>,
     refused: ArcSwap<HashSet<Fingerprint>>,
     deaths: Mutex<CrashHistory>,
@@ -113,6 +117,18 @@ impl Quarantine {
         let is_repeated = deaths.last.replace(at).is_some_and(|last| is_recent(last, at));
         deaths.recording_until = Timestamp(at.0 + if is_repeated { RETENTION_MS } else { RECORDING_MS });
         self.is_active.store(true, Ordering::Relaxed);
+        self.activated.notify_one();
+    }
+
+    /// Saves the recorded inputs after each death. The future never completes.
+    pub async fn save_inputs(&self) {
+        loop {
+            while let Some(log) = self.log.get().filter(|_| self.is_active()) {
+                sleep(SAVE_INTERVAL).await;
+                log.save();
+            }
+            self.activated.notified().await;
+        }
     }
 
     /// Whether inputs need fingerprints now.

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::crash_log::{CrashLog, HANG_CHECKS};
-use super::quarantine::RETENTION_MS;
+use super::quarantine::{RETENTION_MS, SAVE_INTERVAL};
 use super::{Fingerprint, Quarantine};
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
@@ -68,6 +68,7 @@ async fn crash_during(input: Option<Fingerprint>, directory: &Path, storage: &dy
     let process = start(directory, storage).await;
     std::mem::forget(process.record(input));
     drop(process.record(fingerprint("honest")));
+    process.refresh(storage, now()).await;
     let file = std::fs::File::options().write(true).open(directory.join("in-progress")).unwrap();
     file.write_all_at(&[6], 0).unwrap();
     start(directory, storage).await
@@ -165,9 +166,9 @@ fn only_a_process_that_ends_by_itself_blames_its_input() {
         match how.as_str() {
             "abort" => std::process::abort(),
             "overflow" => drop(overflow_stack(0)),
-            _ => rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL)
-                .unwrap(),
+            _ => log.save(),
         }
+        rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL).unwrap();
     }
     for (how, memory_kills, is_blamed) in
         [("abort", 0, true), ("overflow", 0, true), ("kill", 1, true), ("kill", 0, false)]
@@ -178,6 +179,27 @@ fn only_a_process_that_ends_by_itself_blames_its_input() {
         assert_eq!(process.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().code(), None);
         let crashes = CrashLog::open(directory.path(), now(), memory_kills).unwrap().crashes.into_inner();
         assert_eq!(crashes[0].inputs.first().copied(), fingerprint("input").filter(|_| is_blamed), "{how}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_exhausts_the_memory_is_saved_by_a_task_and_not_by_its_thread() {
+    for (time, is_saved) in [(SAVE_INTERVAL / 2, false), (SAVE_INTERVAL * 2, true)] {
+        let (quarantine, directory) = (Quarantine::default(), tempfile::tempdir().unwrap());
+        quarantine.open(directory.path());
+        let step = async {
+            let table = |state| testing::table(1, &[("other", 8, state)]);
+            quarantine.note_table(&table(State::Up), &table(State::Down));
+            std::mem::forget(quarantine.record(fingerprint("input")));
+            tokio::time::sleep(time).await;
+        };
+        tokio::select! {
+            biased;
+            () = quarantine.save_inputs() => unreachable!(),
+            () = step => {}
+        }
+        let crashes = CrashLog::open(directory.path(), now(), u64::MAX).unwrap().crashes.into_inner();
+        assert_eq!(crashes[0].inputs.first().copied(), fingerprint("input").filter(|_| is_saved));
     }
 }
 

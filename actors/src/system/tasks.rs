@@ -78,7 +78,8 @@ pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
 
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     let node = context.clone();
-    let mut epoch = 0;
+    context.tasks.serve("quarantine", async move || node.quarantine.save_inputs().await);
+    let (node, mut epoch) = (context.clone(), 0);
     context.tasks.every("quarantine", Quarantine::REFRESH_INTERVAL, async move || {
         // A restarted node changes the view after it has published its crash.
         if std::mem::replace(&mut epoch, node.membership.epoch()) != epoch || node.quarantine.is_active() {
