@@ -12,7 +12,9 @@ pub(crate) const NFKC: ComposingNormalizerBorrowed<'static> = ComposingNormalize
 
 /// Any text in a form that ignores case, compatibility variants and invisible characters (Unicode §3.13, D147).
 pub fn fold_text(text: &str) -> String {
-    let visible = text.chars().filter(|c| c.is_ascii() || !is_ignorable(*c));
+    // The marks of annotations are invisible, but Unicode does not list them as ignorable.
+    let visible =
+        text.chars().filter(|c| c.is_ascii() || !is_ignorable(*c) && !matches!(c, '\u{fff9}'..='\u{fffb}'));
     let decomposition = icu_normalizer::DecomposingNormalizer::new_nfkd();
     let lower = decomposition.normalize_iter(visible).flat_map(char::to_lowercase);
     // The upper case merges letters that share a capital, such as ß and ss.

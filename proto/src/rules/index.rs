@@ -89,13 +89,13 @@ impl RuleList {
             return Err(format!("a domain may use `count_only`, `ask` and `on_list` {UNDECIDED_MAX} times"));
         }
         let mut list = Self { owner: owner.to_owned(), ..Self::default() };
-        let (mut names, mut texts) = (BTreeSet::new(), HashMap::<String, SparseBits>::new());
+        let (mut names, mut texts) = (BTreeSet::new(), HashMap::<Vec<u8>, SparseBits>::new());
         for (position, rule) in rules.iter().enumerate() {
             if !names.insert(&rule.name) {
                 return Err(format!("two rules have the name {:?}", rule.name));
             }
             list.add(position, rule).map_err(|problem| format!("rule {:?}: {problem}", rule.name))?;
-            rule.text.iter().for_each(|it| texts.entry(jid::fold_text(it)).or_default().push(position));
+            rule.text.iter().for_each(|it| texts.entry(text::fold(it)).or_default().push(position));
         }
         if !texts.is_empty() {
             let mut builder = NFA::builder();
@@ -195,7 +195,9 @@ impl RuleList {
         }
         let mut by_text = self.without_text;
         if let (Some((search, rules)), Some(stanza), 1..) = (&self.texts, traffic.stanza, needs_text) {
-            occurring(search, &text::of(stanza)).into_iter().for_each(|it| rules[it].add_to(&mut by_text));
+            occurring(search, &text::of(stanza, to.is_room()))
+                .into_iter()
+                .for_each(|it| rules[it].add_to(&mut by_text));
         }
         let mut positions = vec![];
         for word in 0..self.rules.len().div_ceil(64) {

@@ -115,6 +115,10 @@ impl<'a> Party<'a> {
         self.host.is_some() && self.domain() == other.domain()
     }
 
+    pub(super) fn is_room(&self) -> bool {
+        matches!(self.host, Some((_, HostKind::Rooms)))
+    }
+
     /// Whether the address is a host that passes no stanzas between users.
     fn is_server(&self) -> bool {
         self.jid.node().is_none() && self.host.as_ref().is_some_and(|(_, kind)| *kind != HostKind::PubSub)

@@ -57,7 +57,7 @@ pub struct Rule {
     /// Whether both addresses belong to one hosted domain.
     #[serde(default, skip_serializing_if = "is_default")]
     pub same_domain: Option<bool>,
-    /// Parts of the text of a message or a presence, compared by [`jid::fold_text`].
+    /// Parts of the text of a message, a presence or a change of a room, compared by [`jid::fold_text`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub text: Vec<String>,
     /// The names of [shared block lists](block_lists) that can have the sender of a stanza.
@@ -179,7 +179,7 @@ impl Rule {
         if [&self.name].into_iter().chain(&self.reason).any(|it| it.is_empty() || *it != clean_name(it)) {
             return Err("a name or a reason needs 1 to 255 bytes, without control characters".into());
         }
-        if self.text.iter().any(|text| jid::fold_text(text).is_empty() || text.len() > TEXT_BYTES_MAX) {
+        if self.text.iter().any(|it| text::fold(it).is_empty() || it.len() > TEXT_BYTES_MAX) {
             return Err(format!("each text needs 1 to {TEXT_BYTES_MAX} bytes"));
         }
         self.contradiction().map_or(Ok(()), |why| Err(why.into()))

@@ -163,7 +163,8 @@ pub(crate) fn of_service(stanza: &Stanza, env: &Env<'_>) -> Decision {
     let is_undecided = |it: &Traffic<'_>| {
         let is_of_service = env.options.is_host_address(it.from)
             || it.from.is_bare() && host_of(it.from, env.options) == Some(HostKind::Rooms);
-        is_of_service && matches!(stanza.kind, Kind::Message(_)) && !stanza.is_answer()
+        let is_to_external = host_of(it.to, env.options).is_none();
+        is_of_service && is_to_external && matches!(stanza.kind, Kind::Message(_)) && !stanza.is_answer()
     };
     let Some(traffic) = Traffic::of(stanza, env.options).filter(is_undecided) else {
         return Decision::default();
@@ -221,6 +222,11 @@ impl Decision {
             return Verdict::Pass;
         };
         let [from, to] = [&stanza.from, &stanza.to].map(|it| host_of(it.as_ref()?, env.options));
+        let is_by_text = self.stopped_by().is_some_and(|it| !it.text.is_empty());
+        let is_stopped_when_empty = |stanza: &mut Stanza| {
+            stanza.set_children([]);
+            Traffic::of(stanza, env.options).is_some_and(|it| it.decide(env.options).stops())
+        };
         let gets_error = match (stanza.kind, to) {
             (Kind::Presence(Unsubscribe | Unsubscribed), _)
             | (Kind::Presence(Unavailable), Some(HostKind::Rooms)) => {
@@ -231,14 +237,15 @@ impl Decision {
                 return Verdict::Pass;
             }
             // Only the status is forbidden, and the receiver must see the sender go offline.
-            (Kind::Presence(Unavailable), _) if self.stopped_by().is_some_and(|it| !it.text.is_empty()) => {
-                stanza.set_children([]);
-                let rest = Traffic::of(stanza, env.options).map(|it| it.decide(env.options));
-                return if rest.is_some_and(|it| it.stops()) { Verdict::Drop } else { Verdict::Pass };
+            (Kind::Presence(Unavailable), _) if is_by_text => {
+                return if is_stopped_when_empty(stanza) { Verdict::Drop } else { Verdict::Pass };
             }
-            (Kind::Presence(kind), _) => {
-                kind == Subscribe || kind == Available && stanza.facts.contains(Facts::MUC)
+            (Kind::Presence(Available), _) if stanza.facts.contains(Facts::MUC) => true,
+            // A forbidden nickname gets an error, and a forbidden status does not.
+            (Kind::Presence(Available), Some(HostKind::Rooms)) if is_by_text => {
+                is_stopped_when_empty(&mut stanza.clone())
             }
+            (Kind::Presence(kind), _) => kind == Subscribe,
             // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
             (Kind::Message(kind), Some(HostKind::Users))
                 if from != to
