@@ -1,14 +1,15 @@
 //! The events of attempts that a rule has stopped. The deciding account or room writes them, for the journals of both parties.
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 
 use super::{EventKind, Receiver, backlog, message, write};
 use crate::hooks::{Cx, FeatureChange, RoomCx, States, Verdict};
 use crate::machine::{Machine, Step};
+use crate::room::{self, Room};
 use crate::rules::Decision;
+use crate::session;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use crate::store::QueueState;
-use crate::{room, session};
 
 /// [`Decision::enforce`] at an account, with the event.
 pub fn enforce_at_account(decision: &Decision, stanza: &mut Stanza, cx: &mut Cx<'_, '_>) -> Verdict {
@@ -27,12 +28,22 @@ pub fn record_at_account(decision: &Decision, stanza: &Stanza, cx: &mut Cx<'_, '
 
 /// [`Decision::enforce`] at a room, with the event.
 pub fn enforce_at_room(decision: &Decision, stanza: &mut Stanza, cx: &mut RoomCx<'_, '_>) -> Verdict {
-    if cx.room.exists()
-        && let Some(change) = record(decision, stanza, (&cx.room.address, &cx.room.features), cx.step)
-    {
-        cx.room.commit(room::Change::Feature(change), cx.step);
-    }
+    record_at_room(decision, stanza, cx.room, cx.step);
     decision.enforce(stanza, cx.step)
+}
+
+/// As [`record_at_account`], at a room.
+pub(crate) fn record_at_room(
+    decision: &Decision,
+    stanza: &Stanza,
+    room: &mut Room,
+    step: &mut Step<'_, Room>,
+) {
+    if room.exists()
+        && let Some(change) = record(decision, stanza, (&room.address, &room.features), step)
+    {
+        room.commit(room::Change::Feature(change), step);
+    }
 }
 
 fn record<M: Machine>(
@@ -51,7 +62,8 @@ fn record<M: Machine>(
             Kind::Presence(kind) => kind == PresenceType::Subscribe || stanza.facts.contains(Facts::MUC),
             Kind::Iq(kind) => kind == IqType::Set,
         };
-        let mut parties = stanza.from.iter().chain(&stanza.to).chain(&indirect).map(|it| it.to_bare());
+        let mut parties =
+            stanza.from.iter().chain(&stanza.to).chain(&indirect).chain([&**owner.0]).map(Jid::to_bare);
         let state =
             |party| backlog::queue_state(&party, (from, stanza), options, |it| it.name == receiver.name);
         is_attempt

@@ -185,7 +185,7 @@ impl Room {
         }
         self.note_private(&to.to_bare(), &message, step);
         events::rooms::on_invitation(self, &message, from, step);
-        step.route(message);
+        self.send_for(from, message, step);
     }
 
     /// The address of an inviter in the invitation. An anonymous room names the occupant JID (§7.8.2), or itself.
@@ -219,7 +219,7 @@ impl Room {
         stanza.from.iter().for_each(|from| author::add(&mut message, from));
         self.note_private(&inviter, &message, step);
         events::rooms::on_invitation(self, &message, &invitee, step);
-        step.route(message);
+        self.send_for(&invitee, message, step);
         self.close_invitation(Invitation { invitee, inviter }, step);
     }
 

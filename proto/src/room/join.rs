@@ -14,6 +14,7 @@ use super::nick_index::comparable;
 use super::occupants::{Occupant, OccupantSession};
 use super::{Change, Room};
 use crate::authorization::Requester;
+use crate::events::refusals::record_at_room;
 use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Step};
 use crate::ns;
@@ -217,12 +218,8 @@ impl Room {
         let admission = self.decide_admission(&user, step);
         if admission.stops() {
             let join = Stanza::presence(PresenceType::Available).with(&el("x", ns::MUC));
-            let mut join = join.with_from(from.clone()).with_to(jid.clone());
-            _ = crate::events::refusals::enforce_at_room(
-                &admission,
-                &mut join,
-                &mut crate::hooks::RoomCx { room: self, step },
-            );
+            admission.count();
+            record_at_room(&admission, &join.with_from(from.clone()).with_to(jid.clone()), self, step);
             return Err(admission.error());
         }
         self.nick_is_free(&nick, &user)?;

@@ -10,8 +10,11 @@ use minidom::Element;
 use super::Room;
 use super::affiliations::Role;
 use super::broadcast::Notice;
+use crate::events::refusals::enforce_at_room;
+use crate::hooks::{RoomCx, Verdict};
 use crate::machine::{Env, Step};
-use crate::rules::{Decision, Traffic, TrafficKind};
+use crate::rules::{Decision, Traffic, TrafficKind, of_service};
+use crate::stanza::Stanza;
 use crate::{author, ns};
 
 /// The users in the room, in classes that the rules treat alike. A check visits one user of each class. This is not replicated.
@@ -53,6 +56,20 @@ impl Room {
             .chain(unchecked.iter().filter(is_other));
         let to_room = Traffic::new(TrafficKind::Room, user, &self.address).decide(env.options);
         to_room.and(others.map(|other| self.decide_meeting(user, other, env)))
+    }
+
+    /// Sends a message that the room has made for a user. An external domain has no journal records, so the room stops a
+    /// forbidden message itself. The record names the user as the sender, and counts against that user's share.
+    pub fn send_for(&mut self, user: &Jid, message: Stanza, step: &mut Step<'_, Self>) {
+        let decision = of_service(&message, step);
+        if !decision.stops() {
+            return step.route(message);
+        }
+        let attempt = &mut message.clone().with_from(user.clone());
+        if let Verdict::Refuse(error) = enforce_at_room(&decision, attempt, &mut RoomCx { room: self, step })
+        {
+            step.refuse(&message, error);
+        }
     }
 
     /// Removes the occupants that the rules do not permit. Of two separated users, the one whose class has not changed stays.

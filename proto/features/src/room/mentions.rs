@@ -98,7 +98,7 @@ fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &
 
 /// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
 /// registered with the room. Returns the notified members.
-fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<BareJid> {
+fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<BareJid> {
     let children = original.children();
     let is_mention =
         |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
@@ -130,11 +130,12 @@ fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<Bar
     real.into_iter().for_each(|real| author::add(&mut signed, real));
     let anonymous = notice(message);
     absent.truncate((BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX));
+    let author = room.author_of(original).map_or(&room.address, |it| &it.user).clone();
     for user in &absent {
         let notice = if room.shows_addresses(&Requester::of(user), step) { &signed } else { &anonymous };
         let mut notice = notice.clone().with_to(user.clone());
         room.inviter_of(user, step).iter().for_each(|inviter| author::add_inviter(&mut notice, inviter));
-        step.route(notice);
+        room.send_for(&author, notice, step);
     }
     absent
 }

@@ -291,6 +291,27 @@ fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
 }
 
 #[test]
+fn a_full_share_of_an_ordinary_webhook_refuses_only_the_messages_of_its_sender() {
+    let kinds = vec![EventKind::Message, EventKind::RoomMessage, EventKind::Connected];
+    let (mut world, juliet, romeo) =
+        stage(Receiver { name: "j".into(), kinds, addresses: vec!["capulet.lit".into()], journal_max: None });
+    say(&mut world, romeo, JULIET, "<body>a</body>");
+    let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
+    let senders = fields.filter_map(|(field, _)| Some(field.split_once('&')?.1.to_owned()));
+    assert_eq!(Vec::from_iter(senders), [ROMEO]);
+    fill(&world, &[("montague.lit", ROMEO)]);
+    join(&mut world, romeo, "R");
+    set_persistent(&mut world, romeo, true);
+    join(&mut world, juliet, "J");
+    assert!(world.hears_xml(romeo).concat().contains(&format!("{HALL}/J")), "Romeo has entered");
+    for (client, to, is_refused) in
+        [(romeo, JULIET, true), (romeo, HALL, true), (juliet, ROMEO, false), (juliet, HALL, false)]
+    {
+        assert_eq!(say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"), is_refused);
+    }
+}
+
+#[test]
 fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_shares() {
     let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
     join(&mut world, romeo, "R");
@@ -433,6 +454,32 @@ fn the_journal_of_either_party_has_the_attempts_that_a_rule_has_stopped() {
         join(&mut world, romeo, "R");
         assert_eq!(column(&world, HALL, "rule"), of_room);
     }
+}
+
+#[test]
+fn a_room_records_what_a_rule_stops_between_it_and_another_server() {
+    let (mut world, juliet, _) = stage(Receiver::journal("j", &[HALL]));
+    join(&mut world, juliet, "J");
+    set_persistent(&mut world, juliet, true);
+    world.arrives(&format!(
+        "<presence from='a@far.example/r' to='{HALL}/A'><x xmlns='{}'/></presence>",
+        ns::MUC
+    ));
+    let rule =
+        json!([{ "name": "a", "from": [HALL], "to": ["b.example"], "both_ways": true, "action": "drop" }]);
+    world.options.rules.set(vec![RuleList::new(ALL_DOMAINS, serde_json::from_value(rule).unwrap()).unwrap()]);
+    let invite = format!("<x xmlns='{}'><invite to='b@b.example'/></x>", ns::MUC_USER);
+    let invite = format!("<message from='a@far.example/r' to='{HALL}'>{invite}</message>");
+    world.arrives(&invite);
+    let last = queued(&world, HALL).pop().unwrap();
+    assert_eq!([&last["event"], &last["from"], &last["to"]], ["refused", "a@far.example/r", "b@b.example"]);
+    assert!(world.outside.iter().all(|it| it.to.as_ref().is_none_or(|to| to.as_str() != "b@b.example")));
+    let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
+    assert_eq!(share_of_field(&fields.max().unwrap().0, &world.options).account, "far.example");
+    world.arrives(&format!(
+        "<message from='b@b.example/r' to='{HALL}' type='groupchat'><body>a</body></message>"
+    ));
+    assert_eq!(column(&world, HALL, "rule"), "a a");
 }
 
 #[test]
