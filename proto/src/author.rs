@@ -12,9 +12,11 @@
 //! | may not know it, and can notice a missing stanza | neither |
 
 use jid::Jid;
+use memchr::memmem;
 use minidom::Element;
 
 use crate::accounts::references::is_local;
+use crate::archive::attribute;
 use crate::classify::foreign_authors;
 use crate::ns;
 use crate::registries::Registries;
@@ -42,15 +44,16 @@ pub fn add_inviter(stanza: &mut Stanza, inviter: &Jid) {
     stanza.push(&el("author", ns::AUTHOR).with("inviter", inviter.as_str()));
 }
 
-/// Removes and returns the address of [`add_inviter`].
+/// Removes and returns the address of [`add_inviter`], whose element follows all other authors. The stanza is not parsed.
 pub fn take_inviter(stanza: &mut Stanza) -> Option<Jid> {
-    let inviter = |it: &Element| Jid::stored(it.attr("inviter").filter(|_| it.has_ns(ns::AUTHOR))?).ok();
-    let has_one =
-        stanza.facts.contains(Facts::AUTHOR) && memchr::memmem::find(&stanza.inner, b" inviter=").is_some();
-    let mut children = has_one.then(|| stanza.children())?;
-    let found = children.remove(children.iter().position(|it| inviter(it).is_some())?);
-    stanza.set_children(&children);
-    inviter(&found)
+    let inner = stanza.facts.contains(Facts::AUTHOR).then_some(&stanza.inner)?;
+    let (before, rest) = inner.split_at(memmem::rfind(inner, b"<author ")?);
+    let (element, after) = rest.split_at(memmem::find(rest, b"/>")? + 2);
+    let inviter = Jid::stored(&attribute(element, "inviter")?).ok()?;
+    let has_authors = memmem::find(before, ns::AUTHOR.as_bytes()).is_some();
+    stanza.inner = [before, after].concat().into();
+    stanza.facts.set(Facts::AUTHOR, has_authors);
+    Some(inviter)
 }
 
 fn is_once(child: &Element) -> bool {

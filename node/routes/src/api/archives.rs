@@ -246,9 +246,8 @@ pub(super) async fn archive_id(
     with: Option<&str>,
     id: &str,
 ) -> Result<String, ApiError> {
-    let is_entry =
-        !is_message_id(id) || read(shared, owner, &[("ids", Some(id))], (true, None, Some(1))).await.is_ok();
-    let found = if is_entry { None } else { find(shared, owner, with, id).await?.pop() };
+    let mut all = if is_message_id(id) { find(shared, owner, with, id).await? } else { vec![] };
+    let found = all.pop().filter(|_| all.iter().all(|it| it.archive_id != id));
     Ok(found.map_or_else(|| id.to_owned(), |it| it.archive_id))
 }
 
