@@ -168,11 +168,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self
-        && classify(message).is_for_account_archive()
-        && should_archive(cx, message.to.as_ref())
-        && !corrects_retracted(cx, message)
-    {
+    if !is_to_self && classify(message).is_for_account_archive() && should_archive(cx, message.to.as_ref()) {
         let id = archive::next_id(cx.session.last_archive_id, cx.step.date);
         // Results take their ids from the entries, so an id that the client has added must not be stored.
         let mut message = Stanza::clone(message);

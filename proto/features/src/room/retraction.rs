@@ -15,7 +15,7 @@ use muster_proto::archive::{ARCHIVE, attribute, conversation};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
 use muster_proto::machine::{Step, Timestamp};
 use muster_proto::session::Session;
-use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use muster_proto::store::Page;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{Build, el};
@@ -23,6 +23,7 @@ use muster_proto::{codecs, datetime, ns};
 
 use crate::is_own;
 use by_administrator::Removal;
+use in_accounts::corrects_retracted;
 
 /// The number of a chat's messages that a retraction searches, and that a removal searches for corrections.
 const SEARCHED_MAX: usize = 2_000;
@@ -52,6 +53,9 @@ impl Feature for Retraction {
         for place in [AddressKind::Host, AddressKind::Account, AddressKind::Room] {
             hooks.announce(place, &[ns::RETRACT, ns::RETRACT_TOMBSTONE]);
         }
+        hooks.filter(Filter::FromClient, |cx, it| {
+            if corrects_retracted(cx, it) { refuse_correction() } else { Verdict::Pass }
+        });
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, on_sent);
         hooks.state::<in_accounts::RetractedIds>();
@@ -90,7 +94,15 @@ fn tombstone(message: &Stanza, retracted: &Element) -> Stanza {
     tombstone
 }
 
+fn refuse_correction() -> Verdict {
+    Verdict::Refuse(Condition::NotAllowed.text("This message was removed, so you cannot correct it."))
+}
+
 fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
+    // The archive has examined the messages that it took.
+    if cx.delivery.archive_id.is_none() && corrects_retracted(cx, message) {
+        return refuse_correction();
+    }
     in_accounts::on_incoming(cx, message);
     if message.facts.contains(Facts::RETRACT) {
         retract_in_archive(cx, message);

@@ -1,4 +1,4 @@
-//! The last retracted messages of an account's conversations. The archive takes no later correction of them, and clients
+//! The last retracted messages of an account's conversations. The account refuses each later correction of them, and clients
 //! do not get them from the offline store.
 
 use std::collections::VecDeque;
@@ -82,14 +82,7 @@ fn is_direct(message: &Stanza) -> bool {
 
 /// Remembers the retraction of any sender while messages wait. Unacknowledged messages count, because they can be stored later.
 pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
-    if !is_direct(message) {
-        return;
-    }
-    // The archive has examined the messages that it took.
-    if cx.delivery.archive_id.is_none() {
-        corrects_retracted(cx, message);
-    }
-    let Some(id) = retracted_id(message) else { return };
+    let Some(id) = retracted_id(message).filter(|_| is_direct(message)) else { return };
     let Session { offline, resources, .. } = &*cx.session;
     let has_unacked =
         resources.iter().flat_map(|client| &client.managed).any(|managed| !managed.queue.is_empty());
@@ -120,7 +113,7 @@ pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
 
 /// Examines a new message. Returns whether it corrects a retracted message.
 pub fn corrects_retracted(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
-    if cx.session.features.get::<RetractedIds>().is_none() {
+    if cx.session.features.get::<RetractedIds>().is_none() || !is_direct(message) {
         return false;
     }
     if corrects_known(cx.session, message) {

@@ -12,7 +12,7 @@ use muster_proto::stanza::{Condition, Facts, Stanza};
 use serde::{Deserialize, Serialize};
 
 use super::versions::{self, Target, Version};
-use super::{RETRIES_MAX, retracted, retracted_id};
+use super::{RETRIES_MAX, refuse_correction, retracted, retracted_id};
 use crate::room::occupant_id;
 
 /// The ids of removed messages that a room remembers. A message has two or three.
@@ -66,9 +66,7 @@ fn check(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
         && let Some(author) = cx.room.author_of(message)
         && versions::corrected(&message.to_element()).is_some_and(|id| is_removed(cx.room, author, id))
     {
-        return Verdict::Refuse(
-            Condition::NotAllowed.text("This message was removed, so you cannot correct it."),
-        );
+        return refuse_correction();
     }
     let Some(Target { requester, .. }) = target(cx.room, message) else { return Verdict::Pass };
     let allowed = cx.room.may_search(&message.clone().with_from(requester), cx.step);

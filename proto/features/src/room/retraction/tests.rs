@@ -118,6 +118,25 @@ fn archives_of_accounts_take_no_correction_of_a_retracted_message() {
 }
 
 #[test]
+fn a_correction_of_a_retracted_message_is_refused_in_both_directions() {
+    let mut world = crate::testing::new_world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let correction =
+        "id='b'><body>wrong</body><replace xmlns='urn:xmpp:message-correct:0' id='a'/></message>";
+    let sent = "<message to='romeo@far.example' type='chat'";
+    let received = "<message from='romeo@far.example/r' to='juliet@capulet.lit' type='chat'";
+    world.says(juliet, &format!("{sent} {}", retract("a", "r")));
+    world.arrives(&format!("{received} {}", retract("a", "r")));
+    world.hears(juliet);
+    world.outside.clear();
+    world.says(juliet, &format!("{sent} {correction}"));
+    assert!(world.hears_xml(juliet).concat().contains("<not-allowed") && world.outside.is_empty());
+    world.arrives(&format!("{received} {correction}"));
+    assert!(world.hears(juliet).is_empty());
+    assert_eq!(Vec::from_iter(world.outside.iter().map(|it| it.kind)), [Kind::Message(MessageType::Error)]);
+}
+
+#[test]
 fn only_the_author_retracts_a_message_and_need_not_be_a_contact() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
