@@ -14,6 +14,7 @@ use muster_cluster::simulation::Environment;
 use muster_proto::external::partition;
 use muster_proto::federation::parent_domain;
 use muster_proto::machine::{Connect, Order, Unreachable};
+use muster_proto::share::Share;
 use muster_proto::stanza::{Condition, StanzaError};
 use muster_proto::stream::Profile;
 use muster_proto::stream::server::{DialbackClaim, Outgoing};
@@ -30,9 +31,9 @@ use crate::federation::dial::{self, Failure, Targets};
 use crate::federation::peer_metrics;
 use crate::federation::resolver::{self, LookupFailed, Resolver};
 use crate::overload::rate_limits::Admission;
-use crate::overload::{KeyedSemaphore, Permit};
+use crate::overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit, ShareKey};
 
-// queue: Connections to other servers, with their DNS lookups | {ATTEMPTS_MAX} at once; {ATTEMPTS_PER_PARENT_MAX} for each parent domain | no queue | {RECONNECT} after a lost connection | The attempt fails.
+// queue: Connections to other servers, with their DNS lookups | {ATTEMPTS_MAX} at once; {ATTEMPTS_PER_PARENT_MAX} for each parent domain; {WAITING_MAX} wait for {WAIT_TIME_MAX} | shares of senders | {RECONNECT} after a lost connection | The attempt fails.
 
 /// The delay before a lost connection is opened again.
 const RECONNECT: Backoff = Backoff::millis(1_500, 1_500);
@@ -42,6 +43,13 @@ const SUSPENDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 256;
 /// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
 const ATTEMPTS_PER_PARENT_MAX: usize = 32;
+/// The number of attempts that wait for the share of their sender. One login can cause hundreds.
+const WAITING_MAX: usize = 4_096;
+/// The time limit of that wait. Stanzas must still wait when the attempt begins.
+const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The permits of an attempt: for its destination, and for the share of its sender.
+type Permits = (Permit<String>, Option<FairPermit>);
 
 /// How other servers are reached.
 pub struct Federation {
@@ -56,6 +64,10 @@ pub(crate) struct Dialer {
     federation: Federation,
     /// Connections for stanzas of our users.
     permits: KeyedSemaphore<String>,
+    /// Divides those connections by their senders.
+    shares: FairSemaphore,
+    /// The attempts that wait for `shares`.
+    waiting: FairSemaphore,
     /// Connections that verify dialback keys. Unauthenticated peers cause them, so they have permits of their own.
     claim_permits: KeyedSemaphore<String>,
     dns_cache: ResponseCache,
@@ -72,7 +84,9 @@ pub struct Attempt {
     error: StanzaError,
     /// The targets to try if the present connection fails. `None` while there is no connection.
     fallback: Option<Targets>,
-    permit: Option<Permit<String>>,
+    /// The share that causes the attempt. `None`: it verifies a dialback key.
+    sender: Option<ShareKey>,
+    permit: Option<Permits>,
     /// The certificates that the other server may have.
     pins: Pins,
 }
@@ -90,6 +104,8 @@ impl Dialer {
         Self {
             federation,
             permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
+            shares: FairSemaphore::shared(ATTEMPTS_MAX),
+            waiting: FairSemaphore::shared(WAITING_MAX),
             claim_permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
             dns_cache: resolver::cache(),
             simulated: None,
@@ -111,6 +127,14 @@ impl Dialer {
         let permits = if is_claim { &self.claim_permits } else { &self.permits };
         permits.try_acquire(parent_domain(domain).to_owned())
     }
+
+    /// As [`Self::permit`], after a wait for the share of the sender.
+    async fn admit(&self, domain: &str, sender: Option<ShareKey>) -> Option<Permits> {
+        let Some(sender) = sender else { return Some((self.permit(domain, true)?, None)) };
+        let _place = self.waiting.try_acquire(sender)?;
+        let share = tokio::time::timeout(WAIT_TIME_MAX, self.shares.acquire(sender)).await.ok()?;
+        Some((self.permit(domain, false)?, Some(share)))
+    }
 }
 
 /// Connects to another server for the entity of its domain.
@@ -121,7 +145,9 @@ pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
     } else {
         Duration::ZERO
     };
-    start_attempt(context, outgoing, ResultReceiver::Domain(partition::number(&connect.to)), pause);
+    let receiver = ResultReceiver::Domain(partition::number(&connect.to));
+    let sender = Share::of(&connect.sender, &context.options.load()).into();
+    dial_after(context, pause, new_attempt(context, outgoing, receiver, Some(sender)), None);
 }
 
 /// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
@@ -149,7 +175,8 @@ pub(super) fn verify(
         }
         let (sender, verdict) = oneshot::channel();
         let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
-        start_attempt(&context, outgoing, ResultReceiver::Claim(sender), Duration::ZERO);
+        let attempt = new_attempt(&context, outgoing, ResultReceiver::Claim(sender), None);
+        dial_after(&context, Duration::ZERO, attempt, None);
         verdict.await.map_err(|_| Condition::RemoteServerTimeout)
     }
 }
@@ -172,25 +199,23 @@ async fn is_pinned(
     found.unwrap_or(Err(LookupFailed))
 }
 
-fn start_attempt(context: &Arc<NodeContext>, outgoing: Outgoing, receiver: ResultReceiver, pause: Duration) {
+fn new_attempt(
+    context: &Arc<NodeContext>,
+    outgoing: Outgoing,
+    receiver: ResultReceiver,
+    sender: Option<ShareKey>,
+) -> Attempt {
     let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
-    let error = Condition::RemoteServerTimeout.text(text);
-    let mut attempt = Attempt {
+    Attempt {
         context: context.clone(),
         outgoing,
         receiver,
-        error,
+        error: Condition::RemoteServerTimeout.text(text),
         fallback: None,
+        sender,
         permit: None,
         pins: Pins::default(),
-    };
-    let Some(dialer) = SocketRegistry::of(context).dialer.get() else { return };
-    let is_claim = matches!(attempt.receiver, ResultReceiver::Claim(_));
-    let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), is_claim) else {
-        return attempt.failed("too many connections are being opened");
-    };
-    attempt.permit = Some(permit);
-    dial_after(context, pause, attempt, None);
+    }
 }
 
 fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, targets: Option<Targets>) {
@@ -208,6 +233,12 @@ fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, tar
 
 async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Option<Targets>) {
     let Some(dialer) = SocketRegistry::of(&context).dialer.get() else { return };
+    if attempt.permit.is_none() {
+        let Some(permit) = dialer.admit(attempt.outgoing.to.as_str(), attempt.sender).await else {
+            return attempt.failed("too many connections are being opened");
+        };
+        attempt.permit = Some(permit);
+    }
     let federation = &dialer.federation;
     let to = attempt.outgoing.to.as_str();
     let rules = context.options.load().federation.rules();
@@ -335,6 +366,7 @@ impl Drop for Attempt {
                 receiver: std::mem::replace(&mut self.receiver, ResultReceiver::Nobody),
                 error: self.error.clone(),
                 fallback: None,
+                sender: self.sender,
                 permit: self.permit.take(),
                 pins: Pins::default(),
             };

@@ -23,6 +23,8 @@ pub struct SocketId {
 pub struct Connect {
     /// The local domain.
     pub from: Box<str>,
+    /// The bare address of the sender of the oldest waiting stanza. The attempt counts for its share.
+    pub sender: Box<str>,
     /// The [address](crate::external::partition::address) of the partition of the remote domain.
     pub to: BareJid,
     /// A connection was lost a moment ago, so this one is delayed.

@@ -103,9 +103,9 @@ impl Protocol for Direction {
         }
         let sid = domain.add(NO_SOCKET, Self::Outbound(local.into()), step);
         domain.detach(sid, step);
-        domain.connect(local, false, step);
         domain.count_request(&stanza, step);
         domain.write(sid, stanza, step);
+        domain.connect(sid, false, step);
     }
 
     /// Another server may read no stanzas on a connection that it has opened.
@@ -142,8 +142,8 @@ impl Protocol for Direction {
             (Some(oldest), _) if step.now.0 > oldest.at.0 + RETRY_MILLIS_MAX => {
                 Self::give_up(domain, sid, step)
             }
-            (Some(_), Some(local)) => {
-                domain.connect(local, !is_settled, step);
+            (Some(_), Some(_)) => {
+                domain.connect(sid, !is_settled, step);
                 domain.detach(sid, step);
             }
             _ => domain.commit(Change::Removed(sid), step),
@@ -185,7 +185,7 @@ impl Protocol for Direction {
     /// The new owner makes the connections that the previous one was making.
     fn on_takeover(domain: &mut RemoteDomain, step: &mut Step<'_, ExternalDomain<Self>>) {
         let waiting = domain.connections.iter().filter(|connection| !connection.queue.is_attached());
-        waiting.filter_map(|it| it.state.sender()).for_each(|local| domain.connect(local, false, step));
+        waiting.for_each(|it| domain.connect(it.sid, false, step));
     }
 }
 
@@ -244,9 +244,13 @@ impl RemoteDomain {
         self.transient.failures.push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
-    fn connect(&self, local: &str, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
+    fn connect(&self, sid: u64, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
+        let Some(connection) = self.connection(sid) else { return };
+        let Some(local) = connection.state.sender() else { return };
+        let sender = connection.queue.queue.front().and_then(|oldest| oldest.stanza.from.as_ref());
         step.out.effects.push(Effect::Connect(Connect {
             from: local.into(),
+            sender: sender.map_or(local, |it| it.as_bare_str()).into(),
             to: partition::address(&self.address, self.partition),
             is_reconnect,
         }));

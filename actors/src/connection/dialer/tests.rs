@@ -150,7 +150,12 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
     );
     connect_to_server(
         &context,
-        Connect { from: "capulet.lit".into(), to: DOMAIN.parse().unwrap(), is_reconnect: false },
+        Connect {
+            from: "capulet.lit".into(),
+            sender: "juliet@capulet.lit".into(),
+            to: DOMAIN.parse().unwrap(),
+            is_reconnect: false,
+        },
     );
     for listener in [closing, last] {
         tokio::time::timeout(dial::TIME_MAX, listener.accept()).await.unwrap().unwrap();
@@ -186,10 +191,40 @@ async fn no_further_target_is_tried_for_a_server_that_has_left() {
         receiver: ResultReceiver::Claim(sender),
         error: Condition::RemoteServerTimeout.into(),
         fallback: targets.ok(),
+        sender: None,
         permit: None,
         pins: Pins::default(),
     };
     assert!(attempt.has_fallback());
     drop(verdict);
     assert!(!attempt.has_fallback());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_to_many_dead_domains_leaves_attempts_and_waiting_places_for_others() {
+    let listener = || Arc::new(ClientListener::new(ListenerTls::None, false, None));
+    let dialer = &Dialer::new(Federation { starttls: listener(), direct: listener() });
+    // The permits, and the time until the result.
+    let admit = |sender: ShareKey, number: usize| async move {
+        let since = tokio::time::Instant::now();
+        (dialer.admit(&format!("x{number}.example"), Some(sender)).await, since.elapsed())
+    };
+    let flooder = ShareKey(1, 1);
+    let flood = futures_util::future::join_all((0..5_000).map(|number| admit(flooder, number)));
+    let others = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        [admit(ShareKey(1, 2), 0).await, admit(ShareKey(2, 1), 0).await]
+    };
+    let (mut flood, others) = futures_util::future::join(flood, others).await;
+    assert!(others.iter().all(|(permits, wait)| permits.is_some() && wait.is_zero()));
+    assert_eq!(flood.iter().filter(|(permits, _)| permits.is_some()).count(), 48);
+    assert_eq!(flood.iter().filter(|(_, wait)| *wait >= WAIT_TIME_MAX).count(), 768);
+
+    // A waiting attempt begins when the earlier ones end.
+    let end = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        flood.clear();
+    };
+    let ((permits, wait), ()) = futures_util::future::join(admit(flooder, 0), end).await;
+    assert!(permits.is_some() && !wait.is_zero());
 }

@@ -42,6 +42,8 @@ fn the_first_stanza_makes_a_connection_and_all_wait_for_it_in_order() {
     writes(&mut world, juliet, 1);
     writes(&mut world, juliet, 2);
     writes(&mut world, romeo, 3);
+    let senders = [juliet, romeo].map(|client| world.jid(client).to_bare().to_string());
+    assert_eq!(Vec::from_iter(world.connects.iter().map(|it| it.sender.to_string())), senders);
     assert_eq!(connects(&mut world), [("capulet.lit".into(), false), ("montague.lit".into(), false)]);
     let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(ids(world.hears(link)), ["1", "2"]);
