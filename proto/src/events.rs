@@ -196,8 +196,8 @@ impl Receiver {
         complete: impl FnOnce(&mut Members),
     ) -> Write {
         // The names of fields sort the events by domain, address and time.
-        let sender =
-            self.journal_max.map(|_| backlog::field_suffix(address, &event, options)).unwrap_or_default();
+        let has_share = self.journal_max.is_some() || event.contains_key("xml");
+        let sender = if has_share { backlog::field_suffix(address, &event, options) } else { String::new() };
         let field = format!("{} {address} {id}{sender}", address.domain());
         event.insert("event_id".into(), event_id(&self.name, &field).into());
         complete(&mut event);

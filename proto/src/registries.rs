@@ -28,7 +28,7 @@ pub struct Registries {
     pub sites: Sites,
     /// The date by which old messages and events are deleted.
     pub retention_clock: RetentionClock,
-    /// The lengths of the queues of journals.
+    /// The lengths of the queues of webhooks.
     pub journal_backlogs: crate::events::backlog::Backlogs,
 }
 

@@ -1,4 +1,5 @@
-//! Admits stanzas to the queues of journals. Each waiting record counts for its *sender*, whatever chain it belongs to.
+//! Admits stanzas to the queues of webhooks. Each waiting record counts for its *sender*, whatever chain it belongs to.
+//! A webhook that is no journal counts and refuses only messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +23,10 @@ const ANSWER_MARK: &str = "@";
 /// The domain of the shares of errors and receipts.
 pub const ANSWERS: &str = "errors and receipts";
 
-/// The backlog of each journal, as this node has last read it.
+/// The backlog of each webhook, as this node has last read it.
 pub type Backlogs = Arc<RwLock<BTreeMap<String, Backlog>>>;
 
-/// The waiting records of one journal.
+/// The waiting records of one webhook.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
     /// Their number.
@@ -77,7 +78,7 @@ pub fn share_of_field<'a>(field: &'a str, options: &Options) -> Share<'a> {
     share(sender.trim_start_matches(ANSWER_MARK), sender.starts_with(ANSWER_MARK), options)
 }
 
-/// The worst state of a sender's shares in those journals of an address that pass `filter`.
+/// The worst state of a sender's shares in those webhooks of an address that pass `filter`.
 pub(crate) fn queue_state(
     address: &BareJid,
     (sender, stanza): (&Jid, &Stanza),
@@ -87,7 +88,7 @@ pub(crate) fn queue_state(
     state_of(sender, stanza, options, |it| it.covers(address, options) && filter(it))
 }
 
-/// As [`queue_state`], for all journals that pass `filter`.
+/// As [`queue_state`], for all webhooks that pass `filter`.
 pub(super) fn state_of(
     sender: &Jid,
     stanza: &Stanza,
@@ -95,8 +96,11 @@ pub(super) fn state_of(
     filter: impl Fn(&Receiver) -> bool,
 ) -> QueueState {
     let state = |receiver: &Receiver| {
-        let backlogs = receiver.journal_max.map(|_| options.journal_backlogs.read())?;
+        let backlogs = options.journal_backlogs.read();
         let full = &backlogs.get(&receiver.name).filter(|it| !it.full.is_empty())?.full;
+        if receiver.journal_max.is_none() && !receiver.takes(stanza) {
+            return None;
+        }
         let is_answer = matches!(classify(stanza).name(), "error" | "receipt");
         let of = |sender: &str| {
             let share = share(sender, is_answer, options);

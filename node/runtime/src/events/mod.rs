@@ -188,7 +188,7 @@ pub fn start(system: System, settings: Arc<StoredSettings>) {
 
 /// As [`start`], with other clients for the webhooks. A simulation supplies its own.
 pub fn start_with(system: System, settings: Arc<StoredSettings>, new_client: Box<NewClient>) {
-    backlog::start(&system);
+    backlog::start(&system, &settings);
     replay::start(system.clone());
     system.check_announced_sessions();
     let mut known = settings.config();

@@ -93,6 +93,27 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
 }
 
 #[test]
+fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
+    let api = Api::new();
+    let listener = webhook(&api, json!({ "events": ["message"] }));
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    api.configure(json!({ "webhook.vault.url": "http://127.0.0.1:1" }));
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    let send = || status(&api, "POST", "/messages", json!({ "to": JULIET, "body": "Hist!" })) < 300;
+    assert!((0..7).all(|_| send()));
+    api.configure(json!({ "webhook.vault.queue_max": 7 }));
+    let is_full = || api.config.options.journal_backlogs.read().values().any(|it| !it.full.is_empty());
+    poll_until("the share is full", is_full, |is_full| *is_full);
+    assert!(!send());
+    let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
+    assert!(health["warnings"].to_string().contains("full in the webhook vault"), "{health}");
+    api.configure(json!({ "webhook.vault.url": url }));
+    assert_eq!(receive(&listener, 7).len(), 7);
+    poll_until("the share is free", is_full, |is_full| !*is_full);
+    assert!(send());
+}
+
+#[test]
 fn changes_of_accounts_and_groups_have_events() {
     let (api, account) = (Api::new(), format!("/accounts/{JULIET}"));
     let listener = webhook(&api, json!({ "events": ["account", "group_member"] }));
@@ -188,6 +209,8 @@ fn no_record_blocks_its_chain_and_a_period_can_be_replayed() {
     let replay = |start| {
         api.does("POST", "/webhooks/{name}/replay", "/webhooks/vault/replay", json!({ "start": start }))
     };
+    let reversed = json!({ "start": "2000-01-02T00:00:00Z", "end": "2000-01-01T00:00:00Z" });
+    assert_eq!(status(&api, "POST", "/webhooks/vault/replay", reversed), 400);
     for _ in 0..2 {
         std::fs::write(api.folder.path().join("records"), json!(receive_choosily(&listener)).to_string())
             .unwrap();
