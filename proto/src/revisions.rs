@@ -80,6 +80,9 @@ pub struct Revision {
     /// Whether the author has rights only in a hosted domain.
     #[serde(default)]
     pub is_tenant: bool,
+    /// Whether a join has stored these keys. The new node has no other source for them, so their undo needs the number.
+    #[serde(default)]
+    pub is_join: bool,
     /// The kind of settings.
     #[serde(default)]
     pub subject: Subject,
@@ -199,4 +202,26 @@ pub async fn overview(store: &(impl Store + ?Sized)) -> Result<(Vec<Revision>, u
 /// The writes that remove an erased domain from the [`overview`].
 pub fn forget(domain: &str) -> Vec<Write> {
     [OPERATOR, TENANT].map(|kind| LAST_REVISIONS.remove(CLUSTER, &format!("{kind}{domain}"))).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::accounts::finish;
+    use crate::testing::{World, options};
+
+    #[test]
+    fn a_tenant_keeps_a_smaller_history_and_displaces_no_revision_of_an_operator() {
+        let mut world = World::new(options());
+        let host = world.host();
+        let large = Snapshot::from([("key".to_owned(), Stored::Plain("x".repeat(100 << 10).into()))]);
+        for is_tenant in [[false; 10], [true; 10]].concat() {
+            let mut draft = Revision { is_tenant, ..Revision::by("test") };
+            let writes = finish(draft.writes(&host, "a.test", [Snapshot::new(), large.clone()])).unwrap();
+            finish(Store::write(&host, writes)).unwrap();
+        }
+        // The tenant keeps its last revision, and the five earlier ones that fit into 512 KiB.
+        let kept = BTreeSet::from_iter(finish(of(&host, "a.test")).unwrap().iter().map(|it| it.number));
+        assert_eq!(kept, (1..=10).chain(15..=20).collect::<BTreeSet<u64>>());
+    }
 }

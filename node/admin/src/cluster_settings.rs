@@ -104,9 +104,6 @@ pub fn list(config: &Config, document: &SettingsDocument, notes: Vec<String>) ->
     SettingList { revision: document.revision(), settings, notes }
 }
 
-/// Begins the author of the revision in which a join stores the keys of a file. The new node has no other source for them.
-pub(crate) const JOIN_AUTHOR: &str = "join of ";
-
 /// The revisions of the cluster or of one domain.
 pub struct History {
     /// The newest first.
@@ -157,9 +154,7 @@ impl History {
     /// The revision with this number, or the last one that is not undone. A tenant cannot choose the latter for the cluster.
     pub fn find(self, number: Option<u64>) -> Result<Revision, SettingsError> {
         let is_own = |it: &Revision| {
-            self.horizon.is_none_or(|horizon| {
-                !it.is_tenant && it.number > horizon && !it.author.starts_with(JOIN_AUTHOR)
-            })
+            self.horizon.is_none_or(|horizon| !it.is_tenant && !it.is_join && it.number > horizon)
         };
         let found = self.revisions.iter().zip(self.list().revisions).find(|(it, listed)| {
             number

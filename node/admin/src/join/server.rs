@@ -30,7 +30,7 @@ use super::{Claim, Grant, Offer, Proof, RATE_LIMITED, READY, UNAVAILABLE, receiv
 use crate::AdminState;
 use muster_config::{Config, Store};
 use muster_runtime::credentials::{Credentials, authority, files};
-use muster_runtime::settings::{Edit, Editor, SettingsPatch};
+use muster_runtime::settings::{Edit, Editor};
 
 /// The default lifetime of a token, in minutes.
 pub const MINUTES_DEFAULT: u64 = 15;
@@ -206,12 +206,7 @@ impl Attempt {
     async fn share_settings(&self, node: &str) -> Fallible<()> {
         let (config, storage) = (self.current_config()?, self.system.storage());
         muster_runtime::secrets::load_server_secret(&config)?;
-        let editor = Editor::new(&config, &*storage);
-        let patch =
-            SettingsPatch { changes: editor.read().await?.left_to_file(&config), ..Default::default() };
-        editor
-            .change(&format!("{}{node}", crate::cluster_settings::JOIN_AUTHOR), &Edit::Patch(&patch))
-            .await?;
+        Editor::new(&config, &*storage).change(&format!("join of {node}"), &Edit::Join).await?;
         Ok(())
     }
 

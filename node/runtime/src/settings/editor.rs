@@ -77,6 +77,8 @@ pub enum Edit<'a> {
     Create(String, Value),
     /// Removes a token or the entry of a list.
     Delete(String),
+    /// Stores the keys that only this node's file has, for a joining node.
+    Join,
 }
 
 /// The stored settings, and the node whose configuration checks them.
@@ -190,6 +192,7 @@ impl<'a> Editor<'a> {
             (BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key))), Values::new());
         match edit {
             Edit::Undo(number) => revision.undoes = Some(*number),
+            Edit::Join => revision.is_join = true,
             _ => all = old.left_to_file(self.config),
         }
         all.retain(|key, _| groups.contains(cluster_keys::group(key)));
@@ -225,7 +228,7 @@ impl<'a> Editor<'a> {
         for (_, entry) in new.entries.iter_mut().filter(|(key, _)| changes.contains_key(*key)) {
             match edit {
                 Edit::Patch(patch) => entry.file.clone_from(&patch.file),
-                Edit::Create(..) => entry.file = None,
+                Edit::Create(..) | Edit::Join => entry.file = None,
                 Edit::Undo(_) | Edit::Delete(_) => {}
             }
         }
@@ -277,6 +280,7 @@ impl<'a> Editor<'a> {
             Edit::Create(key, value) => self.resolve([(key.clone(), value.clone())].into(), values),
             Edit::Delete(key) if unset(key, values).is_empty() => Err(Unknown(format!("there is no {key}"))),
             Edit::Delete(key) => Ok(unset(key, values)),
+            Edit::Join => self.resolve(document.left_to_file(self.config), values),
         }
     }
 
