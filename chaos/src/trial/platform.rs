@@ -36,6 +36,8 @@ struct Records {
     file: File,
     /// The ids of the records of each message and event. A repeated request has the same ids.
     ids: BTreeMap<(MessageId, String), BTreeSet<String>>,
+    /// The numbers of the received records, by address and chain. The defect omits none.
+    numbers: BTreeMap<(String, u64), BTreeSet<u64>>,
 }
 
 /// If the plan has the load, switches on the lists of conversations, the wall, and a journal of all addresses.
@@ -50,7 +52,8 @@ pub(super) fn start(
     let run = |testbed: &Testbed, line: &str| testbed.nodes[0].run(&Vec::from_iter(line.split(' ')));
     let (listener, path) = (TcpListener::bind("127.0.0.1:0")?, out.join("journal.json"));
     let url = format!("http://{}", listener.local_addr()?);
-    let records = Mutex::new(Records { file: File::create(&path)?, ids: BTreeMap::new() });
+    let records =
+        Mutex::new(Records { file: File::create(&path)?, ids: BTreeMap::new(), numbers: BTreeMap::new() });
     let receiver = Arc::new(JournalReceiver { path, loses_records: plan.has_defects(), records });
     let shared = receiver.clone();
     std::thread::spawn(move || {
@@ -117,7 +120,9 @@ impl JournalReceiver {
         let [id, event, event_id] =
             ["id", "event", "event_id"].map(|name| record[name].as_str().unwrap_or_default());
         let message = id.strip_prefix('m').and_then(|number| number.parse().ok());
+        let (chain, number) = position(record["address"].as_str().unwrap_or_default(), record);
         let mut records = self.records();
+        records.numbers.entry(chain).or_default().insert(number);
         if let Some(message) = message.filter(|_| record["content"] == "text") {
             records
                 .ids
@@ -151,21 +156,29 @@ impl JournalReceiver {
         verify.arg(&self.path);
         for (site, testbed) in testbeds.iter().enumerate() {
             let file = self.path.with_file_name(format!("heads-{site}.json"));
-            std::fs::write(&file, testbed.nodes[0].command(&["journal", "heads", JOURNAL]).output()?.stdout)?;
+            let heads = testbed.nodes[0].command(&["journal", "heads", JOURNAL]).output()?.stdout;
+            std::fs::write(&file, &heads)?;
             verify.arg("--heads").arg(file);
+            let snapshot: Value = serde_json::from_slice(&heads)?;
+            let heads = || snapshot["heads"].as_object().into_iter().flatten();
+            // After a timeout, the verification names the missing records.
+            wait_until(|| heads().all(|(address, head)| self.has_received(address, head)))?;
         }
-        let since = Instant::now();
-        loop {
-            // The lock keeps the file unchanged.
-            let done = (self.records(), verify.output()?).1;
-            if done.status.success() {
-                return Ok(None);
-            } else if self.loses_records || since.elapsed() > WAIT_TIME_MAX {
-                return Ok(Some(
-                    String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).replace('\n', "; "),
-                ));
-            }
-            interrupt::sleep(POLL_INTERVAL)?;
-        }
+        // The lock keeps the file unchanged.
+        let done = (self.records(), verify.output()?).1;
+        let output = String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).replace('\n', "; ");
+        Ok((!done.status.success()).then_some(output))
     }
+
+    /// Whether all records of a chain up to this head have arrived.
+    fn has_received(&self, address: &str, head: &Value) -> bool {
+        let (records, (chain, last)) = (self.records(), position(address, head));
+        records.numbers.get(&chain).is_some_and(|numbers| numbers.range(..=last).count() as u64 == last)
+    }
+}
+
+/// The chain and the number of a record or a head.
+fn position(address: &str, value: &Value) -> ((String, u64), u64) {
+    let [chain, number] = ["chain", "number"].map(|name| value[name].as_u64().unwrap_or_default());
+    ((address.to_owned(), chain), number)
 }
