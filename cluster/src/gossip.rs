@@ -124,13 +124,13 @@ impl Gossip {
     ) {
         let fitness = serde_json::to_string(&fitness).expect("a fitness is a name");
         let is_load_due = self.fanout.lock().admits_load();
-        let load = serde_json::to_string(&load).expect("a load has only numbers and a name");
         self.handle
             .with_chitchat(|chitchat| {
                 let state = chitchat.self_node_state();
                 state.set(EPOCH, epoch);
                 if is_load_due || state.get(LOAD).is_none() {
-                    state.set(LOAD, &load);
+                    state
+                        .set(LOAD, serde_json::to_string(&load).expect("a load has only numbers and a name"));
                 }
                 state.set(MISSING, missing);
                 state.set(REGISTER, register);

@@ -332,7 +332,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
         call: "POST /webhooks", omit: "secret", done: "{secret}", hint: "The signing secret of {name} is shown only now.";
     /// Remove a webhook
     "webhook remove NAME" ["shop"] call: "DELETE /webhooks/{name}", ask: "Remove the webhook {name}?",
-        done: "{name}: removed\n{warnings*}";
+        done: "{name}: removed";
     /// Send the event `test` to a webhook
     "webhook test NAME" ["shop"] call: "POST /webhooks/{name}/test", done: "{name}: accepted the event";
     /// Send the events of a period again. They are kept for a day

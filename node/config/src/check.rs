@@ -292,7 +292,8 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
     // `muster doctor` checks that all nodes share the directory of uploads. All nodes of SQLite have one machine.
     let shares_files =
         sections.upload.store == crate::upload::Store::Directory || storage.kind == StoreKind::Sqlite;
-    receivers::check(&sections.webhook, &sections.redis_stream, shares_files, errors);
+    let has_bucket = sections.upload.store == crate::upload::Store::S3;
+    receivers::check(&sections.webhook, &sections.redis_stream, shares_files, has_bucket, errors);
     super::rules::check(sections, errors);
     secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
 }

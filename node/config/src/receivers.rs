@@ -32,7 +32,7 @@ muster_proto::with_defaults! {
         pub batch_max: usize = 1,
         /// Whether it is a journal. Then `events` is empty.
         pub journal: bool = false,
-        /// The number of waiting records that the senders of a journal share.
+        /// The number of waiting events that the senders of messages share.
         pub queue_max: u64 = journal::QUEUE_MAX,
         /// Whether the store keeps accepted events for a day, for a replay.
         pub replay: bool = true,
@@ -153,6 +153,7 @@ pub(super) fn check(
     webhooks: &[Webhook],
     streams: &[RedisStream],
     shares_files: bool,
+    has_bucket: bool,
     errors: &mut ConfigErrors,
 ) {
     for (index, webhook) in webhooks.iter().enumerate() {
@@ -165,6 +166,10 @@ pub(super) fn check(
         if webhook.url == "files:" && !shares_files {
             let fix = "set upload.store = \"directory\", or name a bucket with s3:";
             errors.at(&path("url"), "needs a directory that all nodes share", fix);
+        }
+        if webhook.url.starts_with("s3:") && !has_bucket {
+            let fix = "set upload.store = \"s3\", or name another receiver";
+            errors.at(&path("url"), "needs the access key of the bucket of uploads", fix);
         }
         if !(1..=100).contains(&webhook.batch_max) {
             errors.at(&path("batch_max"), "must be between 1 and 100", "1 sends each event alone");

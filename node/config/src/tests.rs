@@ -52,6 +52,17 @@ fn a_journal_in_files_needs_a_directory_that_all_nodes_share() {
 }
 
 #[test]
+fn a_journal_in_a_bucket_needs_the_access_key_of_uploads() {
+    for (upload, is_refused) in [("off", true), ("directory", true), ("s3", false)] {
+        let text = format!(
+            "[upload]\nstore = '{upload}'\n[[webhook]]\nurl = 's3:https://b.example'\njournal = true"
+        );
+        let errors = format!("{:?}", parse(&text, &[]).unwrap_err().issues);
+        assert_eq!(errors.contains("access key of the bucket of uploads"), is_refused, "{errors}");
+    }
+}
+
+#[test]
 fn the_number_of_partitions_has_bounds() {
     for section in ["peer", "component"] {
         let is_refused = |count: u8| {
