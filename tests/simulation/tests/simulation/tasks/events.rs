@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Runtime;
-use super::webhooks::Reaction::{Accepts, AcceptsAndHangs, Hangs, Refuses};
+use super::webhooks::Reaction::{Accepts, AcceptsAndHangs, Hangs, Refuses, Rejects};
 use super::webhooks::{ANSWER_TIME, Webhooks};
 
 /// A journal that takes batches, and a webhook that takes single events.
@@ -144,6 +144,26 @@ fn domains_take_turns_in_a_queue_and_a_suspended_one_waits() {
         store(&scene, "shop", users.chain([of("c.test", 202)]), "").await;
         assert_eq!(arrived_after(1, &webhooks, "shop").await[105..].len(), 32);
         assert_eq!(arrived_after(46, &webhooks, "shop").await[105 + 100], 202);
+    });
+}
+
+#[test]
+fn rejected_events_take_turns_with_the_new_events_of_their_domain() {
+    let webhooks = Webhooks::default();
+    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
+        webhooks.plan("shop", repeat_n(Rejects, 100_000));
+        store(&scene, "shop", (0..1_000).map(|id| (format!("u{id}@b.test"), id)), "").await;
+        sleep(Duration::from_secs(20)).await;
+        webhooks.plan("shop", repeat_n(Hangs, 10_000));
+        sleep(Duration::from_secs(40)).await;
+        // This address sorts after all others. It waits for one turn of 100 rejected events, and one event in the channel.
+        store(&scene, "shop", [("z@b.test".into(), 1_000)], "").await;
+        let before = webhooks.attempts("shop").len();
+        sleep(Duration::from_secs(70)).await;
+        let position =
+            webhooks.attempts("shop")[before..].iter().position(|it| it.event["event_id"] == 1_000);
+        // Up to 32 requests begin together, in any order.
+        assert!(position.is_some_and(|it| it <= 101 + 32), "{position:?}");
     });
 }
 

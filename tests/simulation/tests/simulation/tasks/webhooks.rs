@@ -22,6 +22,8 @@ pub const ANSWER_TIME: Duration = Duration::from_millis(10);
 pub enum Reaction {
     Accepts,
     Refuses,
+    /// The webhook works, and the request is too large for it.
+    Rejects,
     Hangs,
     /// The webhook keeps the events, and the sender gets no answer.
     AcceptsAndHangs,
@@ -102,6 +104,7 @@ impl WebhookClient for Client {
         let (time, result) = match self.webhooks.receive(&self.name, &body) {
             Reaction::Accepts => (ANSWER_TIME, Ok(StatusCode::NO_CONTENT)),
             Reaction::Refuses => (ANSWER_TIME, Ok(StatusCode::SERVICE_UNAVAILABLE)),
+            Reaction::Rejects => (ANSWER_TIME, Ok(StatusCode::PAYLOAD_TOO_LARGE)),
             Reaction::Hangs | Reaction::AcceptsAndHangs => {
                 (self.time_max, Err(io::ErrorKind::TimedOut.into()))
             }
