@@ -172,6 +172,10 @@ impl Receiver {
             || self.kinds.contains(&kind) && self.covers(address, options)
     }
 
+    fn has_any(&self, kinds: &[EventKind]) -> bool {
+        kinds.iter().any(|kind| self.kinds.contains(kind))
+    }
+
     /// Whether this message causes an event. A sender chooses the class of a message, so a journal does not rely on it.
     fn takes(&self, message: &Stanza) -> bool {
         use Content::{Amendment, Call, CallUpdate, Error, Invitation, Other, Receipt, Subject, Text};
@@ -196,8 +200,7 @@ impl Receiver {
         complete: impl FnOnce(&mut Members),
     ) -> Write {
         // The names of fields sort the events by domain, address and time.
-        let has_share = self.journal_max.is_some() || event.contains_key("xml");
-        let sender = if has_share { backlog::field_suffix(address, &event, options) } else { String::new() };
+        let sender = backlog::field_suffix(address, &event, options);
         let field = format!("{} {address} {id}{sender}", address.domain());
         event.insert("event_id".into(), event_id(&self.name, &field).into());
         complete(&mut event);

@@ -243,7 +243,7 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
         "Notifications are repeated for a day. If this persists, contact the operator of the app server.";
     match reason {
         PushFailure::NoRoute => (
-            "federation is off or excludes this domain",
+            "a rule stops them, or federation is off or excludes this domain",
             "Phones are not woken for messages and calls. Turn federation on and allow this domain: see docs/push.md.",
         ),
         PushFailure::Unreachable => (

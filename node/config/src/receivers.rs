@@ -32,7 +32,7 @@ muster_proto::with_defaults! {
         pub batch_max: usize = 1,
         /// Whether it is a journal. Then `events` is empty.
         pub journal: bool = false,
-        /// The number of waiting events that the senders of messages share.
+        /// The number of waiting events that their senders share.
         pub queue_max: u64 = journal::QUEUE_MAX,
         /// Whether the store keeps accepted events for a day, for a replay.
         pub replay: bool = true,

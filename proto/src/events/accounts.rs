@@ -42,8 +42,11 @@ pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         Event::Delivered(stanza, _) if cx.session.exists && !cx.delivery.is_refused => {
             return on_received(cx, stanza);
         }
-        Event::Subscription(contact, _) => {
+        Event::Subscription(contact, before) => {
             let item = cx.session.roster.item(contact).unwrap_or_default();
+            if before.map_or((false, false), |it| (it.to, it.from)) == (item.to, item.from) {
+                return;
+            }
             let details = json!({ "contact": contact.as_str(), "to": item.to, "from": item.from });
             return emit(cx, EventKind::Subscription, || details);
         }
@@ -92,6 +95,19 @@ impl Receiver {
             && self.takes(stanza)
     }
 
+    /// Whether this presence of the account causes an event. The events of its reversal need no limit of their own.
+    fn takes_presence(&self, stanza: &Stanza) -> bool {
+        match stanza.kind {
+            Kind::Presence(PresenceType::Available) if stanza.to.is_none() => {
+                self.has_any(&[EventKind::Available, EventKind::Unavailable])
+            }
+            Kind::Presence(PresenceType::Subscribe | PresenceType::Subscribed) => {
+                self.has_any(&[EventKind::Subscription])
+            }
+            _ => false,
+        }
+    }
+
     /// A journal has what an account gets from a room, unless the room writes to this journal itself.
     fn takes_received(&self, stanza: &Stanza, options: &Options) -> bool {
         let Some(from) = &stanza.from else { return false };
@@ -118,12 +134,13 @@ impl Receiver {
     }
 }
 
-/// Checks that the journals of an account can take a stanza that it sends.
+/// Checks that the webhooks of an account can take a stanza that it sends.
 ///
 /// # Errors
 /// `resource-constraint`: a queue is full.
 pub fn admit_sent(account: &BareJid, stanza: &Stanza, options: &Options) -> Result<(), StanzaError> {
-    let state = backlog::queue_state(account, (account, stanza), options, |it| it.takes_sent(stanza));
+    let takes = |it: &Receiver| it.takes_sent(stanza) || it.takes_presence(stanza);
+    let state = backlog::queue_state(account, (account, stanza), options, takes);
     if state >= QueueState::Full { Err(journal::refusal()) } else { Ok(()) }
 }
 

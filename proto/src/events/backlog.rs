@@ -1,5 +1,4 @@
 //! Admits stanzas to the queues of webhooks. Each waiting record counts for its *sender*, whatever chain it belongs to.
-//! A webhook that is no journal counts and refuses only messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use jid::{BareJid, Jid};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
-use super::{Members, Receiver, event_id, parse_field};
+use super::{Members, Receiver, event_id};
 use crate::classify::classify;
 use crate::options::Options;
 use crate::share::Share;
@@ -74,7 +73,7 @@ pub(super) fn field_suffix(address: &BareJid, record: &Members, options: &Option
 
 /// The share for which the record in this field counts.
 pub fn share_of_field<'a>(field: &'a str, options: &Options) -> Share<'a> {
-    let sender = field.rsplit_once('&').map(|it| it.1).or_else(|| Some(parse_field(field)?.0)).unwrap_or("");
+    let sender = field.rsplit_once('&').map_or("", |it| it.1);
     share(sender.trim_start_matches(ANSWER_MARK), sender.starts_with(ANSWER_MARK), options)
 }
 
@@ -98,9 +97,6 @@ pub(super) fn state_of(
     let state = |receiver: &Receiver| {
         let backlogs = options.journal_backlogs.read();
         let full = &backlogs.get(&receiver.name).filter(|it| !it.full.is_empty())?.full;
-        if receiver.journal_max.is_none() && !receiver.takes(stanza) {
-            return None;
-        }
         let is_answer = matches!(classify(stanza).name(), "error" | "receipt");
         let of = |sender: &str| {
             let share = share(sender, is_answer, options);

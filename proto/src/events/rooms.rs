@@ -12,15 +12,20 @@ use crate::room::{Change, Room};
 use crate::stanza::{Kind, Stanza};
 use crate::store::QueueState;
 
-/// The state of the journals for a stanza to a room. The records of hosts count for the room itself.
+/// The state of the webhooks for a stanza to a room. The records of hosts count for the room itself.
 pub(crate) fn queue_state(room: &Room, stanza: &Stanza, options: &Options) -> QueueState {
-    let state = |sender: &Jid| backlog::queue_state(&room.address, (sender, stanza), options, |_| true);
+    let takes = |it: &Receiver| match stanza.kind {
+        Kind::Message(_) => it.journal_max.is_some() || it.takes(stanza),
+        _ => it.has_any(&[EventKind::Joined, EventKind::Left, EventKind::Affiliation]),
+    };
+    let state = |sender: &Jid| backlog::queue_state(&room.address, (sender, stanza), options, takes);
     match (&stanza.from, stanza.kind) {
         (Some(from), Kind::Presence(_) | Kind::Iq(_)) if !options.is_host_address(from) => state(from),
         (Some(from), Kind::Message(_)) if from.node().is_some() => {
             // The accounts of occupants record the messages of a room outside their journal.
             let is_recorded = |it: &Receiver| {
-                !it.covers(&room.address, options)
+                takes(it)
+                    && !it.covers(&room.address, options)
                     && room.occupants.iter().any(|one| it.covers(&one.user, options))
             };
             let occupant = options.receivers.first().and_then(|_| room.occupants.by_session(from));

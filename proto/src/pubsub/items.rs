@@ -41,7 +41,7 @@ pub(super) fn read<C: NodeContainer>(
 ) -> Result<IqAnswer, StanzaError> {
     let name = super::requests::name_attribute(request, "node")?;
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
-    super::rights::audit_role(cx, node, &name, sender(iq)?);
+    super::rights::audit_role(cx, node, &name, iq);
     may_read(cx.session, cx.step, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
     let current = &*permitted(node.current(cx.step.date.0), cx.session.address(), sender(iq)?, cx.step);

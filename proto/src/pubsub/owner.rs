@@ -39,7 +39,7 @@ fn owned<'a, C: NodeContainer>(
     name: &str,
 ) -> Result<&'a Node, StanzaError> {
     let node = cx.session.node(name).ok_or_else(|| not_found(name))?;
-    super::rights::audit_role(cx, node, name, sender(iq)?);
+    super::rights::audit_role(cx, node, name, iq);
     require_owner(cx, node, sender(iq)?)?;
     Ok(node)
 }

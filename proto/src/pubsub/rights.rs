@@ -135,13 +135,15 @@ pub(super) fn may_read_as<C: NodeContainer>(
 }
 
 /// Audits the request of an administrator whose own affiliation does not permit reading a node of a service.
-pub(super) fn audit_role<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, name: &str, user: &Jid) {
-    let (user, service) = (Requester::of(user), cx.session.address());
+pub(super) fn audit_role<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, name: &str, iq: &Stanza) {
+    let (Some(user), service) = (iq.from.as_ref().map(Requester::of), cx.session.address()) else { return };
     if cx.session.is_service()
         && cx.step.options.administers(&user, service.domain().as_str())
         && may_read(cx.session, cx.step, node, &user.account).is_err()
     {
-        cx.step.options.audit_access(&user, service, &format!("node {name}"));
+        let (kind, payload) = (iq.kind.type_name().unwrap_or_default(), iq.children());
+        let action = payload.first().and_then(|it| it.children().next()).map_or("", |it| it.name());
+        cx.step.options.audit_access(&user, service, &format!("{kind} {action} of node {name}"));
     }
 }
 

@@ -76,7 +76,7 @@ pub(super) fn subscribe<C: NodeContainer>(
             Condition::Forbidden.text("You cannot subscribe a client that has more rights than yours.")
         );
     }
-    super::rights::audit_role(cx, node, &name, sender(iq)?);
+    super::rights::audit_role(cx, node, &name, iq);
     let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.step, node, &jid)) {
         (Some(Subscription::Pending), _) => {
             let text = "The owner has not answered your request yet.";

@@ -184,7 +184,11 @@ impl Journal {
             ends.iter().flat_map(|it| &it.forged).map(|it| format!("{it}: the stored head was changed")),
         );
         let known_since = ends.iter().map(|it| it.coverage.since).min().unwrap_or_default();
-        if since.unwrap_or(first).saturating_add(DELAY_MAX) < known_since {
+        let is_continued =
+            |start: &Snapshot| ends.iter().any(|it| it.coverage.continues(&start.coverage, start.at));
+        if !starts.iter().all(is_continued) {
+            problems.push("the store has lost the pauses that followed the earlier heads".to_owned());
+        } else if starts.is_empty() && first.saturating_add(DELAY_MAX) < known_since {
             problems.push(format!("the store has lost the pauses before {}", stamp(known_since)));
         }
         for Pause { address, start, end } in ends.iter().flat_map(|it| &it.coverage.pauses) {

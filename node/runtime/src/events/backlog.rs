@@ -47,8 +47,7 @@ async fn measure(system: &System, webhook: &Webhook) -> Result<Backlog, StoreErr
     for number in (0..QUEUES).filter(|_| waiting > max / 8) {
         let mut pages = EVENTS.pages(events::queue(name, number), PAGE);
         while let Some(fields) = pages.next_names(&store).await? {
-            let with_sender = fields.iter().filter(|field| field.contains('&'));
-            for share in with_sender.map(|field| share_of_field(field, &system.options())) {
+            for share in fields.iter().map(|field| share_of_field(field, &system.options())) {
                 *senders.entry((share.domain.into(), share.account.into())).or_default() += 1;
             }
         }

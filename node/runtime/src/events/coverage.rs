@@ -56,6 +56,11 @@ impl Coverage {
             || BareJid::new(address).is_ok_and(|address| journal.covers(&address, options))
     }
 
+    /// Whether this history has all pauses since an earlier copy, which was saved at this time.
+    pub fn continues(&self, earlier: &Self, saved_at: u64) -> bool {
+        self.since == earlier.since || self.pauses.len() == PAUSES_MAX && self.since <= saved_at
+    }
+
     fn set(&mut self, addresses: &[String], options: &Options, now: u64) {
         let before = std::mem::replace(&mut self.addresses, addresses.to_vec());
         let mut pauses = std::mem::take(&mut self.pauses);
@@ -139,4 +144,23 @@ pub async fn reseal(storage: &dyn Storage, options: &Options) -> Result<usize, S
     // The key in use comes first, so each rotation changes the list and seals it again.
     update(storage, options, KEYS, |keys| add_present_keys(options, keys)).await?;
     sealing(options).reseal_stored(storage, JOURNAL_FACTS.table, COVERAGE, None, COVERAGE).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_list_of_pauses_can_begin_later_than_its_earlier_copy() {
+        let coverage = |since, pauses| Coverage {
+            since,
+            addresses: vec![],
+            pauses: vec![Pause { address: "*".into(), start: since, end: None }; pauses],
+        };
+        for (since, pauses, continues) in
+            [(5, 1, true), (6, 0, false), (10, 0, false), (9, PAUSES_MAX, true), (10, PAUSES_MAX, false)]
+        {
+            assert_eq!(coverage(since, pauses).continues(&coverage(5, 1), 9), continues, "{since} {pauses}");
+        }
+    }
 }

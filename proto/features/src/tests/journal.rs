@@ -291,14 +291,14 @@ fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
 }
 
 #[test]
-fn a_full_share_of_an_ordinary_webhook_refuses_only_the_messages_of_its_sender() {
+fn a_full_share_of_an_ordinary_webhook_refuses_only_its_sender() {
     let kinds = vec![EventKind::Message, EventKind::RoomMessage, EventKind::Connected];
     let (mut world, juliet, romeo) =
         stage(Receiver { name: "j".into(), kinds, addresses: vec!["capulet.lit".into()], journal_max: None });
     say(&mut world, romeo, JULIET, "<body>a</body>");
     let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
     let senders = fields.filter_map(|(field, _)| Some(field.split_once('&')?.1.to_owned()));
-    assert_eq!(Vec::from_iter(senders), [ROMEO]);
+    assert_eq!(Vec::from_iter(senders), [JULIET, ROMEO]);
     fill(&world, &[("montague.lit", ROMEO)]);
     join(&mut world, romeo, "R");
     set_persistent(&mut world, romeo, true);
@@ -308,6 +308,29 @@ fn a_full_share_of_an_ordinary_webhook_refuses_only_the_messages_of_its_sender()
         [(romeo, JULIET, true), (romeo, HALL, true), (juliet, ROMEO, false), (juliet, HALL, false)]
     {
         assert_eq!(say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"), is_refused);
+    }
+}
+
+#[test]
+fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
+    let enter = format!("<presence to='{HALL}/J'><x xmlns='{}'/></presence>", ns::MUC);
+    let subscribe = format!("<presence to='{ROMEO}' type='subscribe'/>");
+    let cases = [
+        (EventKind::Available, "<presence/>"),
+        (EventKind::Subscription, &subscribe),
+        (EventKind::Joined, &enter),
+    ];
+    for (kind, _) in cases {
+        let addresses = vec!["capulet.lit".into()];
+        let (mut world, juliet, _) =
+            stage(Receiver { name: "j".into(), kinds: vec![kind], addresses, journal_max: None });
+        let full = [("capulet.lit".into(), [(JULIET.into(), QueueState::Overfull)].into())].into();
+        world.options.journal_backlogs.write().insert("j".into(), Backlog { waiting: 1, full });
+        for (caused, presence) in cases {
+            world.says(juliet, presence);
+            let is_refused = world.hears_xml(juliet).concat().contains("resource-constraint");
+            assert_eq!(is_refused, caused == kind, "{kind:?}: {presence}");
+        }
     }
 }
 
