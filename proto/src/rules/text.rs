@@ -11,7 +11,7 @@ const SHOWN: [&str; 12] = [
     "body", "subject", "status", "reason", "nick", "desc", "url", "reaction", "FN", "NICKNAME", "DESC", "URL",
 ];
 /// The ends of the names of the form fields whose text a room shows.
-const SHOWN_FIELDS: [&str; 5] = ["_roomname", "_roomdesc", "_lang", "_roomnick", "hats#title"];
+const SHOWN_FIELDS: [&str; 5] = ["_roomname", "_roomdesc", "_lang", "_roomnick", "#title"];
 /// Separates the parts, so that no match spans two. XML cannot contain this character.
 const END: &str = "\0";
 

@@ -39,7 +39,9 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
         "[admin]\nadmins = ['nurse@capulet.lit']\n[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n"
     ));
     let says = |line: &str| scene.says(&Vec::from_iter(line.split(' ')), "");
-    scene.says(&["user", "add", "nurse@capulet.lit"], "well a day\n");
+    for user in ["nurse@capulet.lit", "juliet@capulet.lit"] {
+        scene.says(&["user", "add", user], "well a day\n");
+    }
     let _node = scene.serve();
     eventually(|| {
         scene.muster(&["audit", "list"], "").status.success().then_some(()).ok_or_else(String::new)
@@ -57,9 +59,20 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
         "to='hall@conference.capulet.lit'",
         &format!("<query xmlns='{}'>{item}</query>", muster_proto::ns::MUC_ADMIN),
     );
+    let pubsub = |namespace: &str, child: &str| format!("<pubsub xmlns='{namespace}'>{child}</pubsub>");
+    let whitelist = "<field var='pubsub#access_model'><value>whitelist</value></field>";
+    let create = format!(
+        "<create node='n'/><configure><x xmlns='jabber:x:data' type='submit'>{whitelist}</x></configure>"
+    );
+    let mut juliet = Client::connect(xmpp);
+    juliet.enter("juliet", "capulet.lit", "well a day", None);
+    juliet.request("to='pubsub.capulet.lit'", &pubsub(muster_proto::ns::PUBSUB, &create));
+    let owner =
+        "<affiliations node='n'><affiliation jid='nurse@capulet.lit' affiliation='owner'/></affiliations>";
+    nurse.request("to='pubsub.capulet.lit'", &pubsub(muster_proto::ns::PUBSUB_OWNER, owner));
     let log = says("audit list --search content --json");
-    let membership = "affiliation member for nurse@capulet.lit";
-    for entry in ["archive export", "export", "backup", "urn:xmpp:mam:2", "join", membership] {
+    let (membership, ownership) = ("affiliation member for nurse@capulet.lit", "set affiliations of node n");
+    for entry in ["archive export", "export", "backup", "urn:xmpp:mam:2", "join", membership, ownership] {
         assert!(log.contains(&format!("{entry:?}")), "{entry}: {log}");
     }
 }

@@ -335,6 +335,19 @@ fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
 }
 
 #[test]
+fn only_a_changed_subscription_is_an_event() {
+    let (kinds, addresses) = (vec![EventKind::Subscription], vec![JULIET.into()]);
+    let (mut world, juliet, romeo) =
+        stage(Receiver { name: "j".into(), kinds, addresses, journal_max: None });
+    let item = format!("<query xmlns='{}'><item jid='{ROMEO}' name='R'/></query>", ns::ROSTER);
+    world.says(juliet, &format!("<iq type='set' id='r'>{item}</iq>"));
+    world.says(juliet, &format!("<presence to='{ROMEO}' type='subscribe'/>"));
+    assert_eq!(column(&world, JULIET, "event"), "");
+    world.says(romeo, &format!("<presence to='{JULIET}' type='subscribed'/>"));
+    assert_eq!(column(&world, JULIET, "event"), "subscription");
+}
+
+#[test]
 fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_shares() {
     let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
     join(&mut world, romeo, "R");
