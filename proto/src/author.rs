@@ -49,6 +49,8 @@ pub fn take_inviter(stanza: &mut Stanza) -> Option<Jid> {
     let inner = stanza.facts.contains(Facts::AUTHOR).then_some(&stanza.inner)?;
     let (before, rest) = inner.split_at(memmem::rfind(inner, b"<author ")?);
     let (element, after) = rest.split_at(memmem::find(rest, b"/>")? + 2);
+    // The resource of an author can contain text that looks like the attribute.
+    let element = Some(element).filter(|it| memmem::find(it, b" jid=").is_none())?;
     let inviter = Jid::stored(&attribute(element, "inviter")?).ok()?;
     let has_authors = memmem::find(before, ns::AUTHOR.as_bytes()).is_some();
     stanza.inner = [before, after].concat().into();
@@ -89,4 +91,19 @@ pub fn all(stanza: &Stanza, registries: &Registries) -> Vec<Jid> {
 pub(crate) fn removed_from(mut message: Element) -> Element {
     while message.remove_child("author", ns::AUTHOR).is_some() {}
     message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stanza::MessageType;
+
+    #[test]
+    fn no_resource_turns_an_author_into_an_inviter() {
+        let [author, inviter] = ["a@b/x inviter=", "c@d"].map(|it| it.parse::<Jid>().unwrap());
+        let mut stanza = Stanza::message(MessageType::Chat).with(&element(&author).with("once", "true"));
+        add_inviter(&mut stanza, &inviter);
+        assert_eq!([(); 2].map(|()| take_inviter(&mut stanza)), [Some(inviter), None]);
+        assert!(is_anonymous(&stanza));
+    }
 }

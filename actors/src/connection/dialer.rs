@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use hickory_resolver::ResponseCache;
 use muster_backoff::Backoff;
 use muster_cluster::simulation::Environment;
@@ -128,12 +129,10 @@ impl Dialer {
         permits.try_acquire(parent_domain(domain).to_owned())
     }
 
-    /// As [`Self::permit`], after a wait for the share of the sender.
-    async fn admit(&self, domain: &str, sender: Option<ShareKey>) -> Option<Permits> {
-        let Some(sender) = sender else { return Some((self.permit(domain, true)?, None)) };
+    /// Waits for the share of a sender. `None`: the share has stayed full.
+    async fn share(&self, sender: ShareKey) -> Option<FairPermit> {
         let _place = self.waiting.try_acquire(sender)?;
-        let share = tokio::time::timeout(WAIT_TIME_MAX, self.shares.acquire(sender)).await.ok()?;
-        Some((self.permit(domain, false)?, Some(share)))
+        tokio::time::timeout(WAIT_TIME_MAX, self.shares.acquire(sender)).await.ok()
     }
 }
 
@@ -234,10 +233,16 @@ fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, tar
 async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Option<Targets>) {
     let Some(dialer) = SocketRegistry::of(&context).dialer.get() else { return };
     if attempt.permit.is_none() {
-        let Some(permit) = dialer.admit(attempt.outgoing.to.as_str(), attempt.sender).await else {
+        let share = OptionFuture::from(attempt.sender.map(|sender| dialer.share(sender))).await;
+        if let Some(None) = share {
+            let text = "This was not delivered: you are writing to too many servers that do not answer.";
+            attempt.error = Condition::ResourceConstraint.text(text);
+            return;
+        }
+        let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), share.is_none()) else {
             return attempt.failed("too many connections are being opened");
         };
-        attempt.permit = Some(permit);
+        attempt.permit = Some((permit, share.flatten()));
     }
     let federation = &dialer.federation;
     let to = attempt.outgoing.to.as_str();

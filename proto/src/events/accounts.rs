@@ -1,6 +1,6 @@
 //! The events of accounts.
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use serde_json::{Value, json};
 
 use super::{EventKind, Receiver, backlog, journal, message, occupancy, of_operation, sessions, write};
@@ -9,7 +9,7 @@ use crate::classify::{Content, classify};
 use crate::hooks::{Cx, Event};
 use crate::options::Options;
 use crate::session::Change;
-use crate::stanza::{Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::store::{QueueState, Write};
 
 /// Whether a program gets this kind of event of the account.
@@ -77,7 +77,11 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
         it.takes_received(stanza, options) && (it.journal_max.is_some() || !delivery.is_later_copy)
     };
     match stanza.kind {
-        Kind::Message(_) => emit_for(cx, EventKind::Message, filter, || message(stanza, delivery.archive_id)),
+        Kind::Message(_) => emit_for(cx, EventKind::Message, filter, || {
+            let mut details = message(stanza, delivery.archive_id);
+            author_of(stanza, options).inspect(|it| details["sender"] = it.as_str().into());
+            details
+        }),
         Kind::Presence(PresenceType::Available) => {
             emit_for(cx, EventKind::Joined, filter, || occupancy(from, to))
         }
@@ -86,6 +90,14 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
         }
         Kind::Presence(_) | Kind::Iq(_) => {}
     }
+}
+
+/// The user for whom a service of this server has sent a message. The event counts for that user's share.
+fn author_of(stanza: &Stanza, options: &Options) -> Option<Jid> {
+    let mut known = stanza.facts.contains(Facts::AUTHOR).then(|| stanza.clone())?;
+    // A refusal must not reveal an anonymous author.
+    crate::author::expire(&mut known);
+    crate::author::all(&known, options).pop()
 }
 
 impl Receiver {
@@ -150,9 +162,9 @@ pub(crate) fn admit_received(
     stanza: &Stanza,
     options: &Options,
 ) -> Result<(), StanzaError> {
-    let Some(from) = &stanza.from else { return Ok(()) };
-    let state =
-        backlog::queue_state(account, (from, stanza), options, |it| it.takes_received(stanza, options));
+    let Some(from) = stanza.from.as_ref().filter(|_| !options.receivers.is_empty()) else { return Ok(()) };
+    let (author, takes) = (author_of(stanza, options), |it: &Receiver| it.takes_received(stanza, options));
+    let state = backlog::queue_state(account, (author.as_ref().unwrap_or(from), stanza), options, takes);
     let limit = match stanza.kind {
         _ if state < QueueState::Full || options.conference(from.domain().as_str()).is_some() => {
             QueueState::Overfull

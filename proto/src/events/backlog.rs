@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use jid::{BareJid, Jid};
-use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
-use super::{Members, Receiver, event_id};
+use super::{Members, Receiver, event_id, parse_field};
 use crate::classify::classify;
 use crate::options::Options;
 use crate::share::Share;
@@ -23,7 +23,7 @@ const ANSWER_MARK: &str = "@";
 pub const ANSWERS: &str = "errors and receipts";
 
 /// The backlog of each webhook, as this node has last read it.
-pub type Backlogs = Arc<RwLock<BTreeMap<String, Backlog>>>;
+pub type Backlogs = Arc<ArcSwap<BTreeMap<String, Backlog>>>;
 
 /// The waiting records of one webhook.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub(super) fn field_suffix(address: &BareJid, record: &Members, options: &Option
 
 /// The share for which the record in this field counts.
 pub fn share_of_field<'a>(field: &'a str, options: &Options) -> Share<'a> {
-    let sender = field.rsplit_once('&').map_or("", |it| it.1);
+    let sender = field.rsplit_once('&').map(|it| it.1).or_else(|| Some(parse_field(field)?.0)).unwrap_or("");
     share(sender.trim_start_matches(ANSWER_MARK), sender.starts_with(ANSWER_MARK), options)
 }
 
@@ -95,7 +95,7 @@ pub(super) fn state_of(
     filter: impl Fn(&Receiver) -> bool,
 ) -> QueueState {
     let state = |receiver: &Receiver| {
-        let backlogs = options.journal_backlogs.read();
+        let backlogs = options.journal_backlogs.load();
         let full = &backlogs.get(&receiver.name).filter(|it| !it.full.is_empty())?.full;
         let is_answer = matches!(classify(stanza).name(), "error" | "receipt");
         let of = |sender: &str| {

@@ -145,7 +145,7 @@ pub enum Order {
 pub struct Unreachable {
     /// The hosted domain that tried to connect.
     pub from: Box<str>,
-    /// The error for the senders of waiting stanzas.
+    /// The error for the senders of waiting stanzas. `resource-constraint` concerns only the [sender](super::Connect::sender) of the attempt.
     pub error: StanzaError,
 }
 

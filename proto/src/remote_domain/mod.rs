@@ -6,7 +6,7 @@
 
 mod budget;
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, NO_SOCKET, Protocol, partition, refuse};
@@ -178,7 +178,12 @@ impl Protocol for Direction {
         if let Order::Unreachable(failure) = order
             && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
         {
-            domain.fail(waiting.sid, failure, step);
+            match failure.error.condition {
+                Condition::ResourceConstraint => {
+                    domain.refuse_first_sender(waiting.sid, &failure.error, step)
+                }
+                _ => domain.fail(waiting.sid, failure, step),
+            }
         }
     }
 
@@ -242,6 +247,19 @@ impl RemoteDomain {
     fn fail(&mut self, sid: u64, failure: Unreachable, step: &mut Step<'_, ExternalDomain<Direction>>) {
         self.refuse_all(sid, &failure.error, step);
         self.transient.failures.push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
+    }
+
+    /// The share of the sender that has caused an attempt is full. The stanzas of other senders get a new attempt.
+    fn refuse_first_sender(&mut self, sid: u64, error: &StanzaError, step: &mut Step<'_, Self>) {
+        let (waiting, sender) = (self.unconfirmed(sid), |it: &Stanza| it.from.as_ref().map(Jid::to_bare));
+        let first = waiting.first().and_then(sender);
+        self.commit(Change::Removed(sid), step);
+        for stanza in waiting {
+            match sender(&stanza) == first {
+                true => refuse(&stanza, error.clone(), step),
+                false => Direction::send(self, stanza, step),
+            }
+        }
     }
 
     fn connect(&self, sid: u64, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {

@@ -34,7 +34,10 @@ impl Session {
         step.query(INVITATIONS.get(&token.owner, &token.id), move |session, found, step| {
             match found.ok().flatten().filter(|invitation| invitation.admits(&contact, step.date)) {
                 Some(invitation) if session.fits_roster(&contact, step) => {
-                    if invitation.used_by.is_some() {
+                    // A used invitation does not renew a subscription that either side has ended.
+                    if invitation.used_by.is_some() && session.roster.personal(&contact).is_some() {
+                        return session.subscription_in(&stanza, step);
+                    } else if invitation.used_by.is_some() {
                         return session.subscribe_mutually(contact, step);
                     }
                     step.operate(contact.clone(), Operation::Redeem(token), move |session, used, step| {

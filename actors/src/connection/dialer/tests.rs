@@ -205,15 +205,15 @@ async fn a_sender_to_many_dead_domains_leaves_attempts_and_waiting_places_for_ot
     let listener = || Arc::new(ClientListener::new(ListenerTls::None, false, None));
     let dialer = &Dialer::new(Federation { starttls: listener(), direct: listener() });
     // The permits, and the time until the result.
-    let admit = |sender: ShareKey, number: usize| async move {
+    let admit = |sender: ShareKey| async move {
         let since = tokio::time::Instant::now();
-        (dialer.admit(&format!("x{number}.example"), Some(sender)).await, since.elapsed())
+        (dialer.share(sender).await, since.elapsed())
     };
     let flooder = ShareKey(1, 1);
-    let flood = futures_util::future::join_all((0..5_000).map(|number| admit(flooder, number)));
+    let flood = futures_util::future::join_all((0..5_000).map(|_| admit(flooder)));
     let others = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        [admit(ShareKey(1, 2), 0).await, admit(ShareKey(2, 1), 0).await]
+        [admit(ShareKey(1, 2)).await, admit(ShareKey(2, 1)).await]
     };
     let (mut flood, others) = futures_util::future::join(flood, others).await;
     assert!(others.iter().all(|(permits, wait)| permits.is_some() && wait.is_zero()));
@@ -225,6 +225,6 @@ async fn a_sender_to_many_dead_domains_leaves_attempts_and_waiting_places_for_ot
         tokio::time::sleep(Duration::from_secs(1)).await;
         flood.clear();
     };
-    let ((permits, wait), ()) = futures_util::future::join(admit(flooder, 0), end).await;
+    let ((permits, wait), ()) = futures_util::future::join(admit(flooder), end).await;
     assert!(permits.is_some() && !wait.is_zero());
 }

@@ -94,7 +94,7 @@ fn full_shares(
 async fn count(system: &System, webhooks: &[Webhook], name: &str) -> Result<Next, StoreError> {
     let Some(webhook) = webhooks.iter().find(|it| it.name == name) else { return Ok(Next::End) };
     let backlog = measure(system, webhook).await?;
-    if system.options().journal_backlogs.read().get(name) != Some(&backlog) {
+    if system.options().journal_backlogs.load().get(name) != Some(&backlog) {
         let insert = |old: Option<&BTreeMap<String, Backlog>>| {
             let mut all = old.cloned().unwrap_or_default();
             all.retain(|name, _| webhooks.iter().any(|it| it.name == *name));
@@ -135,7 +135,7 @@ pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
             }
             current.insert(name.clone(), backlog.clone());
         }
-        *node.options().journal_backlogs.write() = current;
+        node.options().journal_backlogs.store(Arc::new(current));
         muster_journal_queue_ratio().set(ratio);
         Ok(Next::Interval)
     });

@@ -1,5 +1,7 @@
 //! Events, journals and legal holds.
 
+use std::sync::Arc;
+
 use muster_proto::accounts::{self, AccountError, Operation, files};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
 use muster_proto::events::backlog::{Backlog, share_of_field};
@@ -256,7 +258,7 @@ fn the_verifier_finds_each_missing_and_changed_record() {
 fn fill(world: &World, shares: &[(&str, &str)]) {
     let full =
         shares.iter().map(|it| (it.0.to_owned(), [(it.1.to_owned(), QueueState::Full)].into())).collect();
-    world.options.journal_backlogs.write().insert("j".into(), Backlog { waiting: 1, full });
+    world.options.journal_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
 }
 
 #[test]
@@ -325,7 +327,7 @@ fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
         let (mut world, juliet, _) =
             stage(Receiver { name: "j".into(), kinds: vec![kind], addresses, journal_max: None });
         let full = [("capulet.lit".into(), [(JULIET.into(), QueueState::Overfull)].into())].into();
-        world.options.journal_backlogs.write().insert("j".into(), Backlog { waiting: 1, full });
+        world.options.journal_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
         for (caused, presence) in cases {
             world.says(juliet, presence);
             let is_refused = world.hears_xml(juliet).concat().contains("resource-constraint");
@@ -345,6 +347,22 @@ fn only_a_changed_subscription_is_an_event() {
     assert_eq!(column(&world, JULIET, "event"), "");
     world.says(romeo, &format!("<presence to='{JULIET}' type='subscribed'/>"));
     assert_eq!(column(&world, JULIET, "event"), "subscription");
+}
+
+#[test]
+fn a_request_for_approval_counts_for_the_subscriber() {
+    let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
+    let iq = |it: &str| {
+        format!("<iq to='{JULIET}' type='set' id='p'><pubsub xmlns='{}'>{it}</pubsub></iq>", ns::PUBSUB)
+    };
+    let field = "<field var='pubsub#access_model'><value>authorize</value></field>";
+    let form = format!("<configure><x xmlns='{}' type='submit'>{field}</x></configure>", ns::DATA);
+    for node in ["first", "second"] {
+        world.says(juliet, &iq(&format!("<create node='{node}'/>{form}")));
+        world.says(romeo, &iq(&format!("<subscribe node='{node}' jid='{ROMEO}'/>")));
+        assert_eq!(column(&world, JULIET, "sender"), ROMEO);
+        fill(&world, &[("montague.lit", ROMEO)]);
+    }
 }
 
 #[test]

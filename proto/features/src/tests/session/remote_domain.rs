@@ -87,6 +87,21 @@ fn senders_learn_that_a_server_cannot_be_reached() {
 }
 
 #[test]
+fn a_sender_with_a_full_share_of_attempts_stops_no_other_sender() {
+    let mut world = world();
+    let (flooder, juliet) = (world.enter("tybalt@capulet.lit/a"), world.enter(JULIET));
+    [flooder, juliet, flooder].into_iter().zip(1..).for_each(|(client, id)| writes(&mut world, client, id));
+    let why = Unreachable { from: "capulet.lit".into(), error: Condition::ResourceConstraint.into() };
+    world.session_input(OTHER, Input::Order(Order::Unreachable(why)));
+    writes(&mut world, juliet, 4);
+    assert_eq!(ids(world.hears(flooder)), ["1", "3"]);
+    let senders = Vec::from_iter(world.connects.iter().map(|it| it.sender.to_string()));
+    assert_eq!(senders, ["tybalt@capulet.lit", "juliet@capulet.lit"]);
+    let link = connects_to(&mut world, Outbound("capulet.lit".into()));
+    assert_eq!(ids(world.hears(link)), ["2", "4"]);
+}
+
+#[test]
 fn the_other_server_speaks_for_its_domain_and_hears_nothing_on_that_connection() {
     let mut world = world();
     let (juliet, inbound) = (world.enter(JULIET), connects_to(&mut world, Inbound));

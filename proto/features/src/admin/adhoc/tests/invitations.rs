@@ -35,6 +35,9 @@ fn an_invitation_adds_one_contact() {
     assert!(!paris.from && paris.pending_in, "a second person has to wait for her answer: {paris:?}");
     let again = asks(&mut office, "romeo");
     assert!(again.from);
+    office.world.says(juliet, "<presence type='unsubscribed' to='romeo@montague.lit'/>");
+    let ended = asks(&mut office, "romeo");
+    assert!(!ended.from && ended.pending_in, "{ended:?}");
 }
 
 #[test]
