@@ -401,7 +401,7 @@ fn private_messages_and_invitations_of_an_occupant_silence_no_other_occupant() {
         fill(&world, &[(share.domain, share.account)]);
         assert!(!say(&mut world, juliet, HALL, "<body>a</body>").contains("resource-constraint"), "{flood}");
         world.says(romeo, &flood);
-        assert_eq!(world.hears_xml(romeo).concat().contains("resource-constraint"), flood.contains("/J"));
+        assert!(world.hears_xml(romeo).concat().contains("resource-constraint"), "{flood}");
     }
 }
 
