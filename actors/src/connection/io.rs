@@ -142,6 +142,11 @@ impl Io {
         }
     }
 
+    /// The unread bytes in the kernel, if the connection uses TCP. This costs a system call.
+    pub fn unread_bytes(&self) -> Option<u64> {
+        rustix::io::ioctl_fionread(self.tcp()?).ok()
+    }
+
     /// Whether the client has closed its side. Earlier data may still be unread.
     pub fn is_closed_by_peer(&self) -> bool {
         match self {

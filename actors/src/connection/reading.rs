@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, fut};
 use muster_cluster::{Fitness, clock};
+use muster_proto::sm_queue::is_ahead;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::io::{Io, READ_BYTES};
@@ -14,6 +15,8 @@ use crate::context::NodeContext;
 use crate::entity::memory::{CLIENT_BYTES, MemoryShare};
 use crate::overload::read_gate::{SocketStatus, WaitReason};
 
+/// The size of three acknowledgements with TLS and WebSocket. Few stanzas are so small.
+const ACKS_BYTES_MAX: u64 = 200;
 /// A client stays at a node that has withdrawn for slowness while its input waits less than this time.
 /// A wait that has begun before the end of the handover may take twice as long.
 const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -33,10 +36,19 @@ impl Socket {
         let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
             (self.has_received, has_parsed) = (true, true);
+            self.parse(&[], ctx);
             self.note_burst();
-            self.feed(Input::Bytes(&[]), ctx);
         }
         has_parsed
+    }
+
+    /// Parses one batch, after the stream has added these bytes to its input.
+    fn parse(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
+        let acked = self.stream.last_acked();
+        self.feed(Input::Bytes(bytes), ctx);
+        if self.stream.last_acked().zip(acked).is_some_and(|(now, before)| is_ahead(now, before)) {
+            self.gate.note_ack();
+        }
     }
 
     /// The next input needs credit for bulk work, unless it belongs to the first requests of a session.
@@ -68,6 +80,9 @@ impl Socket {
                 && self.admission.login.is_none()
                 && self.io.is_readable(cx),
         };
+        if status.needs_read_credit && self.stream.last_acked() != self.stream.last_written() {
+            self.gate.admit_acks(|| self.io.unread_bytes().is_some_and(|bytes| bytes <= ACKS_BYTES_MAX));
+        }
         let wait = self.gate.check(status, &self.context.overload.pacer, |admitted| {
             let deadline =
                 clock::now() + SLOW_NODE_WAIT_MAX * if is_slow_without_slots(&self.context) { 1 } else { 2 };
@@ -106,7 +121,10 @@ impl Socket {
         let read = io.poll_read(cx, |bytes| self.on_bytes(bytes, ctx));
         self.io = io;
         match read {
-            Poll::Pending => false,
+            Poll::Pending => {
+                self.gate.end_turn();
+                false
+            }
             Poll::Ready(Ok(0)) => {
                 self.feed(Input::PeerClosed, ctx);
                 // The next round writes the last output of the stream and ends.
@@ -128,9 +146,12 @@ impl Socket {
             true => self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now()),
             false => Duration::ZERO,
         };
-        self.feed(Input::Bytes(bytes), ctx);
+        self.parse(bytes, ctx);
         self.count_unfinished(ctx);
         let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
+        if is_full {
+            self.gate.end_turn();
+        }
         if is_full || self.stream.has_unparsed() {
             self.note_burst();
         }

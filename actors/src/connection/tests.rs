@@ -288,12 +288,7 @@ fn clients_are_not_silent_while_their_data_is_unread() {
             let mut client = client(&context).await;
             pacer::stop_reads();
             client.write_all(b"<iq type='result' id='pong'/>").await.unwrap();
-            let waits = async {
-                while pacer::waiting_reads() == 0 {
-                    tokio::task::yield_now().await;
-                }
-            };
-            timeout(PATIENCE, waits).await.expect("it came and is not read");
+            until_a_read_waits().await;
             for _ in 0..8 {
                 look(&context).await;
             }
@@ -302,6 +297,53 @@ fn clients_are_not_silent_while_their_data_is_unread() {
         })
     });
     on_a_thread_of_its_own.join().unwrap();
+}
+
+/// A managed client that has not acknowledged 100 messages, on a thread without credit for reads.
+async fn client_in_overload() -> (Arc<NodeContext>, TcpStream) {
+    let (context, mut client) = client_in_cluster(true).await;
+    send_numbers(&context, &mut client, 0..100, "").await;
+    numbers_until(&mut client, 99).await;
+    // The answer follows the last read of the burst.
+    client.write_all(b"<r xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+    hears(&mut client, "h='100'").await;
+    pacer::stop_reads();
+    (context, client)
+}
+
+fn acks(numbers: Range<usize>) -> String {
+    numbers.map(|h| format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>")).collect()
+}
+
+async fn until_a_read_waits() {
+    let waits = async {
+        while pacer::waiting_reads() == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(PATIENCE, waits).await.expect("the input waits for a turn");
+}
+
+#[actix::test]
+async fn an_overloaded_thread_reads_acknowledgements_at_once_while_they_advance() {
+    let (_context, mut client) = client_in_overload().await;
+    for h in [1, 2, 3, 3] {
+        client.write_all((acks(h..h + 1) + "<r xmlns='urn:xmpp:sm:3'/>").as_bytes()).await.unwrap();
+        hears(&mut client, "h='100'").await;
+    }
+    client.write_all(acks(4..5).as_bytes()).await.unwrap();
+    until_a_read_waits().await;
+}
+
+#[actix::test]
+async fn one_turn_covers_a_message_behind_many_acknowledgements() {
+    let (context, mut client) = client_in_overload().await;
+    client.write_all(acks(1..100).as_bytes()).await.unwrap();
+    until_a_read_waits().await;
+    send_numbers(&context, &mut client, 100..101, "").await;
+    context.overload.pacer.stop_bulk_work();
+    pacer::admit_one_read();
+    numbers_until(&mut client, 100).await;
 }
 
 #[actix::test]

@@ -208,7 +208,10 @@ impl Socket {
         }
         self.events_sent += 1;
         match event.stanza() {
-            Some(stanza) => self.read_rate.stanza(stanza.content_bytes()),
+            Some(stanza) => {
+                self.read_rate.stanza(stanza.content_bytes());
+                self.gate.charge();
+            }
             None => self.read_rate.element(clock::now()),
         }
         if !self.context.membership.is_alone() {

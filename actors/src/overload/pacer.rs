@@ -7,7 +7,7 @@
 //! |---|---|---|---|---|
 //! | [`BULK`] | bursts of clients | the node | this node and others | ordinary users |
 //! | [`BULK`] | copies of busy rooms | each node that the room uses | that node | ordinary users |
-//! | [`READS`] | each read from a socket with a session | the thread | this node | logins and resumptions |
+//! | [`READS`] | each [turn](super::read_gate) of a socket with a session | the thread | this node | logins and resumptions |
 //!
 //! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads of ordinary users.
 
@@ -41,7 +41,8 @@ struct WorkClass {
 /// One unit is one batch of a client's stanzas.
 const BULK: WorkClass =
     WorkClass { credit_min: 1, credit_max: 256, delay_target: Duration::from_millis(25), growth_percent: 25 };
-/// One unit is one read. Unread data stays in the kernel, where it delays nobody else.
+// queue: Sockets with input, on an overloaded thread | one entry for each socket | FIFO; acknowledgements at once | – | Input waits in the kernel.
+/// One unit is one turn of a socket. Unread data stays in the kernel, where it delays nobody else.
 const READS: WorkClass = WorkClass {
     credit_min: 8,
     credit_max: 1024,
@@ -49,6 +50,8 @@ const READS: WorkClass = WorkClass {
     growth_percent: 100,
 };
 
+/// The highest target delay of reads. Each step of a login has this delay too.
+const READ_DELAY_TARGET_MAX: Duration = Duration::from_millis(500);
 /// The credit of a node that had no bulk work lately.
 const CREDIT_INITIAL: usize = 8;
 /// Credit for bulk work expires after this time, and the next round has half as much.
@@ -107,6 +110,20 @@ impl Round {
                 self.spent += cost;
             }
         }
+    }
+
+    /// As [`Self::next`], with a target delay that grows while sockets wait.
+    ///
+    /// Most work of a node comes over links, which the pacer does not slow.
+    /// With a fixed target, the clients of the busiest node would hold the backlog of the whole cluster.
+    fn next_reads(&mut self, delay: Duration) {
+        let wait = self.longest_wait(Instant::now());
+        self.class.delay_target = (wait / 4).clamp(READS.delay_target, READ_DELAY_TARGET_MAX);
+        self.next(delay);
+    }
+
+    fn longest_wait(&self, now: Instant) -> Duration {
+        self.waiting.front().map_or(Duration::ZERO, |(_, since, _)| now - *since)
     }
 
     fn is_half_spent(&self) -> bool {
@@ -187,7 +204,7 @@ impl Pacer {
         Some(admitted)
     }
 
-    /// Takes credit for one read, like [`Self::pace`]. The barrier starts when half of the credit is left, so no read waits
+    /// Takes credit for one turn of a socket, like [`Self::pace`]. The barrier starts when half of the credit is left, so no read waits
     /// on a node that keeps up.
     pub(super) fn pace_read(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let admitted = READ_ROUND.with_borrow_mut(|round| {
@@ -206,10 +223,19 @@ impl Pacer {
             let since = Instant::now();
             join_all(self.executors.iter().map(Executor::barrier)).await;
             READ_ROUND.with_borrow_mut(|round| {
-                round.next(since.elapsed());
+                round.next_reads(since.elapsed());
                 round.is_running = round.is_half_spent();
             });
         }
+    }
+
+    /// Lets bursts continue only after [`WAIT_MAX`].
+    #[cfg(test)]
+    pub fn stop_bulk_work(&self) {
+        let mut bulk = BulkRound::new(1);
+        (bulk.round.credit, bulk.round.is_running) = (0, true);
+        drop(bulk.round.acquire(1));
+        self.bulk.lock().insert(None, bulk);
     }
 
     /// This node and some others.
@@ -239,15 +265,26 @@ impl Pacer {
     }
 }
 
+/// Whether a socket of this thread can begin its turn at once.
+pub(super) fn has_read_credit() -> bool {
+    READ_ROUND.with_borrow(|round| round.spent < round.credit)
+}
+
 /// The time for which the first socket in the queue of this thread has waited for a read.
 pub(super) fn read_wait(now: Instant) -> Duration {
-    READ_ROUND.with_borrow(|round| round.waiting.front().map_or(Duration::ZERO, |(_, since, _)| now - *since))
+    READ_ROUND.with_borrow(|round| round.longest_wait(now))
 }
 
 /// Stops the paced reads of this thread.
 #[cfg(test)]
 pub fn stop_reads() {
     READ_ROUND.with_borrow_mut(|round| (round.credit, round.is_running) = (0, true));
+}
+
+/// Gives the first waiting socket of this thread its turn.
+#[cfg(test)]
+pub fn admit_one_read() {
+    READ_ROUND.with_borrow_mut(|round| round.waiting.pop_front());
 }
 
 /// The number of sockets that wait for a read on this thread.
@@ -332,6 +369,18 @@ mod tests {
         assert_eq!(readers.counts(&[100; 5]), [1024, 512, 256, 128, 64]);
         assert_eq!(readers.counts(&[5000; 3]), [32, 8, 8]);
         assert_eq!(readers.counts(&[10; 9]), [8, 16, 32, 64, 128, 256, 512, 1024, 1024]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_work_of_peers_does_not_starve_the_sockets_of_a_busy_node() {
+        let mut round = Round::new(READS, READS.credit_min);
+        let (delay_by_peers, mut sockets) = (4 * READS.delay_target, Vec::new());
+        for _ in 0..100 {
+            sockets.extend((0..50).map(|_| round.acquire(1)));
+            tokio::time::advance(delay_by_peers).await;
+            round.next_reads(delay_by_peers);
+            assert!(round.longest_wait(Instant::now()) < Duration::from_secs(2));
+        }
     }
 
     #[test]

@@ -1,5 +1,10 @@
 //! Decides whether a socket takes more input, and counts each wait by its reason. Input that waits stays in the kernel, so
 //! TCP slows down the sender.
+//!
+//! On an overloaded thread, sockets read in *turns*. A wait must not cause further work, or the overload would sustain itself:
+//!
+//! - A turn covers a few stanzas, and all acknowledgements between them. So an ordinary client waits for one turn.
+//! - Acknowledgements (XEP-0198 §4) do not wait. A session keeps and replicates the stanzas whose acknowledgement is unread.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -8,8 +13,13 @@ use std::time::Duration;
 use muster_metrics::Counter;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 
-use super::pacer::Pacer;
+use super::pacer::{Pacer, has_read_credit};
 use crate::runtime::metrics::WAIT_REASONS;
+
+/// The budget of a turn. Each read, batch and stanza costs one unit, and each new acknowledgement returns one.
+const TURN_UNITS: u8 = 8;
+/// The budget of a turn for acknowledgements. Its last read finds nothing.
+const ACK_TURN_UNITS: u8 = 2;
 
 /// Why a socket takes no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,15 +64,17 @@ enum Credit {
     /// The next input is part of a burst.
     NeedsBulk,
     AwaitsBulk,
-    AwaitsRead,
-    /// The pacer has admitted the next read.
-    HasRead,
+    AwaitsTurn,
 }
 
-/// The overload state of one socket. It takes three bytes.
+/// The overload state of one socket.
 #[derive(Default)]
 pub struct ReadGate {
     credit: Credit,
+    /// The remaining budget of the present turn.
+    units_left: u8,
+    /// The last turn without credit has brought no acknowledgement yet.
+    owes_ack: bool,
     pause: Option<WaitReason>,
     /// The result of the last check.
     last: Option<WaitReason>,
@@ -97,14 +109,14 @@ impl ReadGate {
 
     fn take_credit(
         &mut self,
-        needs_read_credit: bool,
+        needs_turn: bool,
         pacer: &Arc<Pacer>,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
     ) -> Option<WaitReason> {
         match self.credit {
             Credit::AwaitsBulk => return Some(WaitReason::Burst),
-            Credit::AwaitsRead => return Some(WaitReason::NodeOverload),
-            Credit::HasRead | Credit::Free => {}
+            Credit::AwaitsTurn => return Some(WaitReason::NodeOverload),
+            Credit::Free => {}
             Credit::NeedsBulk => {
                 if let Some(admitted) = pacer.pace(1) {
                     self.credit = Credit::AwaitsBulk;
@@ -113,21 +125,56 @@ impl ReadGate {
                 }
             }
         }
-        let has_read_credit = std::mem::take(&mut self.credit) == Credit::HasRead;
-        let admitted = (needs_read_credit && !has_read_credit).then(|| pacer.pace_read())??;
-        self.credit = Credit::AwaitsRead;
-        spawn(Box::pin(admitted));
-        Some(WaitReason::NodeOverload)
+        self.credit = Credit::Free;
+        if needs_turn && self.units_left == 0 {
+            if let Some(admitted) = pacer.pace_read() {
+                self.credit = Credit::AwaitsTurn;
+                spawn(Box::pin(admitted));
+                return Some(WaitReason::NodeOverload);
+            }
+            self.units_left = TURN_UNITS;
+        }
+        self.charge();
+        None
     }
 
     /// Ends a wait for the pacer.
     pub fn admit(&mut self) {
-        self.credit = if self.credit == Credit::AwaitsRead { Credit::HasRead } else { Credit::Free };
+        if std::mem::take(&mut self.credit) == Credit::AwaitsTurn {
+            self.units_left = TURN_UNITS;
+        }
     }
 
-    /// Makes the next input cost credit for bulk work.
+    /// Begins a turn without credit if the socket would have to wait for one, and its input seems to be only acknowledgements.
+    /// The next such turn needs [`Self::note_ack`], so a client gets at most one for each stanza that it receives.
+    pub fn admit_acks(&mut self, has_only_acks: impl FnOnce() -> bool) {
+        let would_wait = self.units_left == 0 && self.credit == Credit::Free && !has_read_credit();
+        if would_wait && !self.owes_ack && has_only_acks() {
+            (self.units_left, self.owes_ack) = (ACK_TURN_UNITS, true);
+        }
+    }
+
+    /// The peer has acknowledged further stanzas.
+    pub fn note_ack(&mut self) {
+        self.owes_ack = false;
+        self.units_left += u8::from(self.units_left > 0 && self.units_left < TURN_UNITS);
+    }
+
+    /// Spends one unit of the turn.
+    pub fn charge(&mut self) {
+        self.units_left = self.units_left.saturating_sub(1);
+    }
+
+    /// Gives up the rest of the turn.
+    pub fn end_turn(&mut self) {
+        self.units_left = 0;
+    }
+
+    /// Makes the next input cost credit for bulk work, unless the turn covers it.
     pub fn note_burst(&mut self) {
-        self.credit = Credit::NeedsBulk;
+        if self.units_left == 0 {
+            self.credit = Credit::NeedsBulk;
+        }
     }
 
     /// Stops reads until [`Self::resume`]. Returns false if they are stopped already.
@@ -144,7 +191,7 @@ impl ReadGate {
 
     /// Whether the socket waits for the end of a pause or for the pacer.
     pub fn is_closed(&self) -> bool {
-        self.pause.is_some() || matches!(self.credit, Credit::AwaitsBulk | Credit::AwaitsRead)
+        self.pause.is_some() || matches!(self.credit, Credit::AwaitsBulk | Credit::AwaitsTurn)
     }
 }
 
@@ -208,6 +255,7 @@ mod tests {
         while context.overload.pacer.pace(1).is_none() {}
         let session = SocketStatus { needs_read_credit: true, ..idle };
         assert_eq!(check(gate, session), None, "an ordinary read does not wait for bulk credit");
+        gate.end_turn();
         gate.note_burst();
         assert_eq!(check(gate, batch), Some(WaitReason::Burst));
         gate.admit();
@@ -215,7 +263,8 @@ mod tests {
         assert_eq!(check(gate, idle), None, "a login does not wait for read credit");
         assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
         gate.admit();
-        assert_eq!([check(gate, session), check(gate, session)], [None, Some(WaitReason::NodeOverload)]);
+        (0..TURN_UNITS).for_each(|_| assert_eq!(check(gate, session), None));
+        assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
     }
 
     #[test]
