@@ -29,7 +29,7 @@ pub struct Registries {
     /// The date by which old messages and events are deleted.
     pub retention_clock: RetentionClock,
     /// The lengths of the queues of webhooks.
-    pub journal_backlogs: crate::events::backlog::Backlogs,
+    pub event_backlogs: crate::events::backlog::Backlogs,
 }
 
 impl Registries {

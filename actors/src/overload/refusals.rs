@@ -25,8 +25,8 @@ muster_metrics::declare! {
 pub enum RefusalCause {
     /// A filter is missing, busy or gives no usable answer.
     Filter,
-    /// A share of a journal's queue is full.
-    Journal,
+    /// A share of the queue of a webhook, journal or Redis stream is full.
+    EventQueue,
     /// The store does not take writes fast enough.
     Store,
     /// A domain has used its quota of memory.

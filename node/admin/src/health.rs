@@ -192,7 +192,7 @@ fn settings_differ(nodes: &[&NodeHealth]) -> bool {
 fn refusal((cause, subject): (RefusalCause, String)) -> Finding {
     let why = match cause {
         RefusalCause::Filter => format!("the filter {subject} is missing, busy or failing"),
-        RefusalCause::Journal => format!("the queue is full in the {subject}"),
+        RefusalCause::EventQueue => format!("the queue is full in the {subject}"),
         RefusalCause::Store => "too many writes wait for the store".to_owned(),
         RefusalCause::Memory => format!("{subject} exceeds its quota of memory"),
         RefusalCause::Overload => "accounts or rooms are overloaded, or cannot be loaded".to_owned(),

@@ -95,7 +95,7 @@ pub(super) fn state_of(
     filter: impl Fn(&Receiver) -> bool,
 ) -> QueueState {
     let state = |receiver: &Receiver| {
-        let backlogs = options.journal_backlogs.load();
+        let backlogs = options.event_backlogs.load();
         let full = &backlogs.get(&receiver.name).filter(|it| !it.full.is_empty())?.full;
         let is_answer = matches!(classify(stanza).name(), "error" | "receipt");
         let of = |sender: &str| {

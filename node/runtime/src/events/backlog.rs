@@ -17,12 +17,12 @@ use crate::settings::StoredSettings;
 
 table! {
     /// The waiting records, by the name of the webhook.
-    JOURNAL_BACKLOGS: Document<BTreeMap<String, Backlog>> = "journal-backlogs", Codec::JSON,
+    EVENT_BACKLOGS: Document<BTreeMap<String, Backlog>> = "journal-backlogs", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const TASK: Singleton = Singleton { name: "journal-count", interval: INTERVAL, takes_turns: false };
+const TASK: Singleton = Singleton { name: "event-count", interval: INTERVAL, takes_turns: false };
 /// A count reads the whole queue, so the pause after it grows by a second for this number of records.
 const RECORDS_PER_SECOND: u64 = 100_000;
 /// The number of names in one read.
@@ -94,14 +94,14 @@ fn full_shares(
 async fn count(system: &System, webhooks: &[Webhook], name: &str) -> Result<Next, StoreError> {
     let Some(webhook) = webhooks.iter().find(|it| it.name == name) else { return Ok(Next::End) };
     let backlog = measure(system, webhook).await?;
-    if system.options().journal_backlogs.load().get(name) != Some(&backlog) {
+    if system.options().event_backlogs.load().get(name) != Some(&backlog) {
         let insert = |old: Option<&BTreeMap<String, Backlog>>| {
             let mut all = old.cloned().unwrap_or_default();
             all.retain(|name, _| webhooks.iter().any(|it| it.name == *name));
             all.insert(name.to_owned(), backlog.clone());
             Ok::<_, StoreError>(Some(all))
         };
-        JOURNAL_BACKLOGS.update(&system.accounts(), CLUSTER, insert).await?;
+        EVENT_BACKLOGS.update(&system.accounts(), CLUSTER, insert).await?;
     }
     Ok(Next::After(INTERVAL + Duration::from_secs(backlog.waiting / RECORDS_PER_SECOND)))
 }
@@ -115,11 +115,11 @@ pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
         async move || Ok(count(&node, &settings.config().webhooks, &assignment.work).await?)
     });
     let (node, settings) = (system.clone(), settings.clone());
-    system.tasks().every("journal-backlog", INTERVAL, async move || {
+    system.tasks().every("event-backlog", INTERVAL, async move || {
         let (config, mut ratio) = (settings.config(), 0.0_f64);
         let counts = match config.webhooks.is_empty() {
             true => BTreeMap::new(),
-            false => JOURNAL_BACKLOGS.get(CLUSTER).read(&*node.storage()).await?.unwrap_or_default(),
+            false => EVENT_BACKLOGS.get(CLUSTER).read(&*node.storage()).await?.unwrap_or_default(),
         };
         let mut current = BTreeMap::new();
         for Webhook { name, journal, queue_max, .. } in &config.webhooks {
@@ -128,14 +128,14 @@ pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
             for (domain, accounts) in &backlog.full {
                 let first =
                     accounts.keys().next().filter(|it| !it.is_empty() && domain != ANSWERS).unwrap_or(domain);
-                RefusalCause::Journal.report(&format!("{kind} {name}, at least for {first}"));
+                RefusalCause::EventQueue.report(&format!("{kind} {name}, at least for {first}"));
             }
             if *journal {
                 ratio = ratio.max(backlog.waiting as f64 / *queue_max as f64);
             }
             current.insert(name.clone(), backlog.clone());
         }
-        node.options().journal_backlogs.store(Arc::new(current));
+        node.options().event_backlogs.store(Arc::new(current));
         muster_journal_queue_ratio().set(ratio);
         Ok(Next::Interval)
     });

@@ -60,8 +60,8 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
     api.restart();
     assert!((0..3).all(|_| send(&api)));
     api.configure(json!({ "webhook.vault.queue_max": 7 }));
-    let waiting = || api.config.options.journal_backlogs.load().get("vault").map(|it| it.waiting);
-    let is_full = || api.config.options.journal_backlogs.load().values().any(|it| !it.full.is_empty());
+    let waiting = || api.config.options.event_backlogs.load().get("vault").map(|it| it.waiting);
+    let is_full = || api.config.options.event_backlogs.load().values().any(|it| !it.full.is_empty());
     poll_until("the queue is full", || (waiting(), is_full()), |state| *state == (Some(7), true));
     let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
     assert!(health["warnings"].to_string().contains("full in the journal vault"), "{health}");
@@ -102,7 +102,7 @@ fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
     let send = || status(&api, "POST", "/messages", json!({ "to": JULIET, "body": "Hist!" })) < 300;
     assert!((0..7).all(|_| send()));
     api.configure(json!({ "webhook.vault.queue_max": 7 }));
-    let is_full = || api.config.options.journal_backlogs.load().values().any(|it| !it.full.is_empty());
+    let is_full = || api.config.options.event_backlogs.load().values().any(|it| !it.full.is_empty());
     poll_until("the share is full", is_full, |is_full| *is_full);
     assert!(!send());
     let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);

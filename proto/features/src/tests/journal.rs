@@ -258,7 +258,7 @@ fn the_verifier_finds_each_missing_and_changed_record() {
 fn fill(world: &World, shares: &[(&str, &str)]) {
     let full =
         shares.iter().map(|it| (it.0.to_owned(), [(it.1.to_owned(), QueueState::Full)].into())).collect();
-    world.options.journal_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
+    world.options.event_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
         let (mut world, juliet, _) =
             stage(Receiver { name: "j".into(), kinds: vec![kind], addresses, journal_max: None });
         let full = [("capulet.lit".into(), [(JULIET.into(), QueueState::Overfull)].into())].into();
-        world.options.journal_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
+        world.options.event_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
         for (caused, presence) in cases {
             world.says(juliet, presence);
             let is_refused = world.hears_xml(juliet).concat().contains("resource-constraint");
