@@ -14,6 +14,8 @@ const SHOWN: [&str; 12] = [
 const SHOWN_FIELDS: [&str; 5] = ["_roomname", "_roomdesc", "_lang", "_roomnick", "#title"];
 /// Separates the parts, so that no match spans two. XML cannot contain this character.
 const END: &str = "\0";
+/// Characters that are no white space, and that fonts show as a space or not at all.
+const BLANKS: [char; 6] = ['\u{115f}', '\u{1160}', '\u{2800}', '\u{3164}', '\u{ffa0}', '\u{1d159}'];
 
 /// [`jid::fold_text`] without control characters, which apps do not show. Each run of white space becomes one space.
 pub(super) fn fold(text: &str) -> Vec<u8> {
@@ -21,6 +23,11 @@ pub(super) fn fold(text: &str) -> Vec<u8> {
     let mut bytes = folded.replace(char::is_whitespace, " ").into_bytes();
     bytes.dedup_by(|next, last| [*last, *next] == *b"  ");
     bytes
+}
+
+/// As [`fold`]. A text with [`BLANKS`] is repeated with spaces in their place.
+fn readings(text: &str) -> Vec<u8> {
+    if text.contains(BLANKS) { fold(&[text, END, &text.replace(BLANKS, " ")].concat()) } else { fold(text) }
 }
 
 /// The text, in which only ASCII letters can be capitals. A message with one plain body is not parsed.
@@ -39,7 +46,7 @@ pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
             let Some(first) = bodies.next() else { return Cow::default() };
             match plain_content(first).filter(|_| bodies.next().is_none()) {
                 Some(text) if is_folded(text) => return text.into(),
-                Some(text) => return fold(&String::from_utf8_lossy(text)).into(),
+                Some(text) => return readings(&String::from_utf8_lossy(text)).into(),
                 None => {}
             }
         }
@@ -48,7 +55,7 @@ pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
         Kind::Presence(_) | Kind::Iq(_) => return Cow::default(),
     }
     stanza.children().iter().for_each(|child| collect(child, false, &mut text));
-    fold(&text).into()
+    readings(&text).into()
 }
 
 /// Whether [`fold`] would change only the case.

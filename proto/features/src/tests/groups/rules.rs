@@ -580,7 +580,9 @@ fn any_white_space_matches_a_space() {
     set(&mut world, ALL_DOMAINS, "rules = [{ name = 'a', text = ['buy  now', ' ad '], action = 'drop' }]");
     let spaces = [" ", "   ", "\n", "\t", " \u{a0}", "\u{2028}", " \u{200b} ", "\u{fff9} \u{fffa}\u{fffb}"];
     let stopped = spaces.map(|it| format!("buy{it}now"));
-    let stopped = stopped.iter().map(String::as_str).chain(["an\nad\there"]).map(|it| (it, 0));
+    let others =
+        ["an\nad\there", "buy\u{3164}now", "&amp;buy\u{2800} now", "buy\u{ffa0}now", "b\u{3164}uy now"];
+    let stopped = stopped.iter().map(String::as_str).chain(others).map(|it| (it, 0));
     for (text, count) in stopped.chain(["buynow", "a bad day", "buy</body><body>now"].map(|it| (it, 1))) {
         world.says(ann, &chat("bob@capulet.lit", text));
         assert_eq!(world.hears(bob).len(), count, "{text:?}");
