@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use hickory_resolver::ResponseCache;
 use muster_backoff::Backoff;
 use muster_cluster::simulation::Environment;
@@ -85,16 +84,14 @@ pub struct Attempt {
     error: StanzaError,
     /// The targets to try if the present connection fails. `None` while there is no connection.
     fallback: Option<Targets>,
-    /// The share that causes the attempt. `None`: it verifies a dialback key.
-    sender: Option<ShareKey>,
     permit: Option<Permits>,
     /// The certificates that the other server may have.
     pins: Pins,
 }
 
 enum ResultReceiver {
-    /// This partition of the remote domain.
-    Domain(u8),
+    /// This partition of the remote domain, and the share that causes the attempt.
+    Domain(u8, ShareKey),
     /// An incoming connection whose peer has sent a dialback key.
     Claim(oneshot::Sender<bool>),
     Nobody,
@@ -144,9 +141,9 @@ pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
     } else {
         Duration::ZERO
     };
-    let receiver = ResultReceiver::Domain(partition::number(&connect.to));
     let sender = Share::of(&connect.sender, &context.options.load()).into();
-    dial_after(context, pause, new_attempt(context, outgoing, receiver, Some(sender)), None);
+    let receiver = ResultReceiver::Domain(partition::number(&connect.to), sender);
+    dial_after(context, pause, new_attempt(context, outgoing, receiver), None);
 }
 
 /// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
@@ -174,7 +171,7 @@ pub(super) fn verify(
         }
         let (sender, verdict) = oneshot::channel();
         let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
-        let attempt = new_attempt(&context, outgoing, ResultReceiver::Claim(sender), None);
+        let attempt = new_attempt(&context, outgoing, ResultReceiver::Claim(sender));
         dial_after(&context, Duration::ZERO, attempt, None);
         verdict.await.map_err(|_| Condition::RemoteServerTimeout)
     }
@@ -198,12 +195,7 @@ async fn is_pinned(
     found.unwrap_or(Err(LookupFailed))
 }
 
-fn new_attempt(
-    context: &Arc<NodeContext>,
-    outgoing: Outgoing,
-    receiver: ResultReceiver,
-    sender: Option<ShareKey>,
-) -> Attempt {
+fn new_attempt(context: &Arc<NodeContext>, outgoing: Outgoing, receiver: ResultReceiver) -> Attempt {
     let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
     Attempt {
         context: context.clone(),
@@ -211,7 +203,6 @@ fn new_attempt(
         receiver,
         error: Condition::RemoteServerTimeout.text(text),
         fallback: None,
-        sender,
         permit: None,
         pins: Pins::default(),
     }
@@ -233,16 +224,19 @@ fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, tar
 async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Option<Targets>) {
     let Some(dialer) = SocketRegistry::of(&context).dialer.get() else { return };
     if attempt.permit.is_none() {
-        let share = OptionFuture::from(attempt.sender.map(|sender| dialer.share(sender))).await;
-        if let Some(None) = share {
-            let text = "This was not delivered: you are writing to too many servers that do not answer.";
-            attempt.error = Condition::ResourceConstraint.text(text);
-            return;
+        let mut share = None;
+        if let ResultReceiver::Domain(_, sender) = attempt.receiver {
+            share = dialer.share(sender).await;
+            if share.is_none() {
+                let text = "This was not delivered: you are writing to too many servers that do not answer.";
+                attempt.error = Condition::ResourceConstraint.text(text);
+                return;
+            }
         }
         let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), share.is_none()) else {
             return attempt.failed("too many connections are being opened");
         };
-        attempt.permit = Some((permit, share.flatten()));
+        attempt.permit = Some((permit, share));
     }
     let federation = &dialer.federation;
     let to = attempt.outgoing.to.as_str();
@@ -300,7 +294,7 @@ fn open_dialled(
 impl Attempt {
     /// The partition that waits for the connection.
     pub(super) fn partition(&self) -> Option<u8> {
-        if let ResultReceiver::Domain(number) = self.receiver { Some(number) } else { None }
+        if let ResultReceiver::Domain(number, _) = self.receiver { Some(number) } else { None }
     }
 
     /// Whether a drain closes the connections. Dialback fails then, which must not return the stanzas of the domain.
@@ -327,7 +321,7 @@ impl Attempt {
     /// Whether another target is tried if the present connection ends without a result.
     pub(crate) fn has_fallback(&self) -> bool {
         let is_awaited = match &self.receiver {
-            ResultReceiver::Domain(_) => true,
+            ResultReceiver::Domain(..) => true,
             ResultReceiver::Claim(sender) => !sender.is_closed(),
             ResultReceiver::Nobody => false,
         };
@@ -354,7 +348,7 @@ impl Attempt {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
             peer_metrics::failed(to);
             // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
-            if let ResultReceiver::Domain(_) = self.receiver {
+            if let ResultReceiver::Domain(..) = self.receiver {
                 self.context.diagnostics.peer_errors.record(&self.context.options.load(), to, why);
             }
             tracing::info!(%from, to, why, "another server could not be reached");
@@ -371,7 +365,6 @@ impl Drop for Attempt {
                 receiver: std::mem::replace(&mut self.receiver, ResultReceiver::Nobody),
                 error: self.error.clone(),
                 fallback: None,
-                sender: self.sender,
                 permit: self.permit.take(),
                 pins: Pins::default(),
             };

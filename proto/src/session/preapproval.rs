@@ -35,10 +35,11 @@ impl Session {
             match found.ok().flatten().filter(|invitation| invitation.admits(&contact, step.date)) {
                 Some(invitation) if session.fits_roster(&contact, step) => {
                     // A used invitation does not renew a subscription that either side has ended.
-                    if invitation.used_by.is_some() && session.roster.personal(&contact).is_some() {
-                        return session.subscription_in(&stanza, step);
-                    } else if invitation.used_by.is_some() {
-                        return session.subscribe_mutually(contact, step);
+                    if invitation.used_by.is_some() {
+                        return match session.roster.personal(&contact) {
+                            Some(_) => session.subscription_in(&stanza, step),
+                            None => session.subscribe_mutually(contact, step),
+                        };
                     }
                     step.operate(contact.clone(), Operation::Redeem(token), move |session, used, step| {
                         match used {

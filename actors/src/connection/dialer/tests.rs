@@ -191,7 +191,6 @@ async fn no_further_target_is_tried_for_a_server_that_has_left() {
         receiver: ResultReceiver::Claim(sender),
         error: Condition::RemoteServerTimeout.into(),
         fallback: targets.ok(),
-        sender: None,
         permit: None,
         pins: Pins::default(),
     };
