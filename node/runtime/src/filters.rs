@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use jid::Jid;
 use muster_actors::tasks::Next;
-use muster_actors::{FairSemaphore, RefusalCause, System};
+use muster_actors::{FairPermit, FairSemaphore, RefusalCause, ShareKey, System};
 use muster_metrics::Outage;
 use muster_proto::rules::ask::{FilterAnswer, Question, changed};
 use muster_proto::share::Share;
@@ -54,11 +54,31 @@ struct Filters {
 struct Service {
     settings: Filter,
     client: HttpClient,
-    permits: FairSemaphore,
+    permits: Permits,
     failures: AtomicU32,
     /// Whether the breaker is open.
     is_down: AtomicBool,
     outage: Outage,
+}
+
+/// The permits for the requests to one filter.
+struct Permits {
+    /// The senders of another server or of a room have one share. This limit makes them take turns in it.
+    senders: FairSemaphore,
+    shares: FairSemaphore,
+}
+
+impl Permits {
+    fn new() -> Self {
+        Self {
+            senders: FairSemaphore::new(usize::MAX, REQUESTS_MAX / 4),
+            shares: FairSemaphore::shared(REQUESTS_MAX),
+        }
+    }
+
+    async fn acquire(&self, sender: &str, share: ShareKey) -> [FairPermit; 2] {
+        [self.senders.acquire(sender.into()).await, self.shares.acquire(share).await]
+    }
 }
 
 /// Gives the entities their client, and starts the probes.
@@ -94,7 +114,7 @@ impl Filters {
         let service = Arc::new(Service {
             settings: settings.clone(),
             client: HttpClient::new(&settings.url, None, limits),
-            permits: FairSemaphore::shared(REQUESTS_MAX),
+            permits: Permits::new(),
             failures: AtomicU32::new(0),
             is_down: AtomicBool::new(false),
             outage: Outage::of("filter", &settings.name),
@@ -122,10 +142,11 @@ impl Filters {
             OnFailure::Refuse => FilterAnswer::Unavailable,
             OnFailure::Pass => FilterAnswer::Pass,
         };
-        let sender = Share::of(message.from.as_ref().map_or("", Jid::as_bare_str), &config.options).into();
+        let sender = message.from.as_ref().map_or("", Jid::as_str);
+        let share = Share::of(message.from.as_ref().map_or("", Jid::as_bare_str), &config.options).into();
         let permit = match service.is_down() {
             true => None,
-            false => tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender)).await.ok(),
+            false => tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender, share)).await.ok(),
         };
         let began = Instant::now();
         let (result, answer) = match &permit {
@@ -242,4 +263,21 @@ impl Service {
 fn text_of(message: &Stanza) -> String {
     let bodies = message.children().into_iter().filter(|it| it.is("body", muster_proto::ns::CLIENT));
     Vec::from_iter(bodies.map(|it| it.text())).join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_does_not_delay_another_sender_of_the_same_share() {
+        let permits = &Permits::new();
+        let ask = |sender: &'static str| async move {
+            let permit = tokio::time::timeout(QUEUE_TIME_MAX, permits.acquire(sender, ShareKey(1, 1))).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            permit.is_ok()
+        };
+        let admitted = join_all(std::iter::repeat_n("flooder", 1_000).chain(["calm"]).map(ask)).await;
+        assert_eq!(admitted[999..], [false, true]);
+    }
 }
