@@ -398,7 +398,7 @@ groups:
         expr: muster_journal_queue_ratio > 0.1
         labels: { severity: critical }
         annotations:
-          summary: The queue of a journal is {{ $value | humanizePercentage }} full.
+          summary: The queue of a journal, webhook or Redis stream is {{ $value | humanizePercentage }} full.
           description: Repair the webhook, or raise its batch_max or queue_max. A full queue refuses messages.
 
       - alert: MusterEventsDropped

@@ -87,6 +87,14 @@ pub fn all(stanza: &Stanza, registries: &Registries) -> Vec<Jid> {
     authors.filter_map(|author| Jid::stored(author.attr("jid")?).ok()).collect()
 }
 
+/// The last address of [`add`]. The events of the stanza count for that user's share.
+pub(crate) fn known(stanza: &Stanza) -> Option<Jid> {
+    let children =
+        (stanza.facts.contains(Facts::AUTHOR) && !stanza.is_answer()).then(|| stanza.children())?;
+    let mut authors = children.iter().rev().filter(|child| child.has_ns(ns::AUTHOR) && !is_once(child));
+    authors.find_map(|author| Jid::stored(author.attr("jid")?).ok())
+}
+
 /// A stored message without its authors, for an export.
 pub(crate) fn removed_from(mut message: Element) -> Element {
     while message.remove_child("author", ns::AUTHOR).is_some() {}

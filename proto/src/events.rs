@@ -29,7 +29,7 @@ use crate::sasl::Hash;
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::store::{Codec, Write, table};
 pub use accounts::{account_change, admit_sent, emit, is_wanted, on_received};
-pub(crate) use accounts::{admit_received, on_stale_presence};
+pub(crate) use accounts::{admit_received, admits_login, on_stale_presence};
 use journal::Head;
 
 table! {

@@ -6,6 +6,9 @@ use crate::options::Options;
 /// The name of a guest ends with this number of hexadecimal digits.
 const GUEST_DIGITS: usize = 32;
 
+/// The domain of the shares of other servers.
+pub(crate) const OTHER_SERVERS: &str = "other servers";
+
 /// The holder of a share. A pool is divided among domains first, and then among their accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share<'a> {
@@ -25,7 +28,7 @@ impl<'a> Share<'a> {
         } else if options.host(host).is_some() || options.component(host).is_some() {
             Self { domain: host, account: address }
         } else {
-            Self { domain: "other servers", account: parent_domain(host) }
+            Self { domain: OTHER_SERVERS, account: parent_domain(host) }
         }
     }
 }

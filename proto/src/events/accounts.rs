@@ -1,16 +1,17 @@
 //! The events of accounts.
 
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use serde_json::{Value, json};
 
 use super::{EventKind, Receiver, backlog, journal, message, occupancy, of_operation, sessions, write};
 use crate::accounts::{self, AccountEnvironment};
-use crate::classify::{Content, classify};
+use crate::classify::{Content, Wake, classify};
 use crate::hooks::{Cx, Event};
 use crate::options::Options;
-use crate::session::Change;
-use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::session::{Change, Session};
+use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::store::{QueueState, Write};
+use crate::{author, ns};
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
@@ -35,7 +36,7 @@ fn emit_for(
 
 pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let kind = match *event {
-        Event::Sent(stanza) => {
+        Event::Sent(stanza) if matches!(stanza.kind, Kind::Message(_)) => {
             let id = cx.delivery.archive_id;
             return emit_for(cx, EventKind::MessageSent, |it| it.takes_sent(stanza), || message(stanza, id));
         }
@@ -64,7 +65,7 @@ pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// Records what a room confirms to an ended session, although no client gets that presence.
 pub(crate) fn on_stale_presence(cx: &mut Cx<'_, '_>, presence: &Stanza) {
-    if cx.session.exists && admit_received(&cx.session.address, presence, cx.step.options).is_ok() {
+    if cx.session.exists && admit_received(cx.session, presence, cx.step.options).is_ok() {
         on_received(cx, presence);
     }
 }
@@ -79,7 +80,7 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     match stanza.kind {
         Kind::Message(_) => emit_for(cx, EventKind::Message, filter, || {
             let mut details = message(stanza, delivery.archive_id);
-            author_of(stanza, options).inspect(|it| details["sender"] = it.as_str().into());
+            author::known(stanza).inspect(|it| details["sender"] = it.as_str().into());
             details
         }),
         Kind::Presence(PresenceType::Available) => {
@@ -92,24 +93,16 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     }
 }
 
-/// The user for whom a service of this server has sent a message. The event counts for that user's share.
-fn author_of(stanza: &Stanza, options: &Options) -> Option<Jid> {
-    let mut known = stanza.facts.contains(Facts::AUTHOR).then(|| stanza.clone())?;
-    // A refusal must not reveal an anonymous author.
-    crate::author::expire(&mut known);
-    crate::author::all(&known, options).pop()
-}
-
 impl Receiver {
-    /// Only a journal has a message to a room twice: for its author and for the room.
+    /// Whether this stanza of the account causes an event. The events of its reversal need no limit of their own.
     fn takes_sent(&self, stanza: &Stanza) -> bool {
-        (self.journal_max.is_some() || stanza.kind != Kind::Message(MessageType::Groupchat))
-            && self.takes(stanza)
-    }
-
-    /// Whether this presence of the account causes an event. The events of its reversal need no limit of their own.
-    fn takes_presence(&self, stanza: &Stanza) -> bool {
         match stanza.kind {
+            // Only a journal has a message to a room twice: for its author and for the room.
+            Kind::Message(MessageType::Groupchat) if self.journal_max.is_none() => false,
+            Kind::Message(_) => self.has_any(&[EventKind::MessageSent]) && self.takes(stanza),
+            Kind::Iq(IqType::Set) if stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::REGISTER) => {
+                self.has_any(&[EventKind::Account])
+            }
             Kind::Presence(PresenceType::Available) if stanza.to.is_none() => {
                 self.has_any(&[EventKind::Available, EventKind::Unavailable])
             }
@@ -146,29 +139,59 @@ impl Receiver {
     }
 }
 
-/// Checks that the webhooks of an account can take a stanza that it sends.
+/// Whether the queues can take the events of a new session. A sender whose share is only full can still log in and read.
+pub(crate) fn admits_login(account: &BareJid, options: &Options) -> bool {
+    let kinds = [EventKind::Connected, EventKind::Disconnected];
+    let takes = |it: &Receiver| it.has_any(&kinds) && it.covers(account, options);
+    backlog::state_of(account.as_str(), None, options, takes) < QueueState::Overfull
+}
+
+/// Checks that the queues can take a stanza that an account sends.
 ///
 /// # Errors
-/// `resource-constraint`: a queue is full.
-pub fn admit_sent(account: &BareJid, stanza: &Stanza, options: &Options) -> Result<(), StanzaError> {
-    let takes = |it: &Receiver| it.takes_sent(stanza) || it.takes_presence(stanza);
-    let state = backlog::queue_state(account, (account, stanza), options, takes);
+/// `resource-constraint`: a share is full.
+pub fn admit_sent(session: &Session, stanza: &Stanza, options: &Options) -> Result<(), StanzaError> {
+    if !backlog::has_full(options) {
+        return Ok(());
+    }
+    let takes = |it: &Receiver| it.covers(&session.address, options) && it.takes_sent(stanza);
+    let own = backlog::state_of(session.address.as_str(), Some(stanza), options, takes);
+    // A room of another server knows no shares. So the account stops a flood before the occupants must refuse its copies.
+    let room = stanza.to.as_ref().filter(|to| {
+        stanza.kind == Kind::Message(MessageType::Groupchat) && options.host(to.domain().as_str()).is_none()
+    });
+    let takes = |it: &Receiver| {
+        (it.journal_max.is_some() || it.has_any(&[EventKind::PushNeeded]))
+            && it.covers(&session.address, options)
+            && it.takes(stanza)
+    };
+    let directed = session.resources.iter().flat_map(|client| &client.directed);
+    let nicks = directed.filter(|it| room.is_some_and(|room| room.as_str() == it.as_bare_str()));
+    let state =
+        nicks.map(|it| backlog::state_of(it.as_str(), Some(stanza), options, takes)).fold(own, Ord::max);
     if state >= QueueState::Full { Err(journal::refusal()) } else { Ok(()) }
 }
 
 /// As [`admit_sent`], for a stanza that arrives. Authors cannot repeat errors and the stanzas of rooms, so these fit into a full queue.
 pub(crate) fn admit_received(
-    account: &BareJid,
+    session: &Session,
     stanza: &Stanza,
     options: &Options,
 ) -> Result<(), StanzaError> {
-    let Some(from) = stanza.from.as_ref().filter(|_| !options.receivers.is_empty()) else { return Ok(()) };
-    let (author, takes) = (author_of(stanza, options), |it: &Receiver| it.takes_received(stanza, options));
-    let state = backlog::queue_state(account, (author.as_ref().unwrap_or(from), stanza), options, takes);
+    let Some(from) = stanza.from.as_ref().filter(|_| backlog::has_full(options)) else { return Ok(()) };
+    let is_of_room = options.conference(from.domain().as_str()).is_some();
+    let is_admitted =
+        is_of_room && stanza.kind == Kind::Message(MessageType::Groupchat) && options.is_here(from);
+    let takes = |it: &Receiver| {
+        let wants = |kind| it.wants(kind, &session.address, options);
+        wants(EventKind::Message) && it.takes_received(stanza, options)
+            || wants(EventKind::PushNeeded) && !is_admitted && classify(stanza).wake(session) != Wake::No
+    };
+    // A refusal must not reveal an anonymous author.
+    let author = author::known(stanza);
+    let state = backlog::state_of(author.as_ref().unwrap_or(from).as_str(), Some(stanza), options, takes);
     let limit = match stanza.kind {
-        _ if state < QueueState::Full || options.conference(from.domain().as_str()).is_some() => {
-            QueueState::Overfull
-        }
+        _ if is_of_room => QueueState::Overfull,
         Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => QueueState::Full,
         _ => QueueState::Overfull,
     };

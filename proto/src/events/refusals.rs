@@ -64,12 +64,11 @@ fn record<M: Machine>(
         };
         let mut parties =
             stanza.from.iter().chain(&stanza.to).chain(&indirect).chain([&**owner.0]).map(Jid::to_bare);
-        let state =
-            |party| backlog::queue_state(&party, (from, stanza), options, |it| it.name == receiver.name);
+        let sender = backlog::sender_at(owner.0, from.as_str(), options);
         is_attempt
-            && parties
-                .find(|it| receiver.covers(it, options))
-                .is_some_and(|it| state(it) < QueueState::Overfull)
+            && parties.any(|it| receiver.covers(&it, options))
+            && backlog::state_of(sender, Some(stanza), options, |it| it.name == receiver.name)
+                < QueueState::Overfull
     };
     let details = || {
         let mut details = message(stanza, None);

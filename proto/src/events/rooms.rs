@@ -4,36 +4,54 @@ use jid::{BareJid, Jid};
 use serde_json::{Value, json};
 
 use super::{EventKind, Receiver, backlog, message, occupancy, write};
-use crate::machine::{Machine, Step};
-use crate::options::Options;
+use crate::machine::{Env, Machine, Step};
 use crate::room::affiliations::Affiliation;
 use crate::room::occupants::{Occupant, Occupants};
 use crate::room::{Change, Room};
-use crate::stanza::{Kind, Stanza};
+use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::QueueState;
 
-/// The state of the webhooks for a stanza to a room. The records of hosts count for the room itself.
-pub(crate) fn queue_state(room: &Room, stanza: &Stanza, options: &Options) -> QueueState {
-    let takes = |it: &Receiver| match stanza.kind {
-        Kind::Message(_) => it.journal_max.is_some() || it.takes(stanza),
-        _ => it.has_any(&[EventKind::Joined, EventKind::Left, EventKind::Affiliation]),
+/// The state of the queues for a stanza to a room. The records of hosts count for the room itself.
+pub(crate) fn queue_state(room: &Room, stanza: &Stanza, env: &Env<'_>) -> QueueState {
+    use EventKind::{Affiliation, Joined, Left, RoomMessage, RoomPrivateMessage};
+    let Some(from) = stanza.from.as_ref().filter(|_| backlog::has_full(env.options)) else {
+        return QueueState::Normal;
     };
-    let state = |sender: &Jid| backlog::queue_state(&room.address, (sender, stanza), options, takes);
-    match (&stanza.from, stanza.kind) {
-        (Some(from), Kind::Presence(_) | Kind::Iq(_)) if !options.is_host_address(from) => state(from),
-        (Some(from), Kind::Message(_)) if from.node().is_some() => {
-            // The accounts of occupants record the messages of a room outside their journal.
-            let is_recorded = |it: &Receiver| {
-                takes(it)
-                    && !it.covers(&room.address, options)
-                    && room.occupants.iter().any(|one| it.covers(&one.user, options))
-            };
-            let occupant = options.receivers.first().and_then(|_| room.occupants.by_session(from));
-            let inside = occupant.map(|it| backlog::state_of(&it.jid, stanza, options, is_recorded));
-            state(from).max(inside.unwrap_or_default())
-        }
-        (from, _) => from.as_ref().map(state).unwrap_or_default().max(state(&room.address)),
+    let is_mediated = stanza.facts.contains(Facts::MUC_USER) && stanza.to.as_ref().is_some_and(Jid::is_bare);
+    let takes = |it: &Receiver| match stanza.kind {
+        Kind::Message(MessageType::Groupchat) => it.has_any(&[RoomMessage]) && it.takes(stanza),
+        // An invitation can grant a membership.
+        Kind::Message(_) if is_mediated => it.has_any(&[RoomPrivateMessage, Affiliation]),
+        Kind::Message(_) => it.has_any(&[RoomPrivateMessage]) && it.takes(stanza),
+        _ => it.has_any(&[Joined, Left, Affiliation]),
+    };
+    let filter = |it: &Receiver| it.covers(&room.address, env.options) && takes(it);
+    let state = |sender: &Jid| backlog::state_of(sender.as_bare_str(), Some(stanza), env.options, filter);
+    state(from).max(match room.sender(stanza) {
+        Some(occupant) => copies_state(room, stanza, &occupant.jid, env),
+        None if env.options.is_host_address(from) => state(&room.address),
+        None => QueueState::Normal,
+    })
+}
+
+/// The state of the queues for the events that occupants and members write about a message. They see `shown` as its sender.
+pub(crate) fn copies_state(room: &Room, stanza: &Stanza, shown: &Jid, env: &Env<'_>) -> QueueState {
+    if !backlog::has_full(env.options) {
+        return QueueState::Normal;
     }
+    let is_private = stanza.kind != Kind::Message(MessageType::Groupchat);
+    let filter = |it: &Receiver| {
+        let covers = |address: &BareJid| it.covers(address, env.options);
+        let is_recorded = is_private || it.journal_max.is_some() && !covers(&room.address);
+        (it.has_any(&[EventKind::PushNeeded]) || it.has_any(&[EventKind::Message]) && is_recorded)
+            && it.takes(stanza)
+            && (room.occupants.iter().any(|one| covers(&one.user))
+                || room.notified_members(env).into_iter().any(covers))
+    };
+    let state = |sender: &Jid| backlog::state_of(sender.as_str(), Some(stanza), env.options, filter);
+    // A copy names the real sender to a user who may know it.
+    let real = room.sender(stanza).map(|it| state(&it.shown().jid));
+    state(shown).max(real.unwrap_or_default())
 }
 
 /// Writes an event of a room for the receivers that want it and pass `filter`.

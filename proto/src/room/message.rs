@@ -14,6 +14,7 @@ use crate::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
+use crate::store::QueueState;
 use crate::xml::el;
 use crate::{archive, author, events};
 
@@ -90,6 +91,11 @@ impl Room {
             },
             None => return self.groupchat_from_outside(stanza, step),
         };
+        // The nickname of an absent member or of a bot is known only now.
+        if events::rooms::copies_state(self, &stanza, &from, step) >= QueueState::Full {
+            self.commit(Change::InputRecorded, step);
+            return step.refuse(&stanza, events::journal::refusal());
+        }
         let is_subject = changes_subject(&stanza);
         let least = match (is_subject, self.config.change_subject) {
             (true, false) => Role::Moderator,

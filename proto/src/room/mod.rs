@@ -385,7 +385,7 @@ impl Room {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, write_queue::refusal());
         }
-        if write_queue::refuses(events::rooms::queue_state(self, &stanza, step.options), &stanza) {
+        if write_queue::refuses(events::rooms::queue_state(self, &stanza, step), &stanza) {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, journal::refusal());
         }

@@ -68,7 +68,7 @@ impl Session {
         {
             return self.bounce(sid, &stanza, error, step);
         }
-        if let Err(error) = crate::events::admit_sent(&self.address, &stanza, step.options) {
+        if let Err(error) = crate::events::admit_sent(self, &stanza, step.options) {
             self.commit(Change::InputRecorded, step);
             return self.bounce(sid, &stanza, error, step);
         }
@@ -119,7 +119,7 @@ impl Session {
         mut message: Stanza,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        crate::events::admit_sent(&self.address, &message, step.options)?;
+        crate::events::admit_sent(self, &message, step.options)?;
         let (address_kind, destination) =
             (self.address_kind(message.to.as_ref(), step), self.destination(message.to.as_ref(), step));
         match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut message) {

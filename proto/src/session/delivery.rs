@@ -183,7 +183,7 @@ impl Session {
         if step.queue == QueueState::Overfull && classify(stanza).is_for_offline_store() {
             return Err(write_queue::refusal());
         }
-        crate::events::admit_received(&self.address, stanza, step.options)
+        crate::events::admit_received(self, stanza, step.options)
     }
 
     fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {

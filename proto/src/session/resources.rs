@@ -120,7 +120,10 @@ impl Session {
             return step.socket(socket, ToSocket::HeldBy(holder));
         }
         match ask {
-            SessionRequest::Bind { .. } if step.queue == QueueState::Overfull => {
+            SessionRequest::Bind { .. }
+                if step.queue == QueueState::Overfull
+                    || !crate::events::admits_login(&self.address, step.options) =>
+            {
                 let text = "The server has no capacity for a new session now. Please try again later.";
                 step.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
             }

@@ -1,4 +1,4 @@
-//! The lengths of the queues of webhooks. For each webhook, one node counts them and finds the full shares. All nodes read the result.
+//! The lengths of the queues of events. For each receiver, one node counts them and finds the full shares. All nodes read the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use muster_actors::tasks::{Next, Singleton};
 use muster_actors::{RefusalCause, Shares, System};
-use muster_config::Webhook;
-use muster_proto::events::backlog::{ANSWERS, Backlog, share_of_field};
+use muster_config::Config;
+use muster_proto::events::backlog::{ANSWERS, Backlog, path_of_field};
 use muster_proto::events::journal::QUEUE_MAX;
 use muster_proto::events::{self, EVENTS, QUEUES};
 use muster_proto::share::Share;
@@ -16,7 +16,7 @@ use muster_proto::store::{CLUSTER, QueueState, StoreError, table};
 use crate::settings::StoredSettings;
 
 table! {
-    /// The waiting records, by the name of the webhook.
+    /// The waiting records, by the name of the receiver.
     EVENT_BACKLOGS: Document<BTreeMap<String, Backlog>> = "journal-backlogs", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
@@ -29,17 +29,69 @@ const RECORDS_PER_SECOND: u64 = 100_000;
 const PAGE: usize = 2_000;
 /// The records that any sender may have, unless the queue is tiny. They can wait behind a flood in the same chain.
 const SENDER_RECORDS_MIN: usize = 256;
+/// The number of busy inner shares that fill the share around them.
+const PARTS: usize = 8;
+/// As [`SENDER_RECORDS_MIN`], for an inner share.
+const PART_RECORDS_MIN: usize = 32;
+/// The limit of the queue for a Redis stream, as a multiple of its `length_max`.
+const STREAM_LENGTHS: u64 = 10;
 
 muster_metrics::declare! {
-    Gauge muster_journal_queue_ratio(): "The waiting records of the fullest journal, divided by its `queue_max`.";
+    Gauge muster_journal_queue_ratio(): "The waiting records of the fullest queue of events, divided by its limit.";
 }
 
-/// The number of waiting records, by the domain and the account of their share.
-type Senders = BTreeMap<(String, String), usize>;
+/// The kind, the name and the limit of each receiver's queue.
+fn queues(config: &Config) -> impl Iterator<Item = (&'static str, &String, u64)> {
+    let kind = |is_journal| if is_journal { "journal" } else { "webhook" };
+    let webhooks = config.webhooks.iter().map(move |it| (kind(it.journal), &it.name, it.queue_max));
+    let streams = config.redis_streams.iter();
+    webhooks.chain(streams.map(|it| ("Redis stream", &it.name, it.length_max.saturating_mul(STREAM_LENGTHS))))
+}
 
-async fn measure(system: &System, webhook: &Webhook) -> Result<Backlog, StoreError> {
-    let (name, max) = (&webhook.name, webhook.queue_max);
-    let (store, mut waiting, mut senders) = (system.accounts(), 0, Senders::new());
+/// The states of a domain's full shares. See [`Backlog::full`].
+type FullShares = BTreeMap<String, QueueState>;
+
+/// The waiting records of a share, and of the shares within it.
+#[derive(Default)]
+struct Usage {
+    count: usize,
+    inner: BTreeMap<String, Usage>,
+}
+
+impl Usage {
+    fn add(&mut self, path: &[&str], count: usize) {
+        self.count += count;
+        if let [first, rest @ ..] = path {
+            self.inner.entry((*first).to_owned()).or_default().add(rest, count);
+        }
+    }
+
+    /// A share at its limit refuses its busy inner shares. Each counts for one part, so only many fill the whole share.
+    fn find_full(
+        &self,
+        name: &str,
+        limit: usize,
+        (state, factor): (QueueState, usize),
+        full: &mut FullShares,
+    ) {
+        if self.count / factor < limit {
+            return;
+        }
+        let part = limit.div_ceil(PARTS);
+        let held: usize = self.inner.values().map(|it| it.count.min(part * factor)).sum();
+        if self.inner.is_empty() || held / factor >= limit {
+            full.insert(name.to_owned(), state);
+            return;
+        }
+        let limit = part.max(PART_RECORDS_MIN).min(limit);
+        for (inner, usage) in &self.inner {
+            usage.find_full(&format!("{name} {inner}"), limit, (state, factor), full);
+        }
+    }
+}
+
+async fn measure(system: &System, name: &str, max: u64) -> Result<Backlog, StoreError> {
+    let (store, mut waiting, mut senders) = (system.accounts(), 0, Usage::default());
     for number in 0..QUEUES {
         waiting += EVENTS.count(events::queue(name, number)).read(&store).await?;
     }
@@ -47,23 +99,21 @@ async fn measure(system: &System, webhook: &Webhook) -> Result<Backlog, StoreErr
     for number in (0..QUEUES).filter(|_| waiting > max / 8) {
         let mut pages = EVENTS.pages(events::queue(name, number), PAGE);
         while let Some(fields) = pages.next_names(&store).await? {
-            for share in fields.iter().map(|field| share_of_field(field, &system.options())) {
-                *senders.entry((share.domain.into(), share.account.into())).or_default() += 1;
-            }
+            fields.iter().for_each(|field| senders.add(&path_of_field(field, &system.options()), 1));
         }
     }
-    Ok(Backlog { waiting, full: full_shares(&senders, max as usize, webhook.journal) })
+    Ok(Backlog { waiting, full: full_shares(&senders, max as usize) })
 }
 
 /// A share can overflow between two counts. That excess counts against no other domain.
 /// It counts against the other accounts of its domain only above [`QUEUE_MAX`] records.
-/// Only a journal refuses a whole domain, because the outage of another webhook must not stop all messages.
-fn full_shares(
-    senders: &Senders,
-    max: usize,
-    is_journal: bool,
-) -> BTreeMap<String, BTreeMap<String, QueueState>> {
-    let shares = || senders.iter().map(|((domain, account), count)| (Share { domain, account }, *count));
+fn full_shares(senders: &Usage, max: usize) -> BTreeMap<String, FullShares> {
+    let usages = || {
+        senders.inner.iter().flat_map(|(domain, accounts)| {
+            accounts.inner.iter().map(|(account, usage)| (Share { domain, account }, usage))
+        })
+    };
+    let shares = || usages().map(|(share, usage)| (share, usage.count));
     let (mut all, mut permitted) = (Shares::default(), Shares::default());
     shares().for_each(|(share, count)| all.add(share.into(), count as isize));
     let limit_of = |share: Share<'_>| all.limits(share.into(), max)[1];
@@ -74,30 +124,31 @@ fn full_shares(
         let limit = permitted.limits(key, max)[0].max(max / 16);
         domains.add(key, count.min(limit.saturating_sub(domains.held(key)[0])) as isize);
     }
-    let mut full = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for (share, count) in shares() {
+    let mut full = BTreeMap::<_, FullShares>::new();
+    for (share, usage) in usages() {
         let key = share.into();
         let of_domain = permitted.held(key)[0].max(all.held(key)[0].saturating_sub(QUEUE_MAX as usize));
         let of_account = limit_of(share).max(SENDER_RECORDS_MIN.min(max / 8));
-        let levels = [("", of_domain, domains.limits(key, max)[0]), (share.account, count, of_account)];
-        for (account, held, limit) in
-            levels.into_iter().skip(usize::from(!is_journal)).filter(|(_, held, limit)| held >= limit)
-        {
-            let state = if held / 2 >= limit { QueueState::Overfull } else { QueueState::Full };
-            full.entry(share.domain.to_owned()).or_default().insert(account.to_owned(), state);
+        let full = full.entry(share.domain.to_owned()).or_default();
+        for level in [(QueueState::Full, 1), (QueueState::Overfull, 2)] {
+            full.extend(
+                (of_domain / level.1 >= domains.limits(key, max)[0]).then(|| (String::new(), level.0)),
+            );
+            usage.find_full(share.account, of_account, level, full);
         }
     }
+    full.retain(|_, shares| !shares.is_empty());
     full
 }
 
-/// Counts the events of one webhook, and stores the result.
-async fn count(system: &System, webhooks: &[Webhook], name: &str) -> Result<Next, StoreError> {
-    let Some(webhook) = webhooks.iter().find(|it| it.name == name) else { return Ok(Next::End) };
-    let backlog = measure(system, webhook).await?;
+/// Counts the events of one receiver, and stores the result.
+async fn count(system: &System, config: &Config, name: &str) -> Result<Next, StoreError> {
+    let Some((.., max)) = queues(config).find(|it| it.1 == name) else { return Ok(Next::End) };
+    let backlog = measure(system, name, max).await?;
     if system.options().event_backlogs.load().get(name) != Some(&backlog) {
         let insert = |old: Option<&BTreeMap<String, Backlog>>| {
             let mut all = old.cloned().unwrap_or_default();
-            all.retain(|name, _| webhooks.iter().any(|it| it.name == *name));
+            all.retain(|name, _| queues(config).any(|it| it.1 == name));
             all.insert(name.to_owned(), backlog.clone());
             Ok::<_, StoreError>(Some(all))
         };
@@ -106,33 +157,30 @@ async fn count(system: &System, webhooks: &[Webhook], name: &str) -> Result<Next
     Ok(Next::After(INTERVAL + Duration::from_secs(backlog.waiting / RECORDS_PER_SECOND)))
 }
 
-/// Starts both tasks. Without a webhook they do not use the store.
+/// Starts both tasks. Without a receiver they do not use the store.
 pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
     let (node, listed, counted) = (system.clone(), settings.clone(), settings.clone());
-    let names = move || Vec::from_iter(listed.config().webhooks.iter().map(|it| it.name.clone()));
+    let names = move || Vec::from_iter(queues(&listed.config()).map(|it| it.1.clone()));
     system.on_owner().for_each(TASK, Arc::default(), names, move |assignment| {
         let (node, settings) = (node.clone(), counted.clone());
-        async move || Ok(count(&node, &settings.config().webhooks, &assignment.work).await?)
+        async move || Ok(count(&node, &settings.config(), &assignment.work).await?)
     });
     let (node, settings) = (system.clone(), settings.clone());
     system.tasks().every("event-backlog", INTERVAL, async move || {
         let (config, mut ratio) = (settings.config(), 0.0_f64);
-        let counts = match config.webhooks.is_empty() {
+        let counts = match config.options.receivers.is_empty() {
             true => BTreeMap::new(),
             false => EVENT_BACKLOGS.get(CLUSTER).read(&*node.storage()).await?.unwrap_or_default(),
         };
         let mut current = BTreeMap::new();
-        for Webhook { name, journal, queue_max, .. } in &config.webhooks {
+        for (kind, name, max) in queues(&config) {
             let Some(backlog) = counts.get(name) else { continue };
-            let kind = if *journal { "journal" } else { "webhook" };
-            for (domain, accounts) in &backlog.full {
-                let first =
-                    accounts.keys().next().filter(|it| !it.is_empty() && domain != ANSWERS).unwrap_or(domain);
+            for (domain, shares) in &backlog.full {
+                let first = shares.keys().next().and_then(|path| path.rsplit(' ').next());
+                let first = first.filter(|it| !it.is_empty() && domain != ANSWERS).unwrap_or(domain);
                 RefusalCause::EventQueue.report(&format!("{kind} {name}, at least for {first}"));
             }
-            if *journal {
-                ratio = ratio.max(backlog.waiting as f64 / *queue_max as f64);
-            }
+            ratio = ratio.max(backlog.waiting as f64 / max as f64);
             current.insert(name.clone(), backlog.clone());
         }
         node.options().event_backlogs.store(Arc::new(current));
@@ -148,14 +196,28 @@ mod tests {
     #[test]
     fn a_few_senders_fill_only_their_shares_and_many_only_that_of_their_domain() {
         for (flooders, each, is_domain_full) in [(1, 50_000, false), (50, 5_000, false), (2_000, 300, true)] {
-            let mut senders =
-                Senders::from_iter((0..flooders).map(|it| (("a".into(), it.to_string()), each)));
-            senders.extend(["a", "b"].map(|domain| ((domain.into(), "calm".into()), 200)));
-            let full = full_shares(&senders, 10_000, true);
+            let mut senders = Usage::default();
+            (0..flooders).for_each(|it| senders.add(&["a", &it.to_string()], each));
+            ["a", "b"].into_iter().for_each(|domain| senders.add(&[domain, "calm"], 200));
+            let full = full_shares(&senders, 10_000);
             assert_eq!(["0", "calm", ""].map(|it| full["a"].contains_key(it)), [true, false, is_domain_full]);
             assert!(!full.contains_key("b"));
-            let of_webhook = full_shares(&senders, 10_000, false);
-            assert_eq!(["0", "calm", ""].map(|it| of_webhook["a"].contains_key(it)), [true, false, false]);
+        }
+    }
+
+    #[test]
+    fn a_flood_fills_only_the_innermost_share_that_has_all_its_senders() {
+        for flooded in
+            ["server host room nick", "server host room *", "server host * nick", "server * room nick"]
+        {
+            let mut senders = Usage::default();
+            senders.add(&["far", "server", "host", "room", "calm"], 20);
+            for number in 0..5_000 {
+                let path = format!("far {}", flooded.replace('*', &number.to_string()));
+                senders.add(&Vec::from_iter(path.split(' ')), 1);
+            }
+            let expected = flooded.split(" *").next().unwrap().to_owned();
+            assert_eq!(full_shares(&senders, 10_000)["far"], [(expected, QueueState::Overfull)].into());
         }
     }
 }

@@ -32,7 +32,7 @@ use super::{
     muster_events_dropped_total, muster_events_refused_total, muster_events_sent_total, replay,
 };
 
-// queue: Events for webhooks and Redis streams | one day in the store; {SEQUENCES_MAX} requests for each queue | FIFO for each address, domains in turn | {RETRY} | The event is dropped and counted. A journal drops none. A sender's full share of a webhook refuses messages.
+// queue: Events for webhooks and Redis streams | one day in the store; {SEQUENCES_MAX} requests for each queue | FIFO for each address, domains in turn | {RETRY} | The event is dropped and counted. A journal drops none. A sender's full share refuses its stanzas and logins.
 
 /// The pauses between the attempts of an address.
 const RETRY: Backoff = Backoff::millis(1_000, 300_000);

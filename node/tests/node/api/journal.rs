@@ -114,6 +114,28 @@ fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
 }
 
 #[test]
+fn a_redis_stream_limits_each_sender_and_their_total() {
+    let api = Api::with(
+        "[[domain]]\nname = 'capulet.lit'\n[[redis_stream]]\nname = 'log'\nurl = 'redis://127.0.0.1:1'\n\
+         length_max = 1\nevents = ['message', 'account']\naddresses = ['*']\n",
+    );
+    let is_full = |share: &str| {
+        let backlogs = api.config.options.event_backlogs.load();
+        backlogs.values().flat_map(|it| it.full.get("capulet.lit")).any(|it| it.contains_key(share))
+    };
+    let send = || status(&api, "POST", "/messages", json!({ "to": JULIET, "body": "Hist!" })) < 300;
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    poll_until("the sender is refused", send, |is_sent| !*is_sent);
+    assert!(is_full("capulet.lit") && !is_full(""));
+    let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
+    assert!(health["warnings"].to_string().contains("full in the Redis stream log"), "{health}");
+    for number in 0..8 {
+        post(&api, "/accounts", json!({ "jid": format!("u{number}@capulet.lit"), "password": "secret" }));
+    }
+    poll_until("the domain is full", || is_full(""), |is_full| *is_full);
+}
+
+#[test]
 fn changes_of_accounts_and_groups_have_events() {
     let (api, account) = (Api::new(), format!("/accounts/{JULIET}"));
     let listener = webhook(&api, json!({ "events": ["account", "group_member"] }));

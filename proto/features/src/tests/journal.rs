@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_proto::accounts::{self, AccountError, Operation, files};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
-use muster_proto::events::backlog::{Backlog, share_of_field};
+use muster_proto::events::backlog::{Backlog, path_of_field};
 use muster_proto::events::journal::{Head, JOURNAL_HEADS, SigningKey};
 use muster_proto::events::verify::Verifier;
 use muster_proto::events::{self, EVENTS, EventKind, Events, QUEUES, Receiver};
@@ -254,6 +254,16 @@ fn the_verifier_finds_each_missing_and_changed_record() {
     }
 }
 
+/// Gives this state to the innermost share of the last record, and returns its path.
+fn fill_last(world: &World, state: QueueState) -> String {
+    let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
+    let (last, _) = fields.max().unwrap();
+    let path = path_of_field(&last, &world.options);
+    let full = [(path[0].into(), [(path[1..].join(" "), state)].into())].into();
+    world.options.event_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
+    path.join(" ")
+}
+
 /// Marks these shares as full.
 fn fill(world: &World, shares: &[(&str, &str)]) {
     let full =
@@ -269,7 +279,7 @@ fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
     say(&mut world, romeo, JULIET, "<body>a</body>");
     say(&mut world, romeo, HALL, "<body>a</body>");
     let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
-    let senders = fields.map(|(field, _)| share_of_field(&field, &world.options).account.to_owned());
+    let senders = fields.map(|(field, _)| path_of_field(&field, &world.options)[1].to_owned());
     assert_eq!(Vec::from_iter(senders), [ROMEO; 4]);
     fill(&world, &[("montague.lit", ROMEO)]);
     join(&mut world, juliet, "J");
@@ -283,12 +293,13 @@ fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
     world.options.domains.apply([(masks.name.clone(), Some(masks))]);
     for (sender, domain, account) in [
         ("a@b.far.example", "other servers", "far.example"),
+        ("0123abcd:far.example", "other servers", "far.example"),
         (&guest, "all guests", &guest),
         (&format!("@{JULIET}"), "errors and receipts", JULIET),
     ] {
         let field = format!("capulet.lit {JULIET} 1-&{sender}");
-        let share = share_of_field(&field, &world.options);
-        assert_eq!((share.domain, share.account), (domain, account));
+        let share = path_of_field(&field, &world.options);
+        assert_eq!(share[..2], [domain, account]);
     }
 }
 
@@ -336,6 +347,105 @@ fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
     }
 }
 
+fn webhook(kind: EventKind, address: &str) -> Receiver {
+    Receiver { name: "j".into(), kinds: vec![kind], addresses: vec![address.into()], journal_max: None }
+}
+
+#[test]
+fn a_full_share_refuses_only_the_stanzas_whose_events_the_receiver_takes() {
+    use EventKind::{Account, Connected, Message, MessageSent, PushNeeded, RoomMessage, RoomPrivateMessage};
+    for (kind, expected) in [
+        (Connected, [false, false, false]),
+        (Account, [false, false, false]),
+        (MessageSent, [true, false, true]),
+        (Message, [true, false, true]),
+        (RoomMessage, [false, true, false]),
+        (RoomPrivateMessage, [false, false, true]),
+        (PushNeeded, [true, true, true]),
+    ] {
+        let (mut world, juliet, romeo) = stage(webhook(kind, "*"));
+        join(&mut world, romeo, "R");
+        set_persistent(&mut world, romeo, true);
+        join(&mut world, juliet, "J");
+        fill(&world, &[("montague.lit", ROMEO)]);
+        let heard =
+            [JULIET, HALL, &format!("{HALL}/J")].map(|to| say(&mut world, romeo, to, "<body>a</body>"));
+        assert_eq!(heard.map(|it| it.contains("resource-constraint")), expected, "{kind:?}");
+        let fields = "<username>romeo</username><password>Wherefore art thou</password>";
+        world.says(
+            romeo,
+            &format!("<iq type='set' id='p'><query xmlns='{}'>{fields}</query></iq>", ns::REGISTER),
+        );
+        assert_eq!(world.hears_xml(romeo).concat().contains("resource-constraint"), kind == Account);
+    }
+}
+
+#[test]
+fn a_flood_of_logins_is_refused() {
+    let (mut world, ..) = stage(webhook(EventKind::Connected, "capulet.lit"));
+    fill_last(&world, QueueState::Overfull);
+    for (account, is_refused) in [(JULIET, true), ("nurse@capulet.lit", false)] {
+        world.account(account);
+        let client = world.connect(&format!("{account}/new"));
+        assert_eq!(world.refused(client).is_some(), is_refused);
+    }
+}
+
+#[test]
+fn a_room_refuses_the_member_whose_notifications_fill_a_share() {
+    for whois in ["anyone", "moderators"] {
+        let (mut world, _, romeo) = stage(webhook(EventKind::PushNeeded, JULIET));
+        world.options.inbox = true;
+        let flooder = world.enter("tybalt@capulet.lit/a");
+        join(&mut world, romeo, "R");
+        let fields = [("membersonly", "1"), ("persistentroom", "1"), ("whois", whois)]
+            .map(|(var, it)| format!("<field var='muc#roomconfig_{var}'><value>{it}</value></field>"));
+        as_owner(
+            &mut world,
+            romeo,
+            &format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat()),
+        );
+        let items =
+            [JULIET, "tybalt@capulet.lit"].map(|it| format!("<item affiliation='member' jid='{it}'/>"));
+        let query = format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, items.concat());
+        world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
+        say(&mut world, flooder, HALL, "<body>a</body>");
+        assert_eq!(fill_last(&world, QueueState::Full).contains("tybalt"), whois == "anyone");
+        for (client, is_refused) in [(flooder, true), (romeo, false)] {
+            let before = queued(&world, JULIET).len();
+            assert_eq!(
+                say(&mut world, client, HALL, "<body>a</body>").contains("resource-constraint"),
+                is_refused
+            );
+            assert_eq!(queued(&world, JULIET).len() == before, is_refused);
+        }
+    }
+}
+
+#[test]
+fn a_flood_in_a_room_of_another_server_stops_only_its_nickname() {
+    const FAR: &str = "hall@rooms.far.example";
+    let (mut world, juliet, _) = stage(Receiver::journal("j", &["capulet.lit"]));
+    let flooder = world.enter("tybalt@capulet.lit/a");
+    let is_heard = |world: &mut World, from: &str, kind: &str| {
+        world.arrives(&format!(
+            "<message from='{from}' to='{JULIET}/a' type='{kind}'><body>far</body></message>"
+        ));
+        world.hears_xml(juliet).concat().contains("<body>far")
+    };
+    assert!(is_heard(&mut world, &format!("{FAR}/T"), "groupchat"));
+    fill_last(&world, QueueState::Overfull);
+    assert!(is_heard(&mut world, "paris@far.example/a", "chat"));
+    for (client, nick, is_refused) in [(flooder, "T", true), (juliet, "J", false)] {
+        world.says(client, &format!("<presence to='{FAR}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+        world.says(client, &format!("<message to='{FAR}' type='groupchat'><body>a</body></message>"));
+        assert_eq!(world.hears_xml(client).concat().contains("resource-constraint"), is_refused);
+        assert_eq!(is_heard(&mut world, &format!("{FAR}/{nick}"), "groupchat"), !is_refused);
+    }
+    fill(&world, &[("other servers", "far.example")]);
+    assert!(!is_heard(&mut world, "invented@new.far.example/a", "chat"));
+}
+
 #[test]
 fn only_a_changed_subscription_is_an_event() {
     let (kinds, addresses) = (vec![EventKind::Subscription], vec![JULIET.into()]);
@@ -375,10 +485,7 @@ fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_share
         [(romeo, HALL, "<body>a</body>"), (juliet, ROMEO, "<received xmlns='urn:xmpp:receipts' id='m'/>")]
     {
         say(&mut world, flooder, to, children);
-        let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
-        let (last, _) = fields.max().unwrap();
-        let share = share_of_field(&last, &world.options);
-        fill(&world, &[(share.domain, share.account)]);
+        fill_last(&world, QueueState::Full);
         assert!(say(&mut world, flooder, to, children).contains("resource-constraint"));
         assert!(!say(&mut world, juliet, to, "<body>a</body>").contains("resource-constraint"));
     }
@@ -395,10 +502,7 @@ fn private_messages_and_invitations_of_an_occupant_silence_no_other_occupant() {
         join(&mut world, juliet, "J");
         world.says(romeo, &flood);
         assert_eq!(column(&world, JULIET, "event").rsplit(' ').next(), Some("message"));
-        let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
-        let (last, _) = fields.max().unwrap();
-        let share = share_of_field(&last, &world.options);
-        fill(&world, &[(share.domain, share.account)]);
+        fill_last(&world, QueueState::Full);
         assert!(!say(&mut world, juliet, HALL, "<body>a</body>").contains("resource-constraint"), "{flood}");
         world.says(romeo, &flood);
         assert!(world.hears_xml(romeo).concat().contains("resource-constraint"), "{flood}");
@@ -451,7 +555,7 @@ fn an_affiliation_counts_for_the_user_who_changes_it() {
     world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
     assert_eq!(column(&world, HALL, "affiliation"), "owner outcast");
     for (field, _) in (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it)))) {
-        assert!(!field.contains(HALL) || share_of_field(&field, &world.options).account == ROMEO, "{field}");
+        assert!(!field.contains(HALL) || path_of_field(&field, &world.options)[1] == ROMEO, "{field}");
     }
 }
 
@@ -529,7 +633,7 @@ fn a_room_records_what_a_rule_stops_between_it_and_another_server() {
     assert_eq!([&last["event"], &last["from"], &last["to"]], ["refused", "a@far.example/r", "b@b.example"]);
     assert!(world.outside.iter().all(|it| it.to.as_ref().is_none_or(|to| to.as_str() != "b@b.example")));
     let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
-    assert_eq!(share_of_field(&fields.max().unwrap().0, &world.options).account, "far.example");
+    assert_eq!(path_of_field(&fields.max().unwrap().0, &world.options)[1], "far.example");
     world.arrives(&format!(
         "<message from='b@b.example/r' to='{HALL}' type='groupchat'><body>a</body></message>"
     ));

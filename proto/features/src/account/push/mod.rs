@@ -246,12 +246,15 @@ pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
 
 /// Writes the event `push_needed`, if a program gets it. `client` is a resource.
 pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
-    let Alert { kind, from, id, count, .. } = alert;
-    events::emit(
-        cx,
-        EventKind::PushNeeded,
-        || json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count }),
-    );
+    let (Alert { kind, from, id, count, author, .. }, options) = (alert, cx.step.env.options);
+    events::emit(cx, EventKind::PushNeeded, || {
+        let mut details = json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count });
+        // The event counts for the share of `sender`, so another server must not choose it.
+        if author.is_some() && from.as_ref().is_some_and(|it| options.host(it.domain().as_str()).is_some()) {
+            details["sender"] = json!(author);
+        }
+        details
+    });
 }
 
 /// Handles a new stanza for the account. The last argument lists the clients that got the stanza.
