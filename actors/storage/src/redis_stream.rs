@@ -1,5 +1,6 @@
 //! Adds entries to streams of Redis, for programs that read them there.
 
+use std::collections::HashMap;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError};
+use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError, Value};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time;
@@ -18,6 +19,8 @@ use tokio_native_tls::{TlsConnector, native_tls};
 const READ_BYTES_MAX: u64 = 256 * 1024;
 /// A connection is replaced after this number of entries. Their answers have at most 70 bytes each.
 const ENTRIES_PER_CONNECTION_MAX: usize = 3_000;
+/// The description of a consumer group counts as this number of entries.
+const ENTRIES_PER_GROUP: usize = 8;
 
 struct Connection {
     commands: MultiplexedConnection,
@@ -56,7 +59,7 @@ impl RedisStream {
     /// Adds all entries, in this order, or none.
     ///
     /// # Errors
-    /// Redis refuses the entries or does not answer in time. After a timeout the entries may have been added.
+    /// A consumer group is far behind, or Redis refuses the entries or does not answer in time. After a timeout the entries may have been added.
     pub async fn add(&self, entries: &[Entry<'_>], time_max: Duration) -> Result<(), String> {
         // `redis` can panic on an unexpected answer, such as an error for MULTI.
         match time::timeout(time_max, AssertUnwindSafe(self.try_add(entries)).catch_unwind()).await {
@@ -84,10 +87,27 @@ impl RedisStream {
             }
             add.ignore();
         }
+        let add = async {
+            // A missing stream has no groups, and Redis before version 7 reports no lag.
+            let groups: Vec<HashMap<String, Value>> = redis::cmd("XINFO")
+                .arg("GROUPS")
+                .arg(&self.key)
+                .query_async(&mut connection.commands)
+                .await
+                .unwrap_or_default();
+            connection.entries += (groups.len() + 1) * ENTRIES_PER_GROUP;
+            // A flood must not displace unread entries. The second half of the stream remains for concurrent requests.
+            let is_behind =
+                |lag: &Value| matches!(lag, Value::Int(lag) if *lag > (self.length_max / 2) as i64);
+            if groups.iter().filter_map(|group| group.get("lag")).any(is_behind) {
+                return Err(io::Error::other("a consumer group has not read half of the stream").into());
+            }
+            commands.query_async::<()>(&mut connection.commands).await
+        };
         // After an error the connection is dropped, and the next attempt makes another one.
         tokio::select! {
             biased;
-            added = commands.query_async::<()>(&mut connection.commands) => added?,
+            added = add => added?,
             () = &mut connection.driver => Err(io::Error::other("the connection ended, or the answer is invalid"))?,
         }
         connection.entries += entries.len();
@@ -139,9 +159,13 @@ mod tests {
 
     /// Adds an entry at a server that gives this answer.
     fn add(answer: &[u8]) -> Result<(), String> {
+        add_with_groups(b"-ERR no such key\r\n", answer)
+    }
+
+    fn add_with_groups(groups: &[u8], answer: &[u8]) -> Result<(), String> {
         let (near, mut far) = tokio::io::duplex(4096);
         let server = async move {
-            for answer in [b"+OK\r\n+OK\r\n", answer] {
+            for answer in [b"+OK\r\n+OK\r\n", groups, answer] {
                 let _ = far.read(&mut [0; 4096]).await;
                 let _ = far.write_all(answer).await;
             }
@@ -163,6 +187,14 @@ mod tests {
         assert!(add(b"-ERR a\r\n").is_err());
         for answer in [format!("$999999999\r\n{}", "a".repeat(8 << 20)), "*1\r\n".repeat(20_000)] {
             assert!(within(2 << 20, || add(answer.as_bytes())).is_err());
+        }
+    }
+
+    #[test]
+    fn no_entry_displaces_one_that_a_group_has_not_read() {
+        for (lag, is_added) in [(":0", true), ("$-1", true), (":1", false)] {
+            let groups = format!("*1\r\n*2\r\n$3\r\nlag\r\n{lag}\r\n");
+            assert_eq!(add_with_groups(groups.as_bytes(), ACCEPTED.as_bytes()).is_ok(), is_added);
         }
     }
 
