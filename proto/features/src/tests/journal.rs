@@ -386,7 +386,7 @@ fn a_flood_of_logins_is_refused() {
     fill_last(&world, QueueState::Overfull);
     for (account, is_refused) in [(JULIET, true), ("nurse@capulet.lit", false)] {
         world.account(account);
-        let client = world.connect(&format!("{account}/new"));
+        let client = world.connect(&account.parse().unwrap(), None, false);
         assert_eq!(world.refused(client).is_some(), is_refused);
     }
 }
