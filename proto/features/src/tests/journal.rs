@@ -396,7 +396,6 @@ fn a_room_refuses_the_member_whose_notifications_fill_a_share() {
     for whois in ["anyone", "moderators"] {
         let (mut world, _, romeo) = stage(webhook(EventKind::PushNeeded, JULIET));
         world.options.inbox = true;
-        let flooder = world.enter("tybalt@capulet.lit/a");
         join(&mut world, romeo, "R");
         let fields = [("membersonly", "1"), ("persistentroom", "1"), ("whois", whois)]
             .map(|(var, it)| format!("<field var='muc#roomconfig_{var}'><value>{it}</value></field>"));
@@ -409,15 +408,19 @@ fn a_room_refuses_the_member_whose_notifications_fill_a_share() {
             [JULIET, "tybalt@capulet.lit"].map(|it| format!("<item affiliation='member' jid='{it}'/>"));
         let query = format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, items.concat());
         world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
-        say(&mut world, flooder, HALL, "<body>a</body>");
+        let absent = format!(
+            "<message from='tybalt@capulet.lit' to='{HALL}' type='groupchat'><body>a</body></message>"
+        );
+        world.arrives(&absent);
         assert_eq!(fill_last(&world, QueueState::Full).contains("tybalt"), whois == "anyone");
-        for (client, is_refused) in [(flooder, true), (romeo, false)] {
-            let before = queued(&world, JULIET).len();
+        world.arrives(&absent);
+        for is_refused in [false, true] {
             assert_eq!(
-                say(&mut world, client, HALL, "<body>a</body>").contains("resource-constraint"),
+                say(&mut world, romeo, HALL, "<body>a</body>").contains("resource-constraint"),
                 is_refused
             );
-            assert_eq!(queued(&world, JULIET).len() == before, is_refused);
+            assert_eq!(queued(&world, JULIET).len(), 2);
+            fill_last(&world, QueueState::Full);
         }
     }
 }
