@@ -60,8 +60,8 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
     api.restart();
     assert!((0..3).all(|_| send(&api)));
     api.configure(json!({ "webhook.vault.queue_max": 7 }));
-    let waiting = || api.config.options.journal_backlogs.load().get("vault").map(|it| it.waiting);
-    let is_full = || api.config.options.journal_backlogs.load().values().any(|it| !it.full.is_empty());
+    let waiting = || api.config.options.event_backlogs.load().get("vault").map(|it| it.waiting);
+    let is_full = || api.config.options.event_backlogs.load().values().any(|it| !it.full.is_empty());
     poll_until("the queue is full", || (waiting(), is_full()), |state| *state == (Some(7), true));
     let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
     assert!(health["warnings"].to_string().contains("full in the journal vault"), "{health}");
@@ -102,7 +102,7 @@ fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
     let send = || status(&api, "POST", "/messages", json!({ "to": JULIET, "body": "Hist!" })) < 300;
     assert!((0..7).all(|_| send()));
     api.configure(json!({ "webhook.vault.queue_max": 7 }));
-    let is_full = || api.config.options.journal_backlogs.load().values().any(|it| !it.full.is_empty());
+    let is_full = || api.config.options.event_backlogs.load().values().any(|it| !it.full.is_empty());
     poll_until("the share is full", is_full, |is_full| *is_full);
     assert!(!send());
     let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
@@ -111,6 +111,28 @@ fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
     assert_eq!(receive(&listener, 7).len(), 7);
     poll_until("the share is free", is_full, |is_full| !*is_full);
     assert!(send());
+}
+
+#[test]
+fn a_redis_stream_limits_each_sender_and_their_total() {
+    let api = Api::with(
+        "[[domain]]\nname = 'capulet.lit'\n[[redis_stream]]\nname = 'log'\nurl = 'redis://127.0.0.1:1'\n\
+         length_max = 1\nevents = ['message', 'account']\naddresses = ['*']\n",
+    );
+    let is_full = |share: &str| {
+        let backlogs = api.config.options.event_backlogs.load();
+        backlogs.values().flat_map(|it| it.full.get("capulet.lit")).any(|it| it.contains_key(share))
+    };
+    let send = || status(&api, "POST", "/messages", json!({ "to": JULIET, "body": "Hist!" })) < 300;
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    poll_until("the sender is refused", send, |is_sent| !*is_sent);
+    assert!(is_full("capulet.lit") && !is_full(""));
+    let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
+    assert!(health["warnings"].to_string().contains("full in the Redis stream log"), "{health}");
+    for number in 0..8 {
+        post(&api, "/accounts", json!({ "jid": format!("u{number}@capulet.lit"), "password": "secret" }));
+    }
+    poll_until("the domain is full", || is_full(""), |is_full| *is_full);
 }
 
 #[test]
