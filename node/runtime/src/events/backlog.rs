@@ -35,6 +35,8 @@ const PARTS: usize = 8;
 const PART_RECORDS_MIN: usize = 32;
 /// The limit of the queue for a Redis stream, as a multiple of its `length_max`.
 const STREAM_LENGTHS: u64 = 10;
+/// The kind of a journal in [`queues`].
+const JOURNAL: &str = "journal";
 
 muster_metrics::declare! {
     Gauge muster_journal_queue_ratio(): "The waiting records of the fullest queue of events, divided by its limit.";
@@ -42,7 +44,7 @@ muster_metrics::declare! {
 
 /// The kind, the name and the limit of each receiver's queue.
 fn queues(config: &Config) -> impl Iterator<Item = (&'static str, &String, u64)> {
-    let kind = |is_journal| if is_journal { "journal" } else { "webhook" };
+    let kind = |is_journal| if is_journal { JOURNAL } else { "webhook" };
     let webhooks = config.webhooks.iter().map(move |it| (kind(it.journal), &it.name, it.queue_max));
     let streams = config.redis_streams.iter();
     webhooks.chain(streams.map(|it| ("Redis stream", &it.name, it.length_max.saturating_mul(STREAM_LENGTHS))))
@@ -90,7 +92,7 @@ impl Usage {
     }
 }
 
-async fn measure(system: &System, name: &str, max: u64) -> Result<Backlog, StoreError> {
+async fn measure(system: &System, name: &str, max: u64, is_journal: bool) -> Result<Backlog, StoreError> {
     let (store, mut waiting, mut senders) = (system.accounts(), 0, Usage::default());
     for number in 0..QUEUES {
         waiting += EVENTS.count(events::queue(name, number)).read(&store).await?;
@@ -102,12 +104,13 @@ async fn measure(system: &System, name: &str, max: u64) -> Result<Backlog, Store
             fields.iter().for_each(|field| senders.add(&path_of_field(field, &system.options()), 1));
         }
     }
-    Ok(Backlog { waiting, full: full_shares(&senders, max as usize) })
+    Ok(Backlog { waiting, full: full_shares(&senders, max as usize, is_journal) })
 }
 
 /// A share can overflow between two counts. That excess counts against no other domain.
 /// It counts against the other accounts of its domain only above [`QUEUE_MAX`] records.
-fn full_shares(senders: &Usage, max: usize) -> BTreeMap<String, FullShares> {
+/// Only a journal refuses a whole domain, because the outage of another receiver must not stop all messages and logins.
+fn full_shares(senders: &Usage, max: usize, is_journal: bool) -> BTreeMap<String, FullShares> {
     let usages = || {
         senders.inner.iter().flat_map(|(domain, accounts)| {
             accounts.inner.iter().map(|(account, usage)| (Share { domain, account }, usage))
@@ -131,9 +134,9 @@ fn full_shares(senders: &Usage, max: usize) -> BTreeMap<String, FullShares> {
         let of_account = limit_of(share).max(SENDER_RECORDS_MIN.min(max / 8));
         let full = full.entry(share.domain.to_owned()).or_default();
         for level in [(QueueState::Full, 1), (QueueState::Overfull, 2)] {
-            full.extend(
-                (of_domain / level.1 >= domains.limits(key, max)[0]).then(|| (String::new(), level.0)),
-            );
+            if is_journal && of_domain / level.1 >= domains.limits(key, max)[0] {
+                full.insert(String::new(), level.0);
+            }
             usage.find_full(share.account, of_account, level, full);
         }
     }
@@ -143,8 +146,8 @@ fn full_shares(senders: &Usage, max: usize) -> BTreeMap<String, FullShares> {
 
 /// Counts the events of one receiver, and stores the result.
 async fn count(system: &System, config: &Config, name: &str) -> Result<Next, StoreError> {
-    let Some((.., max)) = queues(config).find(|it| it.1 == name) else { return Ok(Next::End) };
-    let backlog = measure(system, name, max).await?;
+    let Some((kind, _, max)) = queues(config).find(|it| it.1 == name) else { return Ok(Next::End) };
+    let backlog = measure(system, name, max, kind == JOURNAL).await?;
     if system.options().event_backlogs.load().get(name) != Some(&backlog) {
         let insert = |old: Option<&BTreeMap<String, Backlog>>| {
             let mut all = old.cloned().unwrap_or_default();
@@ -199,9 +202,11 @@ mod tests {
             let mut senders = Usage::default();
             (0..flooders).for_each(|it| senders.add(&["a", &it.to_string()], each));
             ["a", "b"].into_iter().for_each(|domain| senders.add(&[domain, "calm"], 200));
-            let full = full_shares(&senders, 10_000);
+            let full = full_shares(&senders, 10_000, true);
             assert_eq!(["0", "calm", ""].map(|it| full["a"].contains_key(it)), [true, false, is_domain_full]);
             assert!(!full.contains_key("b"));
+            let of_webhook = full_shares(&senders, 10_000, false);
+            assert_eq!(["0", "calm", ""].map(|it| of_webhook["a"].contains_key(it)), [true, false, false]);
         }
     }
 
@@ -217,7 +222,7 @@ mod tests {
                 senders.add(&Vec::from_iter(path.split(' ')), 1);
             }
             let expected = flooded.split(" *").next().unwrap().to_owned();
-            assert_eq!(full_shares(&senders, 10_000)["far"], [(expected, QueueState::Overfull)].into());
+            assert_eq!(full_shares(&senders, 10_000, true)["far"], [(expected, QueueState::Overfull)].into());
         }
     }
 }

@@ -114,7 +114,7 @@ fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
 }
 
 #[test]
-fn a_redis_stream_limits_each_sender_and_their_total() {
+fn a_redis_stream_limits_each_sender() {
     let api = Api::with(
         "[[domain]]\nname = 'capulet.lit'\n[[redis_stream]]\nname = 'log'\nurl = 'redis://127.0.0.1:1'\n\
          length_max = 1\nevents = ['message', 'account']\naddresses = ['*']\n",
@@ -129,10 +129,6 @@ fn a_redis_stream_limits_each_sender_and_their_total() {
     assert!(is_full("capulet.lit") && !is_full(""));
     let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
     assert!(health["warnings"].to_string().contains("full in the Redis stream log"), "{health}");
-    for number in 0..8 {
-        post(&api, "/accounts", json!({ "jid": format!("u{number}@capulet.lit"), "password": "secret" }));
-    }
-    poll_until("the domain is full", || is_full(""), |is_full| *is_full);
 }
 
 #[test]
