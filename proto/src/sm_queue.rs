@@ -24,7 +24,7 @@ const CAPACITY_MIN: usize = 8;
 pub(crate) const ATTACHED_FACTOR: usize = 32;
 /// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one request can be
 /// large.
-const ATTACHED_BYTES_FACTOR: usize = 2;
+pub(crate) const ATTACHED_BYTES_FACTOR: usize = 2;
 /// From this number of queues on, an entity shares the limit for unacknowledged bytes among them. So its snapshot stays
 /// small enough to be sent to another node.
 const QUEUES_WITH_OWN_LIMIT: usize = 4;

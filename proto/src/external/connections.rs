@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use super::partition::{self, Origin, PartitionMessage};
 use super::{Change, ExternalDomain, Protocol};
 use crate::machine::{ClusterTime, Env, Machine, SocketId, Step, ToSocket};
-use crate::sm_queue::{self, Detached};
-use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
+use crate::sm_queue::{self, ATTACHED_BYTES_FACTOR, ATTACHED_FACTOR, Detached, SmQueue};
+use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::StreamError;
 
-// queue: Stanzas for a server or component without a connection | {DETACHED_MILLIS_MAX} | FIFO | – | The sender gets an error.
+// queue: Stanzas for a server or component without a connection | {DETACHED_MILLIS_MAX} | FIFO, in shares | – | The sender gets an error.
 
 /// How long stanzas wait for a connection, in milliseconds.
 const DETACHED_MILLIS_MAX: u64 = 30_000;
+/// One sender may hold this multiple of the free room in a queue: three quarters of what other senders leave.
+const SHARE_FACTOR: usize = 3;
+/// The number of a sender's stanzas does not fill its share below this value.
+const SHARE_STANZAS_MIN: usize = 16;
 
 impl<P: Protocol> ExternalDomain<P> {
     /// Adds a connection and returns its number.
@@ -45,6 +49,17 @@ impl<P: Protocol> ExternalDomain<P> {
         let detached =
             Detached { until: ClusterTime(step.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
         self.commit(Change::Detached(sid, detached), step);
+    }
+
+    /// Sends a new stanza, unless its sender has filled its share of a queue. An overflow would end the connection for all senders.
+    pub(super) fn send_within_share(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        let bytes_max = sm_queue::bytes_max(self.connections.len(), &step.options.limits);
+        if !self.connections.iter().any(|it| is_share_full(&it.queue, bytes_max, &stanza, step)) {
+            return P::send(self, stanza, step);
+        }
+        self.commit(Change::InputRecorded, step);
+        let text = format!("This was not delivered: too much of yours is waiting for {}.", self.address);
+        refuse(&stanza, Condition::ResourceConstraint.text(text), step);
     }
 
     /// Sends a stanza to the socket of a connection, if there is one, and queues it until the peer confirms it.
@@ -137,6 +152,31 @@ impl<P: Protocol> ExternalDomain<P> {
         }
         P::give_up(self, sid, step);
     }
+}
+
+/// Whether the sender of a stanza has filled its share of a queue. Only a queue that is three quarters full is searched.
+fn is_share_full(queue: &SmQueue, bytes_max: usize, stanza: &Stanza, env: &Env<'_>) -> bool {
+    let Some(from) = &stanza.from else { return false };
+    let factor = if queue.is_attached() { ATTACHED_FACTOR } else { 1 };
+    let count_max = env.options.limits.resume_queue_max.saturating_mul(factor);
+    let fills = |held: usize, all: usize, max: usize| held / SHARE_FACTOR >= max.saturating_sub(all).max(1);
+    let (length, bytes) = (queue.queue.len(), queue.bytes + stanza.bytes());
+    if !fills(length, length, count_max) && !fills(bytes, bytes, bytes_max) {
+        return false;
+    }
+    let (mut count, mut own_count, mut own_bytes) = (0, 0, 0);
+    for queued in queue.queue.iter().map(|it| &it.stanza) {
+        let counts = usize::from(queue.is_attached() || !matches!(queued.kind, Kind::Presence(_)));
+        count += counts;
+        if queued.from.as_ref().is_some_and(|it| it.as_bare_str() == from.as_bare_str()) {
+            (own_count, own_bytes) = (own_count + counts, own_bytes + queued.bytes());
+        }
+    }
+    // One message of a room has a copy for each occupant. So rooms may use the further bytes of a connected peer.
+    let is_room = || env.options.conference(from.domain().as_str()).is_some();
+    let has_more = queue.is_attached() && (queue.bytes > bytes_max || is_room());
+    let bytes_max = bytes_max.saturating_mul(if has_more { ATTACHED_BYTES_FACTOR } else { 1 });
+    own_count >= SHARE_STANZAS_MIN && fills(own_count, count, count_max) || fills(own_bytes, bytes, bytes_max)
 }
 
 /// Informs a sender that the domain cannot be reached. Unavailable presence and probes need no error.

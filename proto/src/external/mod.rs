@@ -202,7 +202,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, false, step),
             Input::Stanza(mut stanza) => {
                 match crate::rules::of_service(&stanza, step).enforce(&mut stanza, step) {
-                    Verdict::Pass => P::send(self, stanza, step),
+                    Verdict::Pass => self.send_within_share(stanza, step),
                     Verdict::Drop => {}
                     Verdict::Refuse(error) => step.refuse(&stanza, error),
                 }

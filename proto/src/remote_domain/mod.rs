@@ -6,8 +6,6 @@
 
 mod budget;
 
-use std::collections::BTreeMap;
-
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
@@ -46,8 +44,6 @@ pub enum Direction {
 pub struct ServerLimits {
     /// Failed connections: the time until which no new attempt is made, and the reason.
     failures: Vec<(ClusterTime, Unreachable)>,
-    /// The senders that have filled a queue, and the time until which they are refused.
-    flooders: BTreeMap<String, ClusterTime>,
     /// The bytes and the stanzas that the domain may still send.
     budget: Budget,
     /// The answers that the domain may send without a charge.
@@ -96,10 +92,6 @@ impl Protocol for Direction {
             return step.refuse(&stanza, domain.denial(step));
         }
         let Some(local) = stanza.from.as_ref().map(|from| from.domain().as_str()) else { return };
-        domain.transient.flooders.retain(|_, until| *until > step.now);
-        if domain.transient.flooders.keys().any(|it| it == sender_of(&stanza)) {
-            return refuse(&stanza, domain.overflow(), step);
-        }
         if let Some(sid) = domain.connection_from(local).map(|connection| connection.sid) {
             domain.count_request(&stanza, step);
             return domain.write(sid, stanza, step);
@@ -166,13 +158,13 @@ impl Protocol for Direction {
         let queue =
             connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > step.now));
         let oldest = queue.and_then(|it| it.queue.front());
-        let is_full = oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX);
-        let error = if is_full { domain.overflow() } else { Self::unavailable(&domain.address) };
-        if is_full && let Some(flooder) = domain.flooder(sid, step) {
-            domain.refuse_sender(sid, &flooder, &error, step);
-            domain.transient.flooders.insert(flooder, ClusterTime(step.now.0 + BACKOFF_MILLIS));
-            return;
-        }
+        let error = match oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
+            true => Condition::ResourceConstraint.text(format!(
+                "This was not delivered: too much is waiting for the server of {}.",
+                domain.address
+            )),
+            false => Self::unavailable(&domain.address),
+        };
         let failure = Unreachable { from: from.into(), error };
         domain.fail(sid, failure, step);
     }
@@ -187,10 +179,8 @@ impl Protocol for Direction {
             && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
         {
             match failure.error.condition {
-                // The share of the sender that has caused the attempt is full.
                 Condition::ResourceConstraint => {
-                    let first = waiting.queue.queue.front().map_or("", |it| sender_of(&it.stanza)).to_owned();
-                    domain.refuse_sender(waiting.sid, &first, &failure.error, step)
+                    domain.refuse_first_sender(waiting.sid, &failure.error, step)
                 }
                 _ => domain.fail(waiting.sid, failure, step),
             }
@@ -202,10 +192,6 @@ impl Protocol for Direction {
         let waiting = domain.connections.iter().filter(|connection| !connection.queue.is_attached());
         waiting.for_each(|it| domain.connect(it.sid, false, step));
     }
-}
-
-fn sender_of(stanza: &Stanza) -> &str {
-    stanza.from.as_ref().map_or("", Jid::as_bare_str)
 }
 
 impl RemoteDomain {
@@ -263,28 +249,13 @@ impl RemoteDomain {
         self.transient.failures.push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
-    fn overflow(&self) -> StanzaError {
-        let text = format!("This was not delivered: too much is waiting for the server of {}.", self.address);
-        Condition::ResourceConstraint.text(text)
-    }
-
-    /// The largest sender in a queue, if it holds an eighth. A small stanza counts for its part of the limit on the length.
-    fn flooder(&self, sid: u64, env: &Env<'_>) -> Option<String> {
-        let (limits, mut held) = (&env.options.limits, BTreeMap::<_, usize>::new());
-        let bytes_min = limits.resume_queue_bytes_max / limits.resume_queue_max.max(1);
-        for queued in &self.connection(sid)?.queue.queue {
-            *held.entry(sender_of(&queued.stanza)).or_default() += queued.stanza.bytes().max(bytes_min);
-        }
-        let (sender, bytes) = held.iter().max_by_key(|it| it.1)?;
-        (*bytes >= held.values().sum::<usize>() / 8).then(|| (*sender).to_owned())
-    }
-
-    /// Refuses the stanzas of one sender. The stanzas of other senders get a new attempt.
-    fn refuse_sender(&mut self, sid: u64, sender: &str, error: &StanzaError, step: &mut Step<'_, Self>) {
-        let waiting = self.unconfirmed(sid);
+    /// The share of the sender that has caused an attempt is full. The stanzas of other senders get a new attempt.
+    fn refuse_first_sender(&mut self, sid: u64, error: &StanzaError, step: &mut Step<'_, Self>) {
+        let (waiting, sender) = (self.unconfirmed(sid), |it: &Stanza| it.from.as_ref().map(Jid::to_bare));
+        let first = waiting.first().and_then(sender);
         self.commit(Change::Removed(sid), step);
         for stanza in waiting {
-            match sender_of(&stanza) == sender {
+            match sender(&stanza) == first {
                 true => refuse(&stanza, error.clone(), step),
                 false => Direction::send(self, stanza, step),
             }

@@ -62,6 +62,21 @@ fn a_component_can_subscribe_to_presence_as_any_stranger_can() {
 }
 
 #[test]
+fn a_flood_for_a_slow_component_is_refused_and_ends_no_connection() {
+    for (count_max, bytes_max) in [(2, 1 << 20), (1_000, 8_000)] {
+        let mut world = world();
+        let (flooder, juliet, gateway) = (world.enter(ROMEO), world.enter(JULIET), component(&mut world));
+        let limits = &mut world.options.limits;
+        (limits.resume_queue_max, limits.resume_queue_bytes_max) = (count_max, bytes_max);
+        (100..300).for_each(|id| calls(&mut world, flooder, id));
+        let (delivered, refused) = (world.hears(gateway).len(), world.hears(flooder).len());
+        assert!(delivered > 0 && refused > 0 && delivered + refused == 200, "{delivered} and {refused}");
+        calls(&mut world, juliet, 1);
+        assert_eq!(ids(world.hears(gateway)), ["1"]);
+    }
+}
+
+#[test]
 fn stanzas_wait_for_a_disconnected_component() {
     let mut world = world();
     let (juliet, gateway) = (world.enter(JULIET), component(&mut world));

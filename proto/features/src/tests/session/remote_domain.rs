@@ -239,16 +239,16 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
 #[test]
 fn a_sender_that_fills_the_queue_for_a_server_stops_no_other_sender() {
     let mut world = world();
-    world.options.limits.resume_queue_max = 10;
+    world.options.limits.resume_queue_max = 40;
     let (flooder, juliet) = (world.enter("tybalt@capulet.lit/a"), world.enter(JULIET));
     writes(&mut world, juliet, 1);
     (100..200).for_each(|id| writes(&mut world, flooder, id));
     writes(&mut world, juliet, 2);
-    assert_eq!((world.hears(flooder).len(), connects(&mut world).len()), (100, 2));
+    assert_eq!((world.hears(flooder).len(), connects(&mut world).len()), (70, 1));
     let link = connects_to(&mut world, Outbound("capulet.lit".into()));
-    world.wait(11);
     writes(&mut world, flooder, 3);
-    assert_eq!(ids(world.hears(link)), ["1", "2", "3"]);
+    let expected = [1].into_iter().chain(100..130).chain([2, 3]).map(|id| id.to_string());
+    assert_eq!(ids(world.hears(link)), Vec::from_iter(expected));
 }
 
 #[test]
