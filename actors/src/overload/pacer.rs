@@ -51,7 +51,7 @@ const READS: WorkClass = WorkClass {
 };
 
 /// The highest target delay of reads. Each step of a login has this delay too.
-const READ_DELAY_TARGET_MAX: Duration = Duration::from_millis(500);
+const READ_DELAY_TARGET_MAX: Duration = Duration::from_millis(300);
 /// The credit of a node that had no bulk work lately.
 const CREDIT_INITIAL: usize = 8;
 /// Credit for bulk work expires after this time, and the next round has half as much.

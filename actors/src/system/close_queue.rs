@@ -29,7 +29,8 @@ pub(super) struct Peers {
     pub(super) connections: usize,
     /// The connections that wait for their admission, estimated from the median. So a flood at one node does not count.
     pub(super) waiting: usize,
-    /// The median of their waiting times. Each node has the longer one of new clients and of online users.
+    /// The wait of new clients at the busier peers, or the median wait of online users if that is longer.
+    /// Clients choose their nodes evenly, so they would gather at a node that admits fewer.
     pub(super) wait: Duration,
 }
 

@@ -127,13 +127,14 @@ impl System {
         let loads = others.filter_map(|it| Some(it.gossip.as_ref()?.load));
         let loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
         let connections = usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
-        let median = |of: fn(&Load) -> u64| {
+        let quartile = |number: usize, of: fn(&Load) -> u64| {
             let mut values = Vec::from_iter(loads.iter().map(of));
             values.sort_unstable();
-            values.get(values.len() / 2).copied().unwrap_or_default()
+            values.get(values.len() * number / 4).copied().unwrap_or_default()
         };
-        let waiting = usize::try_from(median(|it| it.waiting_logins)).ok()?.saturating_mul(loads.len());
-        let wait = Duration::from_millis(median(|it| it.admission_wait_millis.max(it.delay_millis)));
+        let waiting = usize::try_from(quartile(2, |it| it.waiting_logins)).ok()?.saturating_mul(loads.len());
+        let millis = quartile(3, |it| it.admission_wait_millis).max(quartile(2, |it| it.delay_millis));
+        let wait = Duration::from_millis(millis);
         (!self.is_last()).then_some(Peers { connections, waiting, wait })
     }
 

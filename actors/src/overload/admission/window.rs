@@ -27,6 +27,8 @@ const PERMITS_MAX: usize = 8192;
 const GROWTH: f64 = 0.5;
 /// The same while a third of the permits belong to new sessions that wait for a busy cluster.
 const GROWTH_SLOW: f64 = 0.125;
+/// The part by which the window grows in each [`STANDSTILL`], while the logins at a busy cluster get under half of their share.
+const GROWTH_STARVED: f64 = 0.25;
 /// Tasks wait if a new one waits for this time. It is half the delay at which the pacer slows the reads of online users.
 const THREAD_DELAY_MAX: Duration = Duration::from_millis(25);
 /// Online users wait from this delay on.
@@ -42,8 +44,9 @@ const SESSIONS_AVERAGED_OVER: Duration = Duration::from_secs(3);
 const SESSION_COST_FACTOR: f64 = 160.0;
 /// The limit of that estimate, as a part of the time. A larger one would slow the logins long after its cause.
 const SESSIONS_SHARE_MAX: f64 = 1.5;
-/// An answer of the store or an owner is slow after the first time. The second applies while online users wait, because each hop then takes longer.
-const SLOW_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
+/// An answer of the store or an owner is slow after the first time. The second applies while online users wait.
+/// A resumption then passes about six busy threads, and fewer logins would not shorten that time.
+const SLOW_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 /// The longest pause between two admissions. A session can choose costly requests, and must not stop the logins.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// After this time without an admission, the holders of the permits may be idle.
@@ -61,6 +64,8 @@ pub(super) struct Window {
     do_users_wait: bool,
     admitted_at: Duration,
     adapted_at: Duration,
+    /// The last growth by [`GROWTH_STARVED`].
+    raised_at: Duration,
 }
 
 /// The permits in use.
@@ -71,6 +76,12 @@ pub(super) struct Held {
     pub(super) awaiting_server: usize,
     /// Those among them that have a new session.
     pub(super) sessions: usize,
+}
+
+impl Held {
+    fn has_few_sessions(self) -> bool {
+        3 * self.sessions < self.all.max(1)
+    }
 }
 
 /// Moving averages of the part of the time that a thread spends on logins, and on the first requests of sessions.
@@ -100,7 +111,7 @@ impl Usage {
 impl Window {
     pub(super) fn new(threads: usize) -> Self {
         let (threads, initial) = (threads.max(1), PERMITS_IDLE * threads.max(1));
-        let (usage, do_users_wait, admitted_at, adapted_at) = Default::default();
+        let (usage, do_users_wait, admitted_at, adapted_at, raised_at) = Default::default();
         Self {
             permits: initial as f64,
             threads,
@@ -110,6 +121,7 @@ impl Window {
             do_users_wait,
             admitted_at,
             adapted_at,
+            raised_at,
         }
     }
 
@@ -171,6 +183,13 @@ impl Window {
             self.resize(1.0, held);
             self.adapted_at = now;
         }
+        // A login at a busy cluster takes seconds, so admissions alone would need a minute to reach the share.
+        let may_raise = self.do_users_wait && now >= self.raised_at + STANDSTILL && !self.is_paused(now);
+        let is_starved = || self.usage.iter().all(|(_, it)| it.at(now).share() < SHARE_MIN / 2.0);
+        if may_raise && held.has_few_sessions() && is_starved() {
+            self.resize(self.permits * GROWTH_STARVED, held);
+            self.raised_at = now;
+        }
     }
 
     /// The time after which an answer of the store or an owner is slow.
@@ -185,7 +204,7 @@ impl Window {
     }
 
     fn growth(&self, held: Held) -> f64 {
-        if self.is_idle || 3 * held.sessions < held.all.max(1) { GROWTH } else { GROWTH_SLOW }
+        if self.is_idle || held.has_few_sessions() { GROWTH } else { GROWTH_SLOW }
     }
 
     fn resize(&mut self, change: f64, held: Held) {
@@ -245,6 +264,21 @@ mod tests {
         ] {
             let found = permits(thread_delay, cluster_delay, percent, awaiting);
             assert_eq!(found, expected, "{thread_delay:?} {percent} {awaiting}");
+        }
+    }
+
+    #[test]
+    fn slow_resumptions_at_a_busy_cluster_reach_their_share_within_seconds() {
+        // The percentage of the time that logins use, and of the permits that new sessions hold.
+        for (percent, sessions, grows) in [(5, 0, true), (20, 0, false), (5, 100, false)] {
+            let mut window = Window::new(1);
+            window.set_load(1.0, Duration::from_secs(2), Held::default());
+            for now in (0..8_000).map(|step| MILLISECOND * step) {
+                window.charge(MILLISECOND * percent / 100, false, now);
+                window
+                    .note_waiting(Held { awaiting_server: window.permits(), ..full(&window, sessions) }, now);
+            }
+            assert_eq!(window.permits(), if grows { 85 } else { PERMITS_INITIAL });
         }
     }
 
