@@ -69,6 +69,7 @@ impl Usage {
     }
 
     /// A share at its limit refuses its busy inner shares. Each counts for one part, so only many fill the whole share.
+    /// An inner share may use what the others leave.
     fn find_full(
         &self,
         name: &str,
@@ -85,8 +86,9 @@ impl Usage {
             full.insert(name.to_owned(), state);
             return;
         }
-        let limit = part.max(PART_RECORDS_MIN).min(limit);
         for (inner, usage) in &self.inner {
+            let left = limit.saturating_sub((self.count - usage.count).div_ceil(factor));
+            let limit = left.max(part).max(PART_RECORDS_MIN).min(limit);
             usage.find_full(&format!("{name} {inner}"), limit, (state, factor), full);
         }
     }
@@ -179,7 +181,9 @@ pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
         for (kind, name, max) in queues(&config) {
             let Some(backlog) = counts.get(name) else { continue };
             for (domain, shares) in &backlog.full {
-                let first = shares.keys().next().and_then(|path| path.rsplit(' ').next());
+                // The name of a nickname's share is a hash, so the report names its room.
+                let first =
+                    shares.keys().next().and_then(|path| path.rsplit(' ').find(|it| !it.contains(':')));
                 let first = first.filter(|it| !it.is_empty() && domain != ANSWERS).unwrap_or(domain);
                 RefusalCause::EventQueue.report(&format!("{kind} {name}, at least for {first}"));
             }
@@ -208,6 +212,15 @@ mod tests {
             let of_webhook = full_shares(&senders, 10_000, false);
             assert_eq!(["0", "calm", ""].map(|it| of_webhook["a"].contains_key(it)), [true, false, false]);
         }
+    }
+
+    #[test]
+    fn the_ordinary_occupants_beside_a_flooder_do_not_fill_their_room() {
+        let mut senders = Usage::default();
+        senders.add(&["far", "server", "host", "room", "flooder"], 5_000);
+        (0..20).for_each(|nick| senders.add(&["far", "server", "host", "room", &nick.to_string()], 40));
+        let full = full_shares(&senders, 10_000, true);
+        assert_eq!(Vec::from_iter(full["far"].keys()), ["server host room flooder"]);
     }
 
     #[test]
