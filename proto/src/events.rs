@@ -200,7 +200,7 @@ impl Receiver {
         complete: impl FnOnce(&mut Members),
     ) -> Write {
         // The names of fields sort the events by domain, address and time.
-        let sender = backlog::field_suffix(address, &event, options);
+        let sender = backlog::field_suffix(address, &mut event, options);
         let field = format!("{} {address} {id}{sender}", address.domain());
         event.insert("event_id".into(), event_id(&self.name, &field).into());
         complete(&mut event);

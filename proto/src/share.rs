@@ -7,7 +7,7 @@ use crate::options::Options;
 const GUEST_DIGITS: usize = 32;
 
 /// The domain of the shares of other servers.
-pub(crate) const OTHER_SERVERS: &str = "other servers";
+pub const OTHER_SERVERS: &str = "other servers";
 
 /// The holder of a share. A pool is divided among domains first, and then among their accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

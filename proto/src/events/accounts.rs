@@ -77,10 +77,14 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let filter = |it: &Receiver| {
         it.takes_received(stanza, options) && (it.journal_max.is_some() || !delivery.is_later_copy)
     };
+    let is_own = stanza.kind == Kind::Message(MessageType::Groupchat)
+        && options.receivers.iter().any(filter)
+        && cx.session.resources.iter().any(|client| client.directed.contains(from));
     match stanza.kind {
         Kind::Message(_) => emit_for(cx, EventKind::Message, filter, || {
             let mut details = message(stanza, delivery.archive_id);
             author::known(stanza).inspect(|it| details["sender"] = it.as_str().into());
+            details[backlog::IS_OWN] = is_own.into();
             details
         }),
         Kind::Presence(PresenceType::Available) => {
@@ -169,7 +173,9 @@ pub fn admit_sent(session: &Session, stanza: &Stanza, options: &Options) -> Resu
     let nicks = directed.filter(|it| room.is_some_and(|room| room.as_str() == it.as_bare_str()));
     let state =
         nicks.map(|it| backlog::state_of(it.as_str(), Some(stanza), options, takes)).fold(own, Ord::max);
-    if state >= QueueState::Full { Err(journal::refusal()) } else { Ok(()) }
+    let is_full =
+        room.is_some_and(|it| backlog::is_author_full(&session.address, it.as_bare_str(), options, takes));
+    if is_full || state >= QueueState::Full { Err(journal::refusal()) } else { Ok(()) }
 }
 
 /// As [`admit_sent`], for a stanza that arrives. Authors cannot repeat errors and the stanzas of rooms, so these fit into a full queue.

@@ -7,6 +7,8 @@
 //! | a hosted account | domain, account |
 //! | a hosted room, a service or a component | host, bare address, nickname or resource |
 //! | at another server | all other servers, parent domain, host, bare address, nickname or resource |
+//!
+//! A hosted account can take many nicknames at another server. It is their *author*, and has one further share for all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +28,10 @@ use crate::store::QueueState;
 const SENDER_BYTES_MAX: usize = 256;
 /// Precedes the sender of an error or a receipt in the name of a field. No address begins with this character.
 const ANSWER_MARK: &str = "@";
+/// Precedes the sender in the name of a field, if that is a nickname of the account to which the record belongs.
+const AUTHOR_MARK: &str = "!";
+/// The member that marks such a record for [`field_suffix`], which removes it.
+pub(super) const IS_OWN: &str = "is_own";
 /// The length of the hash that stands for a resource in the name of a field.
 const HASH_DIGITS: usize = 8;
 
@@ -81,7 +87,8 @@ pub(super) fn sender_at<'a>(owner: &BareJid, sender: &'a str, options: &Options)
 }
 
 /// The end of the field of a record, which names its sender. The changes of the API count for their room.
-pub(super) fn field_suffix(address: &BareJid, record: &Members, options: &Options) -> String {
+pub(super) fn field_suffix(address: &BareJid, record: &mut Members, options: &Options) -> String {
+    let is_own = record.remove(IS_OWN).is_some_and(|it| it == true);
     let member = |name| record.get(name)?.as_str();
     let entrant = member("room").and_then(|room| match room == address.as_str() {
         true => member("user").map(str::to_owned),
@@ -89,7 +96,30 @@ pub(super) fn field_suffix(address: &BareJid, record: &Members, options: &Option
     });
     let sender = member("sender").or(member("from")).or(entrant.as_deref()).unwrap_or(address.as_str());
     let content = member("content").unwrap_or_default();
-    format!("-&{}", sender_name(sender_at(address, sender, options), content, options))
+    let mark = if is_own || member("user") == Some(address.as_str()) { AUTHOR_MARK } else { "" };
+    format!("-{mark}&{}", sender_name(sender_at(address, sender, options), content, options))
+}
+
+/// The hosted account whose nickname is the sender of the record in this field, if this record shows that.
+pub fn author_of_field(field: &str) -> Option<&str> {
+    field.rsplit_once('&').filter(|it| it.0.ends_with(AUTHOR_MARK))?;
+    Some(parse_field(field)?.0)
+}
+
+/// Whether the nicknames of an account have filled its share at the server of `room`, in a queue that passes `filter`.
+pub(super) fn is_author_full(
+    author: &BareJid,
+    room: &str,
+    options: &Options,
+    filter: impl Fn(&Receiver) -> bool,
+) -> bool {
+    let (Share { domain, account }, backlogs) = (Share::of(room, options), options.event_backlogs.load());
+    let mut full = options
+        .receivers
+        .iter()
+        .filter(|it| filter(it))
+        .filter_map(|it| backlogs.get(&it.name)?.full.get(domain));
+    full.any(|it| it.contains_key(&format!("{account} {author}")))
 }
 
 /// The path of the sender for which the record in this field counts.

@@ -1,16 +1,16 @@
 //! The lengths of the queues of events. For each receiver, one node counts them and finds the full shares. All nodes read the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_actors::tasks::{Next, Singleton};
 use muster_actors::{RefusalCause, Shares, System};
 use muster_config::Config;
-use muster_proto::events::backlog::{ANSWERS, Backlog, path_of_field};
+use muster_proto::events::backlog::{ANSWERS, Backlog, author_of_field, path_of_field};
 use muster_proto::events::journal::QUEUE_MAX;
 use muster_proto::events::{self, EVENTS, QUEUES};
-use muster_proto::share::Share;
+use muster_proto::share::{OTHER_SERVERS, Share};
 use muster_proto::store::{CLUSTER, QueueState, StoreError, table};
 
 use crate::settings::StoredSettings;
@@ -33,6 +33,8 @@ const SENDER_RECORDS_MIN: usize = 256;
 const PARTS: usize = 8;
 /// As [`SENDER_RECORDS_MIN`], for an inner share.
 const PART_RECORDS_MIN: usize = 32;
+/// The number of hosted authors whose nicknames fill the share of another server.
+const AUTHORS: usize = 4;
 /// The limit of the queue for a Redis stream, as a multiple of its `length_max`.
 const STREAM_LENGTHS: u64 = 10;
 /// The kind of a journal in [`queues`].
@@ -58,14 +60,21 @@ type FullShares = BTreeMap<String, QueueState>;
 struct Usage {
     count: usize,
     inner: BTreeMap<String, Usage>,
+    /// For a nickname, the hosted accounts that have used it.
+    authors: BTreeSet<String>,
 }
 
 impl Usage {
-    fn add(&mut self, path: &[&str], count: usize) {
+    /// Returns the innermost share.
+    fn add(&mut self, path: &[&str], count: usize) -> &mut Self {
         self.count += count;
-        if let [first, rest @ ..] = path {
-            self.inner.entry((*first).to_owned()).or_default().add(rest, count);
-        }
+        let [first, rest @ ..] = path else { return self };
+        self.inner.entry((*first).to_owned()).or_default().add(rest, count)
+    }
+
+    fn count_by_author<'a>(&'a self, counts: &mut BTreeMap<&'a str, usize>) {
+        self.authors.iter().for_each(|it| *counts.entry(it).or_default() += self.count);
+        self.inner.values().for_each(|it| it.count_by_author(counts));
     }
 
     /// A share at its limit refuses its busy inner shares. Each counts for one part, so only many fill the whole share.
@@ -103,7 +112,10 @@ async fn measure(system: &System, name: &str, max: u64, is_journal: bool) -> Res
     for number in (0..QUEUES).filter(|_| waiting > max / 8) {
         let mut pages = EVENTS.pages(events::queue(name, number), PAGE);
         while let Some(fields) = pages.next_names(&store).await? {
-            fields.iter().for_each(|field| senders.add(&path_of_field(field, &system.options()), 1));
+            for field in &fields {
+                let sender = senders.add(&path_of_field(field, &system.options()), 1);
+                sender.authors.extend(author_of_field(field).map(str::to_owned));
+            }
         }
     }
     Ok(Backlog { waiting, full: full_shares(&senders, max as usize, is_journal) })
@@ -140,6 +152,12 @@ fn full_shares(senders: &Usage, max: usize, is_journal: bool) -> BTreeMap<String
                 full.insert(String::new(), level.0);
             }
             usage.find_full(share.account, of_account, level, full);
+        }
+        if share.domain == OTHER_SERVERS {
+            let mut authors = BTreeMap::new();
+            usage.count_by_author(&mut authors);
+            authors.retain(|_, count| *count >= of_account / AUTHORS);
+            full.extend(authors.keys().map(|it| (format!("{} {it}", share.account), QueueState::Full)));
         }
     }
     full.retain(|_, shares| !shares.is_empty());
@@ -204,8 +222,8 @@ mod tests {
     fn a_few_senders_fill_only_their_shares_and_many_only_that_of_their_domain() {
         for (flooders, each, is_domain_full) in [(1, 50_000, false), (50, 5_000, false), (2_000, 300, true)] {
             let mut senders = Usage::default();
-            (0..flooders).for_each(|it| senders.add(&["a", &it.to_string()], each));
-            ["a", "b"].into_iter().for_each(|domain| senders.add(&[domain, "calm"], 200));
+            (0..flooders).for_each(|it| _ = senders.add(&["a", &it.to_string()], each));
+            ["a", "b"].into_iter().for_each(|domain| _ = senders.add(&[domain, "calm"], 200));
             let full = full_shares(&senders, 10_000, true);
             assert_eq!(["0", "calm", ""].map(|it| full["a"].contains_key(it)), [true, false, is_domain_full]);
             assert!(!full.contains_key("b"));
@@ -218,9 +236,23 @@ mod tests {
     fn the_ordinary_occupants_beside_a_flooder_do_not_fill_their_room() {
         let mut senders = Usage::default();
         senders.add(&["far", "server", "host", "room", "flooder"], 5_000);
-        (0..20).for_each(|nick| senders.add(&["far", "server", "host", "room", &nick.to_string()], 40));
+        (0..20).for_each(|nick| _ = senders.add(&["far", "server", "host", "room", &nick.to_string()], 40));
         let full = full_shares(&senders, 10_000, true);
         assert_eq!(Vec::from_iter(full["far"].keys()), ["server host room flooder"]);
+    }
+
+    #[test]
+    fn an_author_with_many_nicknames_is_refused_before_any_room() {
+        let mut senders = Usage::default();
+        senders.add(&[OTHER_SERVERS, "server", "host", "0", "calm"], 50).authors.insert("calm@a".into());
+        for nick in 0..100 {
+            let path = [OTHER_SERVERS, "server", "host", &(nick % 10).to_string(), &nick.to_string()];
+            senders.add(&path, 10).authors.insert("flooder@a".into());
+        }
+        assert_eq!(
+            Vec::from_iter(full_shares(&senders, 10_000, true)[OTHER_SERVERS].keys()),
+            ["server flooder@a"]
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_proto::accounts::{self, AccountError, Operation, files};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
-use muster_proto::events::backlog::{Backlog, path_of_field};
+use muster_proto::events::backlog::{Backlog, author_of_field, path_of_field};
 use muster_proto::events::journal::{Head, JOURNAL_HEADS, SigningKey};
 use muster_proto::events::verify::Verifier;
 use muster_proto::events::{self, EVENTS, EventKind, Events, QUEUES, Receiver};
@@ -447,6 +447,34 @@ fn a_flood_in_a_room_of_another_server_stops_only_its_nickname() {
     }
     fill(&world, &[("other servers", "far.example")]);
     assert!(!is_heard(&mut world, "invented@new.far.example/a", "chat"));
+}
+
+#[test]
+fn the_nicknames_of_an_account_at_another_server_have_one_share() {
+    const FAR: &str = "hall@rooms.far.example";
+    let (mut world, juliet, _) = stage(Receiver::journal("j", &["capulet.lit"]));
+    world.says(juliet, &format!("<presence to='{FAR}/J'><x xmlns='{}'/></presence>", ns::MUC));
+    let own = format!("<x xmlns='{}'><status code='110'/></x>", ns::MUC_USER);
+    world.arrives(&format!("<presence from='{FAR}/J' to='{JULIET}/a'>{own}</presence>"));
+    for nick in ["J", "T"] {
+        world.arrives(&format!(
+            "<message from='{FAR}/{nick}' to='{JULIET}/a' type='groupchat'><body>a</body></message>"
+        ));
+    }
+    let fields =
+        Vec::from_iter((0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it)))));
+    assert_eq!(
+        Vec::from_iter(fields.iter().map(|it| author_of_field(&it.0))),
+        [Some(JULIET), Some(JULIET), None]
+    );
+    let tybalt = world.enter("tybalt@capulet.lit/a");
+    fill(&world, &[("other servers", &format!("far.example {JULIET}"))]);
+    for (client, room, is_refused) in
+        [(juliet, "new@rooms.far.example", true), (juliet, "hall@near.example", false), (tybalt, FAR, false)]
+    {
+        world.says(client, &format!("<message to='{room}' type='groupchat'><body>a</body></message>"));
+        assert_eq!(world.hears_xml(client).concat().contains("resource-constraint"), is_refused);
+    }
 }
 
 #[test]
