@@ -12,7 +12,7 @@ use crate::{Fitness, Incarnation, Member, NodeId};
 pub struct Load {
     /// Client connections.
     pub connections: u64,
-    /// The connections among them that wait for their turn to log in.
+    /// The connections that wait for their admission, and the admitted logins that wait for a busy cluster.
     #[serde(default)]
     pub waiting_logins: u64,
     /// Client sessions of the accounts that it owns.

@@ -27,7 +27,7 @@ const FASTEST: (f64, f64) = (200.0, 300.0);
 pub(super) struct Peers {
     /// The sum of their admitted connections.
     pub(super) connections: usize,
-    /// The connections that wait for their admission, estimated from the median. So a flood at one node does not count.
+    /// The logins that wait, before or after their admission, estimated from the median. So a flood at one node does not count.
     pub(super) waiting: usize,
     /// The wait of new clients at the busier peers, or the median wait of online users if that is longer.
     /// Clients choose their nodes evenly, so they would gather at a node that admits fewer.

@@ -615,7 +615,7 @@ impl System {
 
     /// The load of this node.
     pub fn load(&self) -> Load {
-        let meter = &self.context.overload.load;
+        let (meter, admission) = (&self.context.overload.load, &self.context.overload.admission);
         // With steps of 10 ms, gossip need not spread the jitter of an idle node.
         let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
@@ -629,7 +629,7 @@ impl System {
         };
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
-            waiting_logins: number(self.context.overload.admission.waiting()),
+            waiting_logins: number(admission.waiting() + admission.delayed()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),

@@ -219,6 +219,8 @@ fn a_slow_node_takes_slots_only_while_it_has_headroom() {
         (load((85, 0, 0)), (80, 0, 0), false),
         (load((100, 100, 0)), (100, 5_000, 0), false),
         (receiving, (10, 0, 0), false),
+        (load((10, 0, 30)), (100, 5_000, 120), false),
+        (load((10, 0, 30)), (40, 0, 120), true),
     ] {
         let mut node = Node::with_peers(&[Proven, Proven]);
         node.run(Slow, 5);

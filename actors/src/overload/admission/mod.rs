@@ -35,6 +35,8 @@ use window::{Held, Window};
 
 /// The longest wait in the queue. Most clients give up earlier, and each refusal causes another attempt.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A login is delayed when the store or an owner has owed it an answer for this time.
+const DELAYED_AFTER: Duration = Duration::from_millis(1_500);
 /// The number of administrators' addresses that a node remembers.
 const ADMINISTRATORS_MAX: usize = 64;
 /// The interval at which permits expire while connections wait.
@@ -222,6 +224,13 @@ impl AdmissionQueue {
     /// The number of waiting connections.
     pub fn waiting(&self) -> usize {
         self.state.lock().waiting.len()
+    }
+
+    /// The number of admitted logins that are [delayed](DELAYED_AFTER). A silent peer does not count.
+    pub(crate) fn delayed(&self) -> usize {
+        let (state, now) = (self.state.lock(), clock::now());
+        let waits = state.held.values().filter(|it| !it.has_session).filter_map(|it| it.awaits_server_since);
+        waits.filter(|since| now >= *since + DELAYED_AFTER).count()
     }
 
     /// The time for which the oldest connection has waited.

@@ -70,6 +70,19 @@ async fn the_permit_of_a_session_lasts_until_its_requests_are_answered() {
 }
 
 #[actix::test]
+async fn only_a_login_that_has_waited_for_the_server_is_delayed() {
+    tokio::time::pause();
+    let queue = AdmissionQueue::new(&[]);
+    let _silent = queue.acquire(PeerClass::Client, ATTACKER, pending()).await.unwrap();
+    let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
+    permit.begin_request();
+    permit.record(clock::now(), false);
+    assert_eq!(queue.delayed(), 0);
+    sleep(DELAYED_AFTER).await;
+    assert_eq!(queue.delayed(), 1);
+}
+
+#[actix::test]
 async fn the_handshake_of_a_peer_that_has_paused_waits_for_one_turn_of_a_flood() {
     let queue = AdmissionQueue::new(&[]);
     let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
