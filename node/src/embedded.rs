@@ -29,6 +29,7 @@ const PAGES: &[Page] = pages![
     Start "concepts" "Concepts" "docs/concepts.md",
     Start "configuration" "Configuration" "docs/configuration.md",
     Start "web" "Web chat" "docs/web.md",
+    Start "clients" "Clients and libraries" "docs/clients.md",
     Start "tutorial" "Tutorial: a support chat" "docs/tutorial.md",
 
     Deploy "install" "One server" "docs/install.md",
@@ -46,6 +47,7 @@ const PAGES: &[Page] = pages![
     Deploy "federation" "Federation" "docs/federation.md",
     Deploy "push" "Push notifications" "docs/push.md",
     Deploy "calls" "Audio and video calls" "docs/calls.md",
+    Deploy "jitsi" "Jitsi Meet" "docs/jitsi.md",
     Deploy "components" "Gateways and bots" "docs/components.md",
 
     Operate "operations" "Operations" "docs/operations.md",
@@ -99,7 +101,7 @@ macro_rules! files {
 }
 
 const PICTURES: &[(&str, &[u8])] = files!("../../docs/":
-    "dashboard.png" "first-steps.png" "invitation.png" "settings.png" "sites.png" "users.png"
+    "dashboard.png" "failover.png" "first-steps.png" "invitation.png" "settings.png" "sites.png" "users.png"
 );
 
 const FILES: &[(&str, &[u8])] = files!("../web/admin/":
