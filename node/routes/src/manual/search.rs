@@ -33,11 +33,24 @@ const SECTION_WORDS: f64 = 100.0;
 const SCORE_SHARE_MIN: f64 = 0.15;
 
 /// Words that say nothing about the subject of a query.
-const STOP_WORDS: &str = "a an and are at be by can do does for from how i if in is it me much my of on or our \
-                          should support t the there to use want we what when where which why with you";
+const STOP_WORDS: &str = "a already an and any are at be been by can could did do does doesn don for from get getting \
+                          happen happens has have having how i if in is it like me much must my need of on or our s \
+                          should somebody someone something support t that the their them there they this to use \
+                          want was we what when where which while why will with work would you";
+/// Verbs of two words in a query, and the manual's word for each.
+const PHRASAL_VERBS: [(&str, &str); 6] = [
+    (" back up ", " backup "),
+    (" log in ", " login "),
+    (" sign in ", " login "),
+    (" shut down ", " shutdown "),
+    (" turn off ", " disable "),
+    (" turn on ", " enable "),
+];
 /// Stems that mean the same on all pages. The first replaces the others.
-const SYNONYMS: [&[&str]; 6] = [
+const SYNONYMS: [&[&str]; 8] = [
     &["add", "creat"],
+    &["user", "peopl", "employe"],
+    &["larg", "big"],
     &["remov", "delet", "eras"],
     &["administr", "admin"],
     &["configur", "config"],
@@ -80,7 +93,9 @@ impl<'a> Index<'a> {
     pub(super) fn results(&self, query: &str) -> String {
         let phrase = query.to_ascii_lowercase();
         let (mut terms, mut unknown) = (BTreeSet::new(), Vec::new());
-        for word in words(&phrase).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX)
+        let spaced = format!(" {} ", words(&phrase).collect::<Vec<_>>().join(" "));
+        let joined = PHRASAL_VERBS.iter().fold(spaced, |text, (verb, word)| text.replace(verb, word));
+        for word in words(&joined).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX)
         {
             // A typing error can look like an ending, so the whole word is tried too.
             // It can also keep the stemmer from turning a final y into i.

@@ -21,16 +21,30 @@ fn documents(directory: &str) -> Vec<String> {
     paths.filter(|path| path.ends_with(".md")).collect()
 }
 
+/// The results of a search, each as `page#anchor`.
+fn hits(get: impl Fn(&str) -> String, query: &str) -> Vec<String> {
+    let html = get(&format!("/manual?q={}", query.replace(' ', "+")));
+    let links = html.split_once("<ol class=\"results\">").unwrap().1.split("href=\"/manual/").skip(1);
+    links.map(|rest| rest.split_once('"').unwrap().0.to_owned()).collect()
+}
+
+/// The lines of `questions.txt` without a right section among the first three results.
+fn unanswered_questions(get: impl Fn(&str) -> String) -> Vec<&'static str> {
+    let is_answered = |line: &str| {
+        let (sections, question) = line.split_once(": ").unwrap();
+        hits(&get, question).iter().take(3).any(|hit| sections.split(' ').any(|section| section == hit))
+    };
+    include_str!("questions.txt").lines().skip(1).filter(|line| !is_answered(line)).collect()
+}
+
 /// The queries of `searches.txt` whose first result is on another page.
 fn failed_searches(get: impl Fn(&str) -> String) -> Vec<String> {
     let mut faults = Vec::new();
     for line in include_str!("searches.txt").lines().skip(1) {
         let (page, queries) = line.split_once(": ").unwrap();
         for query in queries.split("; ") {
-            let html = get(&format!("/manual?q={}", query.replace(' ', "+")));
-            let results = html.split_once("<ol class=\"results\">").unwrap().1;
-            let first = results.split('"').nth(1).unwrap_or("nothing");
-            if !first.starts_with(&format!("/manual/{page}#")) {
+            let first = hits(&get, query).into_iter().next().unwrap_or_else(|| "nothing".to_owned());
+            if !first.starts_with(&format!("{page}#")) {
                 faults.push(format!("the search for \"{query}\" finds {first}, and not {page}"));
             }
         }
@@ -56,7 +70,9 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
     let (search, attack) = ("/manual?q=drain_seconds_max", "/manual?q=%22%3E%3Cscript%3E");
     served.extend(["/manual", search, attack].map(get));
     let mut faults = failed_searches(|path| get(path).1);
+    let unanswered = unanswered_questions(|path| get(path).1);
     running.stop().unwrap();
+    assert!(unanswered.len() <= 5, "the search must answer 35 of 40 questions: {unanswered:#?}");
     assert!(served[search].contains("href=\"/manual/settings#node\""));
     assert!(!served[attack].contains("<script"));
 
