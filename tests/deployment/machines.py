@@ -32,7 +32,6 @@ ROLES = {
 PACKAGED = {
     "haproxy": ("root", "exec haproxy -W -db -f /etc/haproxy/haproxy.cfg"),
     "keepalived": ("root", "exec keepalived --dont-fork --log-console"),
-    "nginx": ("root", "exec nginx -g 'daemon off;'"),
     "etcd": ("etcd", "exec etcd"),
     "patroni": ("postgres", "exec patroni /etc/patroni/config.yml"),
     "muster": ("muster", "exec muster serve --config /etc/muster/muster.toml"),

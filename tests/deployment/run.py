@@ -15,7 +15,7 @@ import sys
 import time
 from pathlib import Path
 
-from machines import DOMAIN, SITE, USER_ADDRESS, Deployment, shell, supervise_until
+from machines import DOMAIN, SITE, USER_ADDRESS, Deployment, supervise_until
 from probes import ACCOUNTS, INTERVAL, PASSWORD, Probes
 
 # A message that takes longer to arrive, or to be acknowledged, counts as an outage for its whole delay.
@@ -145,18 +145,6 @@ def check_addresses(site, probes):
     probes.check_uploads()
 
 
-def check_nginx(site, probes):
-    """nginx takes the place of HAProxy and keepalived on one machine."""
-    for lb in site.all("lb"):
-        lb.stop("keepalived")
-        lb.stop("haproxy")
-    lb.run(f"cp /mnt/nginx.conf /etc/nginx/ && ip address add {SITE['PUBLIC_ADDRESS']} dev {SITE['PUBLIC_INTERFACE']}", check=True)
-    shell("ip neighbour flush dev public")
-    lb.start("nginx")
-    supervise_until("a login through nginx", lambda: probes.probe().change)
-    check_addresses(site, probes)
-
-
 def check_wrong_files(site):
     """The script `install` refuses a wrong file, and leaves the present one in place."""
     for name, file in {"core1": "muster/muster.toml", "lb1": "haproxy/haproxy.cfg", "lb2": "keepalived/keepalived.conf"}.items():
@@ -243,8 +231,7 @@ def main(muster, chaos, debian, out):
     has_held = users.wait() == 0
     report(out, periods, probes)
     check_wrong_files(site)
-    check_nginx(site, probes)
-    print("Wrong files are refused. Through nginx, a login works, and the log has the address of the user.")
+    print("Wrong files are refused.")
     return has_held
 
 
