@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: b706edc53a9f99d8224db06be7378215
+# k8s/generate has written this file and muster.toml. Checksum: f95e50f3b47751b6d2b9c1606d59e684
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -100,7 +100,6 @@ spec:
     - {name: client-tls, port: 5223, targetPort: client-tls}
     - {name: server, port: 5269, targetPort: server}
     - {name: https, port: 443, targetPort: web}
-    - {name: dashboard, port: 8443, targetPort: dashboard}
 ---
 # Nodes find each other by this name. It includes pods that are not ready, or no pod could become the first member.
 apiVersion: v1
@@ -122,6 +121,23 @@ spec:
     - {name: link, port: 5270, targetPort: link}
     - {name: gossip, port: 5271, targetPort: gossip, protocol: UDP}
     - {name: metrics, port: 5280, targetPort: metrics}
+---
+# The address for administrators, the Ingress controller and components.
+apiVersion: v1
+kind: Service
+metadata:
+  name: muster-internal
+  labels:
+    app.kubernetes.io/name: muster
+    app.kubernetes.io/instance: "muster"
+    app.kubernetes.io/version: "0.1.0"
+spec:
+  selector:
+    app.kubernetes.io/name: muster
+    app.kubernetes.io/instance: "muster"
+    muster-edge: "true"
+  ports:
+    - {name: dashboard, port: 8443, targetPort: dashboard}
 ---
 # The pods start together, and find each other through the headless Service. The name of a pod is the id of its node.
 apiVersion: apps/v1

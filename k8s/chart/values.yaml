@@ -17,7 +17,7 @@ extraDomains: []
 settings: {}
 
 image:
-  # The repository to which you have pushed the image.
+  # A published chart names the published image.
   repository: localhost/muster
   # Empty: the version of the chart.
   tag: ""
@@ -34,7 +34,7 @@ commonLabels: {}
 serviceAccount:
   annotations: {}
 
-# The main Secret. It has cluster-key (32 bytes or more) and the keys that other values refer to.
+# The main Secret. It has cluster-key (32 bytes or more) and the keys that other values refer to, such as postgres-password.
 # Empty: the chart generates the Secret, and keeps it over upgrades and after `helm uninstall`.
 existingSecret: ""
 # A Secret with ca.crt, tls.crt and tls.key for the links between nodes. The certificate has the DNS name "muster".
@@ -200,9 +200,11 @@ jobs:
   # An image with Bash, for `helm test`.
   testImage: bash:5
 
-# The Service for clients (5222, 5223), other servers (5269), the dashboard (8443) and, without an Ingress, browsers (443).
+# The Service for clients (5222, 5223), other servers (5269) and, without an Ingress, browsers (443).
 service:
   type: LoadBalancer
+  # true: this Service also has the dashboard and the API (8443). false: only the Service <release>-internal has them.
+  dashboard: false
   annotations: {}
   # "Local" keeps the addresses of clients, which the limits for each address need.
   externalTrafficPolicy: Local
@@ -219,7 +221,7 @@ service:
 web:
   # The host name of the web chat, the dashboard and invitations. Empty: the domain.
   host: ""
-  # The public services. "dashboard" and "admin" (the HTTP API for tokens) use port 8443 of the Service, also with an Ingress.
+  # The HTTP services. "dashboard" and "admin" (the HTTP API for tokens) use port 8443, and never the Ingress: see service.dashboard.
   serves: [chat, websocket, bosh, manual, dashboard]
 
 # An Ingress for web.host and upload.host, in place of port 443 of the Service.

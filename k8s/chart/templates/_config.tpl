@@ -87,7 +87,7 @@ archive: {days_max: 30, messages_max: 1000, bytes_max: 1000000}
   {{- fail "ingress.backendTls is false, so only known proxies may connect. Set ingress.proxies to the network of the Ingress controller." }}
 {{- end }}
 {{- with include "muster.adminServices" . }}
-- {kind: http, address: "[::]:8443", tls: direct, serves: {{ . }}, hosts: [{{ include "muster.webHost" $ | quote }}]{{ $balancer }}}
+- {kind: http, address: "[::]:8443", tls: direct, serves: {{ . }}, hosts: [{{ include "muster.webHost" $ | quote }}]{{ if $values.service.dashboard }}{{ $balancer }}{{ end }}}
 {{- end }}
 {{- if $values.tls.acme.enabled }}
 - {kind: http, address: "[::]:5080", serves: [acme]{{ $balancer }}}

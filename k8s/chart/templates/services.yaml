@@ -25,7 +25,7 @@ spec:
     {{- if not .Values.ingress.enabled }}
     - {name: https, port: 443, targetPort: web}
     {{- end }}
-    {{- if include "muster.adminServices" $ }}
+    {{- if and (include "muster.adminServices" .) $service.dashboard }}
     - {name: dashboard, port: 8443, targetPort: dashboard}
     {{- end }}
     {{- if .Values.tls.acme.enabled }}
@@ -47,9 +47,10 @@ spec:
     - {name: link, port: 5270, targetPort: link}
     - {name: gossip, port: 5271, targetPort: gossip, protocol: UDP}
     - {name: metrics, port: 5280, targetPort: metrics}
-{{- if or .Values.ingress.enabled .Values.components }}
+{{- $hasDashboard := and (include "muster.adminServices" .) (not $service.dashboard) }}
+{{- if or $hasDashboard .Values.ingress.enabled .Values.components }}
 ---
-# The address for the Ingress controller and for components.
+# The address for administrators, the Ingress controller and components.
 apiVersion: v1
 kind: Service
 metadata:
@@ -61,6 +62,9 @@ spec:
     {{- if .Values.ingress.enabled }}
     {{- $protocol := .Values.ingress.backendTls | ternary "https" "http" }}
     - {name: {{ $protocol }}, port: 5443, targetPort: web, appProtocol: {{ $protocol }}}
+    {{- end }}
+    {{- if $hasDashboard }}
+    - {name: dashboard, port: 8443, targetPort: dashboard}
     {{- end }}
     {{- if .Values.components }}
     - {name: component, port: 5347, targetPort: component}
