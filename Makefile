@@ -87,12 +87,15 @@ DIST    := $(TARGET)/dist
 STAGE    = node/package/stage $(or $(MUSTER),$(RELEASE)) $(BENCH) $(OMEMO)
 ARCHIVE_NAME = muster-$(VERSION)-linux-$(ARCH)
 DEB      = $(DIST)/muster_$(VERSION)_$(ARCH).deb
-CARGO_DEB := $(TOOLS)/bin/cargo-deb
+CHART    = $(DIST)/muster-$(VERSION).tgz
+MAINTAINER ?= The Muster maintainers <muster@example.org>
+# The image is REGISTRY/muster, and the chart is REGISTRY/charts/muster. Registries accept only lower case.
+registry = $(shell tr A-Z a-z <<<'$(or $(REGISTRY),localhost)')
 
 .PHONY: install
 install: ## Install what `make build` built under /usr/local, with a systemd unit; then run `muster init`. DESTDIR= names another root
 	$(STAGE) /usr/local $(DESTDIR)
-	[ -n "$(DESTDIR)" ] || id muster >/dev/null 2>&1 || useradd --system --home-dir /var/lib/muster --shell /usr/sbin/nologin muster
+	[ -n "$(DESTDIR)" ] || id muster >/dev/null 2>&1 || systemd-sysusers muster.conf || useradd --system --home-dir /var/lib/muster --shell /usr/sbin/nologin muster
 	[ -n "$(DESTDIR)" ] || [ ! -d /run/systemd/system ] || systemctl daemon-reload
 
 .PHONY: version
@@ -109,20 +112,27 @@ archive: release-program ## Pack the files of `make install` into an archive in 
 	rm -rf $(TARGET)/archive && $(STAGE) /usr/local $(TARGET)/archive
 	tar -czf $(DIST)/$(ARCHIVE_NAME).tar.gz --sort=name --owner=0 --group=0 --transform 's/^local/$(ARCHIVE_NAME)/' -C $(TARGET)/archive/usr local
 
-$(CARGO_DEB):
-	cargo install --locked --debug --no-default-features --root $(TOOLS) cargo-deb@3.8.0
-
 .PHONY: deb
-deb: release-program $(CARGO_DEB) ## Build the Debian package in target/dist; DEB_OPTIONS= go to cargo-deb, such as --fast or --maintainer
-	$(call need,command -v dpkg-shlibdeps && command -v xz,dpkg-dev xz-utils)
+deb: release-program ## Build the Debian package in target/dist; MAINTAINER="Name <address>"; DEB_OPTIONS= go to dpkg-deb, such as -z1
+	$(call need,command -v dpkg-shlibdeps,dpkg-dev)
 	rm -rf $(TARGET)/release/package && $(STAGE) /usr $(TARGET)/release/package
-	$(CARGO_DEB) -p muster --no-build --no-strip --compress-system --output $(DEB) $(DEB_OPTIONS)
+	node/package/deb $(TARGET)/release/package $(VERSION) $(ARCH) "$(MAINTAINER)" $(DEB) $(DEB_OPTIONS)
 
 .PHONY: release
-release: audit ## Build the fastest program, and its archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
+release: audit ## Build the fastest program, and its archive, Debian package, image and chart in target/dist; MUSTER= names another binary
 	rm -rf $(DIST)
 	$(MAKE) --no-print-directory PROFILE=published archive deb image chart
-	cd $(DIST) && sha256sum muster* >SHA256SUMS
+
+# The test of the chart runs the program of the archive.
+.PHONY: test-release
+test-release: ## Test the files that `make release` has built; needs root
+	rm -rf $(TARGET)/archive && mkdir $(TARGET)/archive && tar -xzf $(DIST)/$(ARCHIVE_NAME).tar.gz -C $(TARGET)/archive
+	$(MAKE) --no-print-directory BUILT=1 MUSTER=$(TARGET)/archive/$(ARCHIVE_NAME)/bin/muster long-chart long-image long-package
+
+.PHONY: publish
+publish: needs-helm ## Sign the files of both architectures in target/dist with cosign 3, and push the image and the chart to REGISTRY; KEY= outside a workflow
+	$(call need,command -v buildah,buildah)
+	$(WITH_HELM) node/package/publish $(DIST) $(VERSION) $(registry) $(KEY)
 
 # Gather the files of the chat for browsers.
 .PHONY: web
@@ -300,13 +310,16 @@ check-format: needs
 	cargo fmt --all --check && rustfmt --check $(FEATURE_FILES)
 
 .PHONY: check
-check: check-format check-upgrades web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
+check: check-format check-upgrades check-workflows web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
 	$(CLIPPY) cargo check --workspace --all-targets --features muster-tests/real-nodes --locked
 	$(TEST) $(PLAIN) -q --test tidy
 	$(CLIPPY) RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --examples --no-deps --document-private-items --locked
 	$(if $(STRICT),$(MAKE) --no-print-directory audit)
-	@if command -v actionlint >/dev/null; then actionlint; \
-	  else echo "workflows were not checked: actionlint is not installed"; [ -z "$(STRICT)" ]; fi
+
+.PHONY: check-workflows
+check-workflows:
+	@if command -v actionlint >/dev/null && command -v zizmor >/dev/null; then actionlint && zizmor --quiet --offline .github; \
+	  else echo "workflows were not checked: actionlint or zizmor is not installed"; [ -z "$(STRICT)" ]; fi
 
 .PHONY: fix
 fix: ## Repair what can be repaired: format and lints
@@ -337,7 +350,7 @@ image-root: web $(if $(MUSTER),,build)
 image: image-root ## Build the OCI image and its SBOM in target/dist; MUSTER= names another binary
 	$(call need,command -v buildah,buildah)
 	@mkdir -p $(DIST)
-	node/image/build $(IMAGE_ROOT) $(VERSION) $(IMAGE_ARCHIVE)
+	node/image/build $(IMAGE_ROOT) $(VERSION) $(ARCH) $(IMAGE_ARCHIVE)
 	cp $(IMAGE_ROOT)/usr/local/share/muster/sbom.cdx.json $(IMAGE_ARCHIVE:.oci.tar=.cdx.json)
 
 # Debian has no package of Helm. If it is missing, it comes from conda-forge.
@@ -349,8 +362,10 @@ needs-helm:
 	  { echo "please install Helm (https://helm.sh/docs/intro/install/) or micromamba" >&2; exit 1; }
 
 .PHONY: chart
-chart: needs-helm ## Package the Helm chart in target/dist
-	$(WITH_HELM) helm package k8s/chart --version $(VERSION) --app-version $(VERSION) --destination $(DIST)
+chart: needs-helm ## Package the Helm chart in target/dist, for the image in REGISTRY
+	rm -rf $(TARGET)/chart && mkdir -p $(TARGET) && cp -rL k8s/chart $(TARGET)/chart
+	sed -i 's|repository: localhost/|repository: $(registry)/|' $(TARGET)/chart/values.yaml
+	$(WITH_HELM) helm package $(TARGET)/chart --version $(VERSION) --app-version $(VERSION) --destination $(DIST)
 
 .PHONY: plain-manifests
 plain-manifests: needs-helm ## Generate k8s/base from the chart

@@ -11,7 +11,9 @@ long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and
 	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
 .PHONY: long-package
-long-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root.
+long-package: $(if $(BUILT),,deb) ## Run lintian, follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root.
+	$(call need,command -v lintian,lintian)
+	lintian --fail-on error,warning $(DEB)
 	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
 	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
 	$(call need,command -v prosody,prosody,prosody)
@@ -189,13 +191,13 @@ long-site-steps: needs web ## Kill each simulated node and site at every step of
 	STEPS=all $(TEST) $(OPTIMISED) --test simulation -- sites::steps sites::moves
 
 .PHONY: long-image
-long-image: image ## Run the image read-only with podman, and chat through it
+long-image: $(if $(BUILT),,image) ## Run the image read-only with podman, and chat through it
 	$(call need,command -v podman && command -v crun && command -v ip && command -v openssl,podman crun iproute2 openssl)
 	$(SUDO) unshare --net --mount python3 -B tests/containers/image.py $(IMAGE_ARCHIVE) $(IMAGE_ARCHIVE:.oci.tar=.cdx.json)
 
 .PHONY: long-chart
-long-chart: needs-helm manifests $(if $(MUSTER),,quick) ## Render the chart with several sets of values, and check the results
-	$(WITH_HELM) $(TOOLS)/kubernetes/bin/python -B tests/containers/chart.py $(or $(MUSTER),$(QUICK))
+long-chart: needs-helm manifests $(if $(BUILT),,chart) $(if $(MUSTER),,quick) ## Render the chart with several sets of values, and check the results
+	$(WITH_HELM) $(TOOLS)/kubernetes/bin/python -B tests/containers/chart.py $(or $(MUSTER),$(QUICK)) $(CHART)
 
 IMAGE ?= localhost/muster:$(VERSION)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Renders the chart with its defaults and with each file in values/. The objects must be valid, and `muster check` must accept each pod.
 
-Usage: chart.py MUSTER   (with the Python of kubernetes-validate)
+Usage: chart.py MUSTER CHART   (with the Python of kubernetes-validate)
 """
 import base64
 import json
@@ -17,8 +17,8 @@ import yaml
 from kit import run
 from steps import HERE, SOURCES, expect
 
-MUSTER = Path(sys.argv[1]).resolve()
-TEMPLATE = ['helm', 'template', 'muster', SOURCES / 'k8s/chart', '--is-upgrade', '--set', 'domain=chat.example.org']
+MUSTER, CHART = (Path(argument).resolve() for argument in sys.argv[1:])
+TEMPLATE = ['helm', 'template', 'muster', CHART, '--is-upgrade', '--set', 'domain=chat.example.org']
 CUSTOM_KINDS = {'Certificate', 'ServiceMonitor', 'PrometheusRule'}
 FIELDS = {'metadata.name': 'muster-0', 'status.podIP': '10.244.0.7'}
 REFUSED = {
@@ -110,6 +110,25 @@ def check_typo():
     expect('the job needs no Secret that the upgrade creates', *secrets)
 
 
+def check_dashboard():
+    """Only service.dashboard publishes the dashboard. Otherwise it must work with `kubectl port-forward`, which sends no PROXY header."""
+    for option, service in ('', 'muster-internal'), (',service.dashboard=true', 'muster'):
+        objects = render('--set', 'service.proxyProtocolFrom={10.0.0.0/24}' + option)
+        names = [name for (kind, name), item in objects.items() if kind == 'Service' and any(it['port'] == 8443 for it in item['spec']['ports'])]
+        expect('the Services of the dashboard', names, [service])
+        listeners = tomllib.loads(objects['ConfigMap', 'muster']['data']['muster.toml'])['listener']
+        expect('its PROXY protocol', ['proxy_protocol' in it for it in listeners if it['address'] == '[::]:8443'], [bool(option)])
+
+
+def check_restore():
+    """The guide creates each key of the main Secret that a restore in a new cluster mounts."""
+    objects = render('--set', 'existingSecret=restored,backup.existingClaim=backups,restore.file=newest')
+    secrets = [it.get('secret', {}) for (kind, _), item in objects.items() if kind in ('Job', 'StatefulSet') for it in item['spec']['template']['spec']['volumes']]
+    command = re.search('create secret generic restored[^`]*', (SOURCES / 'docs/kubernetes.md').read_text())[0]
+    mounted = {item['key'] for it in secrets if it.get('secretName') == 'restored' for item in it['items']}
+    expect('the keys in the guide', set(re.findall(r'--from-\w+=([\w-]+)', command)), mounted)
+
+
 def check_references(objects, pods):
     """Each Service selects pods that have its ports. No rule of a NetworkPolicy has an empty list of sources, which would admit all."""
     for (kind, name), item in objects.items():
@@ -139,10 +158,12 @@ def check(title, *options):
     return objects, config | tomllib.loads(objects['ConfigMap', 'muster']['data']['chart.toml'])
 
 
-run('helm', 'lint', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org')
+run('helm', 'lint', CHART, '--set', 'domain=chat.example.org')
 sample = {key: base64.b64decode(text) for key, text in render()['Secret', 'muster-test-tls']['data'].items()} | {'password': b'x' * 48}
 check('defaults')
 check_typo()
+check_dashboard()
+check_restore()
 objects, config = check('a long drain', '--set', 'pod.drainSecondsMax=600')
 expect('the grace period', objects['StatefulSet', 'muster']['spec']['template']['spec']['terminationGracePeriodSeconds'], 15 + 600 + 30)
 expect('the limit of a stalled drain stays the default', config['node'].get('drain_seconds_max'), None)
