@@ -5,6 +5,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -18,14 +19,11 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
-          cache: false
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - run: rustup update stable
-      - run: go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
-      # With STRICT=1 the job fails if the audit or actionlint cannot run.
+      - run: GOBIN=~/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 && pipx install zizmor==1.34.0
+      # With STRICT=1 the job fails if the audit, actionlint or zizmor cannot run.
       - run: make check STRICT=1
 
   test:
@@ -38,12 +36,13 @@ jobs:
         part: [test-programs, test-units, test-integration, test-simulation, test-chaos, test-long T=upgrades SEEDS=100, test-interop, test-browser]
     # The tests install Chromium, Prosody and other programs from Debian 12.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
       # The init process reaps killed nodes. Nodes raise the priority of their membership thread.
       options: --init --cap-add SYS_NICE --shm-size 1g
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with:
           node-version: 20
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
@@ -58,7 +57,8 @@ jobs:
       matrix:
         debian: [bookworm, trixie]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - run: rustup update stable
       - run: make test-long T=bare DEBIAN=${{ matrix.debian }}
 
@@ -66,8 +66,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - uses: azure/setup-helm@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - uses: azure/setup-helm@9bc31f4ebc9c6b171d7bfbaa5d006ae7abdb4310 # v5.0.1
+        with: { version: v4.2.0 }
       - run: rustup update stable
       - run: make test-long T=chart
       - run: make test-long T=image MUSTER=target/quick/muster
@@ -76,7 +78,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - name: Check with the rust-version of Cargo.toml
         run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)

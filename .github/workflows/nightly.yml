@@ -21,7 +21,8 @@ jobs:
           - { sites: 1, seeds: 20000 }
           - { sites: 3, seeds: 1000 }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - run: rustup update stable
       # Each run begins at another seed. A failure names its seed, which `make simulate SEED=n` replays.
       - run: make simulate SITES=${{ matrix.sites }} SEEDS=${{ matrix.seeds }} FIRST=$((GITHUB_RUN_NUMBER * 100000))
@@ -64,11 +65,12 @@ jobs:
           - suites
     # The tests install programs from Debian 12. Some create network namespaces and mount file systems.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
       options: --init --privileged --shm-size 1g
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with:
           node-version: 20
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy

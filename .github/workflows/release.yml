@@ -1,4 +1,4 @@
-# A tag such as v0.1.0 builds the release for amd64 and arm64, and attaches its files to a draft release.
+# A tag such as v0.1.0 or v0.1.0-rc.1 builds, tests, signs and publishes a release. CONTRIBUTING.md has the publisher's steps.
 name: Release
 
 on:
@@ -8,11 +8,19 @@ on:
 permissions:
   contents: read
 
+concurrency: publish-${{ github.ref }}
+
+env:
+  REGISTRY: ghcr.io/${{ github.repository_owner }}
+
 jobs:
+  sources:
+    uses: ./.github/workflows/ci.yml # zizmor: ignore[self-repository] actionlint refuses the newer syntax
+
   build:
     name: ${{ matrix.arch }}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 150
     strategy:
       matrix:
         include:
@@ -20,40 +28,62 @@ jobs:
           - { arch: arm64, runner: ubuntu-24.04-arm }
     # A program that is built on Debian 12 also runs on later systems.
     container:
-      image: rust:1-bookworm
-      # buildah mounts file systems.
-      options: --privileged
+      image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
+      # buildah and the tests mount file systems.
+      options: --init --privileged --shm-size 1g
+    env:
+      # The compiler of the image.
+      RUSTUP_TOOLCHAIN: 1.95.0
+      MAINTAINER: ${{ vars.MAINTAINER }}
     steps:
-      - uses: actions/checkout@v4
-      - name: Compare the tag with the version in Cargo.toml
-        run: test "$GITHUB_REF_NAME" = "v$(make -s version)"
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - name: Check that the tag has the version of Cargo.toml, and that MAINTAINER is set
+        run: test "$GITHUB_REF_NAME" = "v$(make -s version)" && test -n "$MAINTAINER"
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with:
-          node-version: 20
-      - uses: azure/setup-helm@v4
-      - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
+          node-version: 20.20.2
+          package-manager-cache: false
+      - uses: azure/setup-helm@9bc31f4ebc9c6b171d7bfbaa5d006ae7abdb4310 # v5.0.1
+        with: { version: v4.2.0 }
+      - name: Install the security updates of the libraries that the image gets
+        run: apt-get update && apt-get upgrade --yes
       - run: make release
-      - name: Keep one copy of the chart
-        if: matrix.arch != 'amd64'
-        run: rm target/dist/*.tgz
-      - uses: actions/upload-artifact@v4
+      # The upload comes first, so the tools of the tests cannot change the files. It has one copy of the chart.
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
-          name: ${{ matrix.arch }}
-          path: target/dist/muster*
+          name: dist-${{ matrix.arch }}
+          path: |
+            target/dist/*${{ matrix.arch }}*
+            ${{ matrix.arch == 'amd64' && 'target/dist/*.tgz' || '' }}
           if-no-files-found: error
+      - run: make test-release
 
   publish:
-    needs: build
+    needs: [sources, build]
     runs-on: ubuntu-24.04
-    timeout-minutes: 15
+    timeout-minutes: 30
+    environment: release
     permissions:
-      contents: write
+      contents: write # the page of the release
+      packages: write # the image and the chart
+      id-token: write # the certificate for the signatures
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - uses: azure/setup-helm@9bc31f4ebc9c6b171d7bfbaa5d006ae7abdb4310 # v5.0.1
+        with: { version: v4.2.0 }
+      - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
+          pattern: dist-*
+          path: target/dist
           merge-multiple: true
-      - run: sha256sum muster* >SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes muster* SHA256SUMS
+      - run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          make publish
+          [[ $GITHUB_REF_NAME != *-* ]] || candidate=true
+          gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="${candidate:-false}" \
+            --notes-file target/dist/notes.md target/dist/{muster,SHA256SUMS}*
         env:
           GH_TOKEN: ${{ github.token }}
-          GH_REPO: ${{ github.repository }}
