@@ -20,6 +20,7 @@ use muster_runtime::accounts::{NO_ID, SUBJECT_BYTES_MAX};
 
 /// The number of accounts in one request.
 pub const ACCOUNTS_MAX: usize = 100;
+const NO_USER: &str = "that source has no user of this name, or several";
 
 /// The system that checks the logins of an account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
@@ -83,7 +84,7 @@ pub struct LinkedAccount {
     pub note: Option<String>,
 }
 
-/// `unchanged`: the account belongs to this user already. `skipped`: it has a role.
+/// `unchanged`: the account belongs to this user already. `skipped`: it has a role, or the source lacks its user.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
@@ -145,7 +146,10 @@ impl Linker<'_> {
         if host.options().is_reserved(&jid) && !self.request.with_roles {
             return Ok((LinkResult::Skipped, Some("the account has a role; link it separately")));
         }
-        let new = self.credentials(&jid, entry, &old).await?;
+        let new = match self.credentials(&jid, entry, &old).await {
+            Err(UserError::Source(_, NO_USER)) => return Ok((LinkResult::Skipped, Some(NO_USER))),
+            new => new?,
+        };
         if has_binding(&old, &new) {
             return Ok((LinkResult::Unchanged, None));
         }
@@ -223,7 +227,7 @@ impl Linker<'_> {
                 let source = find(if name == SourceName::Ldap { Source::Ldap } else { Source::Http });
                 let found = source.ok_or_else(absent)?.scram_keys(jid).await;
                 let found = found.map_err(|outage| UserError::SourceUnavailable(outage.reason.into()))?;
-                found.ok_or_else(|| refusal(jid, "that source has no user of this name, or several"))?.0
+                found.ok_or_else(|| refusal(jid, NO_USER))?.0
             }
             _ if find(Source::Ldap).or(find(Source::Http)).is_some() => {
                 return Err(refusal(

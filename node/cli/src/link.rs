@@ -18,7 +18,7 @@ pub(super) struct Link {
     /// The new source
     #[arg(long, value_name = "SOURCE")]
     to: SourceName,
-    /// Link all accounts of a domain, except those with a role
+    /// Link all accounts of a domain, except those with a role and those that the source lacks
     #[arg(long)]
     all: bool,
     /// With --all: the domain, if there are several
@@ -84,7 +84,8 @@ impl Link {
             Ok(())
         });
         output::print(&report, || self.print(&report));
-        match report.failed {
+        let skipped = report.accounts.iter().filter(|it| it.result == LinkResult::Skipped).count();
+        match report.failed + if self.all { 0 } else { skipped } {
             0 => sent,
             count => {
                 sent.and(Err(to_failure(format!("{count} of {} accounts cannot be linked", entries.len()))))

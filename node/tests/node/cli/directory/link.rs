@@ -23,8 +23,12 @@ fn a_linked_account_keeps_its_data_and_loses_its_old_access() {
 
     assert!(says("user link --to ldap --dry-run nurse@capulet.lit").contains("1 would be linked"));
     company.expect("nurse", "well a day", "success");
-    let refusal = company.scene.refuses(&["user", "link", "--to", "ldap", "--all"], "").1;
-    assert!(refusal.contains("1 of 2 accounts"), "{refusal}");
+    for arguments in [["ldap", "robot@capulet.lit"], ["http", "--all"]] {
+        let (code, why) = company.scene.refuses(&[&["user", "link", "--to"][..], &arguments].concat(), "");
+        assert!(code == 1 && why.contains("cannot be linked"), "{why}");
+    }
+    let report = says("user link --to ldap --all");
+    assert!(report.contains("skipped") && report.contains("1 linked"), "{report}");
     company.expect("robot", "beep", "success");
     nurse.ask("", &["<not-authorized"]);
     company.expect("nurse", "well a day", "not-authorized");
