@@ -173,8 +173,9 @@ pub fn document() -> utoipa::openapi::OpenApi {
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
     let token = token.description(Some("An API token")).build();
     components.add_security_scheme("token", SecurityScheme::Http(token));
-    let cookie = "Set by POST /session. Changes also need the header x-csrf-token";
-    let cookie = ApiKey::Cookie(ApiKeyValue::with_description(sessions::COOKIE, cookie));
+    let cookie = "Set by POST /session; without TLS it lacks __Host-. Changes need the header x-csrf-token";
+    let name = format!("__Host-{}", sessions::COOKIE);
+    let cookie = ApiKey::Cookie(ApiKeyValue::with_description(name.as_str(), cookie));
     components.add_security_scheme("cookie", SecurityScheme::ApiKey(cookie));
     for (_, code, meaning) in ERRORS {
         let content = Content::new(Some(Ref::from_schema_name(Refusal::name())));

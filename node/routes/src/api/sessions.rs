@@ -1,6 +1,6 @@
 //! Login to the dashboard with an administrator's account, and logout.
 
-use actix_web::cookie::{Cookie, SameSite, time};
+use actix_web::cookie::{Cookie, SameSite};
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, ReqData};
 use actix_web::{CustomizeResponder, HttpRequest, Responder};
@@ -18,6 +18,7 @@ use super::caller::{Caller, Credential};
 use super::domains::require_active;
 use super::error::ApiError;
 use super::{ApiResult, Done, Scope};
+use crate::sso::host_cookie;
 use crate::state::Shared;
 use crate::{forwarding, reply};
 use muster_admin::rpc::{self, query_all};
@@ -51,7 +52,8 @@ pub(super) async fn current(
     require_dashboard(request)?;
     let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
     let token = request
-        .cookie(COOKIE)
+        .app_data::<Data<HttpListener>>()
+        .and_then(|listener| request.cookie(cookie(listener, String::new(), 0).name()))
         .and_then(|cookie| SessionToken::parse(cookie.value()))
         .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
@@ -184,7 +186,7 @@ pub(crate) async fn begin_session(
 
 /// The cookie of a new session.
 pub(crate) fn session_cookie(token: &SessionToken, listener: &HttpListener) -> Cookie<'static> {
-    cookie(token.to_string(), SESSION_SECONDS.into(), listener.is_secure)
+    cookie(listener, token.to_string(), SESSION_SECONDS)
 }
 
 /// Ends the session of an account whose home is this site.
@@ -233,14 +235,10 @@ fn wrong_credentials() -> ApiError {
     ApiError::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
 }
 
-fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
-    Cookie::build(COOKIE, value)
-        .path("/")
-        .http_only(true)
-        .secure(is_secure)
-        .same_site(SameSite::Strict)
-        .max_age(time::Duration::seconds(seconds))
-        .finish()
+fn cookie(listener: &HttpListener, value: String, seconds: u32) -> Cookie<'static> {
+    let mut cookie = host_cookie(listener, COOKIE, value, seconds);
+    cookie.set_same_site(SameSite::Strict);
+    cookie
 }
 
 fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -> Session {
@@ -288,5 +286,5 @@ pub(super) async fn log_out(
             }
         }
     }
-    Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, listener.is_secure)))
+    Ok(Json(Done {}).customize().add_cookie(&cookie(&listener, String::new(), 0)))
 }

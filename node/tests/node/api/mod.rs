@@ -359,3 +359,24 @@ fn only_those_who_may_get_an_answer() {
     api.running.unwrap().stop().unwrap();
     drop(api.folder);
 }
+
+#[test]
+fn with_tls_only_a_cookie_with_the_host_prefix_is_valid() {
+    let proxied = free_address();
+    let mut api = Api::with(&format!(
+        "[[listener]]\nkind = 'http'\naddress = '{proxied}'\nserves = ['dashboard']\nproxies = ['127.0.0.0/8']\n\
+         [admin]\nadmins = ['admin@capulet.lit']\n[[domain]]\nname = 'capulet.lit'\n"
+    ));
+    let login = json!({ "jid": "admin@capulet.lit", "password": "secret" });
+    api.does("POST", "/accounts", "/accounts", login.clone());
+    let plain = api.call("POST", "/session", &[], &login).2;
+    assert!(plain.starts_with("muster-admin=") && !plain.contains("; Secure"), "{plain}");
+
+    api.address = proxied;
+    let (https, client) = (("x-forwarded-proto", "https"), ("x-forwarded-for", "192.0.2.1"));
+    let set = api.call("POST", "/session", &[https, client], &login).2;
+    assert!(set.contains("; Secure") && set.contains("; Path=/;") && !set.contains("; Domain"), "{set}");
+    let cookie = set.split(';').next().unwrap();
+    let status = |cookie| api.call("GET", "/session", &[https, client, ("cookie", cookie)], &Value::Null).0;
+    assert_eq!([cookie, cookie.strip_prefix("__Host-").unwrap()].map(status), [200, 401]);
+}
