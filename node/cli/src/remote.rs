@@ -14,6 +14,7 @@ use super::output::{elements, text};
 use super::{ConfigFile, Failure, to_failure};
 use muster_config::Config;
 use muster_routes::api::{PATH, Refusal};
+use muster_runtime::author::{USER_HEADER, local_user};
 use muster_runtime::http_client::{HttpClient, Limits};
 
 /// The timeout of a request. A drain or a large import takes longest.
@@ -175,7 +176,8 @@ impl Remote {
         content: Option<(&str, &str)>,
     ) -> Result<Response, Failure> {
         let request = http1::Request::builder().method(method).uri(format!("{}{path}", self.base));
-        let request = request.header("authorization", self.authorization()?);
+        let request =
+            request.header("authorization", self.authorization()?).header(USER_HEADER, local_user());
         let (request, body) = match content {
             Some((media_type, body)) => (request.header("content-type", media_type), body),
             None => (request, ""),

@@ -16,11 +16,9 @@ use super::{ConfigFile, Failure, output, to_failure};
 use muster_admin::cluster_settings::{self, History, ListedRevision};
 use muster_config::cluster_keys::{self, Values};
 use muster_config::{Config, FILE_SUFFIX, Source};
+use muster_runtime::author;
 use muster_runtime::secrets::load_server_secret;
 use muster_runtime::settings::{Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch};
-
-/// The author of a change that no node has taken.
-const AUTHOR: &str = "command line";
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -118,7 +116,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                 .find(revision)?
             {
                 Revision { subject: Subject::Keys, number, .. } => {
-                    editor.change(AUTHOR, &Edit::Undo(number)).await
+                    editor.change(&author::of_command(), &Edit::Undo(number)).await
                 }
                 other => Err(SettingsError::Conflict(format!(
                     "the undo of revision {} needs a running node",
@@ -206,7 +204,7 @@ impl ChangeOptions {
         let remote = |node: &Remote| node.patch("/settings", &patch);
         report(
             &call(&self.file.load()?, remote, async |editor| {
-                editor.change(AUTHOR, &Edit::Patch(&patch)).await
+                editor.change(&author::of_command(), &Edit::Patch(&patch)).await
             })?,
             self.dry_run,
         )

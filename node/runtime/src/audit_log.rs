@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use crate::author::{self, COMMAND_LINE, NODE_TOKEN};
+
 // queue: Audit entries that wait for the store | {QUEUED_MAX}, in shares | FIFO | by its task | Further entries are only in the log of the node, and one entry says so.
 
 table! {
@@ -85,12 +87,14 @@ fn author(fields: &BTreeMap<String, String>) -> ShareKey {
     if field("right") == Some("false") || field("error").is_some() {
         return Share { domain: "all strangers", account: field("peer").unwrap_or_default() }.into();
     }
-    let account = field("who").or(field("requester")).or(field("account")).unwrap_or_default();
+    // The holder of the node's token chooses its name, too.
+    let who = field("credential").filter(|it| *it == NODE_TOKEN).or(field("who"));
+    let account = who.or(field("requester")).or(field("account")).unwrap_or_default();
     let domain = field("token_domain").or(account.split_once('@').map(|it| it.1)).unwrap_or_default();
     Share { domain, account }.into()
 }
 
-/// The [`author`] at the end of an id.
+/// The [`author()`] at the end of an id.
 fn author_in(id: &str) -> ShareKey {
     let mut hashes = id.rsplit('-').map(|it| u64::from_str_radix(it, 16).unwrap_or_default());
     ShareKey(hashes.next().unwrap_or_default(), hashes.next().unwrap_or_default())
@@ -174,11 +178,10 @@ pub async fn record_command(
     command: &str,
     subject: &str,
 ) -> Result<(), StoreError> {
-    let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_default();
     let fields = [
         ("message", "access to content"),
-        ("credential", "command line"),
-        ("who", &user),
+        ("credential", COMMAND_LINE),
+        ("who", &author::of_command()),
         ("command", command),
         ("subject", subject),
     ];

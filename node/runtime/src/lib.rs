@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod acme;
 pub mod audit_log;
 pub mod auth_password;
+pub mod author;
 pub mod certificates;
 pub mod credentials;
 pub mod data_dir;

@@ -26,6 +26,7 @@ use crate::forwarding::{Forwarded, calling_site};
 use crate::state::Shared;
 use muster_config::{Config, Service, tokens};
 use muster_http::HttpListener;
+use muster_runtime::author::{self, NODE_TOKEN, USER_HEADER};
 
 /// The rate limit of each caller or tenant: 200 requests per second, with a burst of the same size.
 const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
@@ -170,7 +171,7 @@ async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> 
     if shared.access.is_rate_limited(&format!(
         "{} {}",
         caller.site.0,
-        caller.tenant().unwrap_or(caller.name())
+        caller.tenant().unwrap_or(caller.verified_name())
     )) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
@@ -189,7 +190,7 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
             let why = "API tokens are not accepted here: the listener needs \"admin\" in serves";
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, why));
         }
-        return identify_token(shared, presented.trim());
+        return identify_token(shared, presented.trim(), header(USER_HEADER).unwrap_or_default());
     }
     let session = sessions::current(shared, scope, request).await?;
     if *request.method() == Method::GET {
@@ -209,10 +210,10 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     Ok(Credential::Session(session))
 }
 
-fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiError> {
+fn identify_token(shared: &Shared, presented: &str, user: &str) -> Result<Credential, ApiError> {
     if tokens::is_node_token(&shared.token_file, presented) {
         return Ok(Credential::Token {
-            name: "node token".to_owned(),
+            name: author::claimed(user, NODE_TOKEN),
             scopes: Scope::ALL.to_vec(),
             domain: None,
             id: None,

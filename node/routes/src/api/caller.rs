@@ -17,6 +17,7 @@ use muster_proto::site::SiteId;
 use super::error::ApiError;
 use muster_admin::sessions::SessionToken;
 use muster_admin::site_calls::KnownCaller;
+use muster_runtime::author::NODE_TOKEN;
 
 /// The number of addresses in one line of the audit log. A larger change has several lines.
 const SUBJECTS_PER_LINE: usize = 100;
@@ -78,9 +79,14 @@ impl Caller {
         }
     }
 
+    /// The name without the user that the command line has claimed.
+    pub(super) fn verified_name(&self) -> &str {
+        if matches!(self.credential, Credential::Token { id: None, .. }) { NODE_TOKEN } else { self.name() }
+    }
+
     /// The credential, for the audit log.
     pub(super) fn credential_name(&self) -> &str {
-        if self.session().is_some() { "dashboard session" } else { self.name() }
+        if self.session().is_some() { "dashboard session" } else { self.verified_name() }
     }
 
     /// The session of the dashboard. `None`: the caller is a program.

@@ -119,9 +119,8 @@ pub async fn set_state_in_store(
         let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
         let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
         let new = DomainRecord { state, ..old.clone().ok_or_else(|| AccountError::Domain(unknown()))? };
-        let mut writes =
-            revisions::writes(host, name, &mut Revision::by("command line"), [old.as_ref(), Some(&new)])
-                .await?;
+        let mut draft = Revision::by(&crate::author::of_command());
+        let mut writes = revisions::writes(host, name, &mut draft, [old.as_ref(), Some(&new)]).await?;
         writes.extend(all.position.writes(name, Some(&new))?);
         Ok(storage.write(Batch::unfenced(writes)).await?)
     };

@@ -91,3 +91,17 @@ fn a_new_webhook_gets_the_next_event() {
     api.does("DELETE", "/webhooks/{name}", "/webhooks/shop", Value::Null);
     assert_eq!(api.at("GET", "/webhooks", Value::Null)["webhooks"], json!([]));
 }
+
+#[test]
+fn a_claimed_user_cannot_imitate_another_author() {
+    let (api, long) = (Api::new(), "a".repeat(99));
+    for (token, user, expected) in [
+        (api.token.as_str(), "admin@capulet.lit", "admin_capulet.lit (node token)"),
+        (&api.token, "token x\t\"(<", "token_x____ (node token)"),
+        (&api.token, &long, &format!("{} (node token)", &long[..32])),
+        ("Bearer 0123456789abcdef", "laurence", "token grafana"),
+    ] {
+        let headers = [("authorization", token), ("x-muster-user", user)];
+        assert_eq!(api.call("GET", "/session", &headers, &Value::Null).1["name"], expected);
+    }
+}

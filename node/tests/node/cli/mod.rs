@@ -58,6 +58,7 @@ impl Scene {
             .args(arguments)
             .arg("--config")
             .arg(&self.config)
+            .env("SUDO_USER", "laurence")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -247,4 +248,16 @@ fn a_command_of_root_does_not_follow_links_of_the_service_user() {
 
     std::fs::remove_file(data.join("db")).unwrap();
     scene.says(&["user", "add", "juliet@capulet.lit"], "wherefore\n");
+}
+
+#[test]
+fn a_change_names_the_user_of_the_command_line() {
+    let scene = Scene::new("");
+    scene.says(&["config", "set", "limits.resources_max=3"], "");
+    let _running = scene.run();
+    scene.says(&["config", "set", "limits.resources_max=4"], "");
+    let history = scene.says(&["config", "history"], "");
+    for author in ["laurence (command line)", "laurence (node token)"] {
+        assert!(history.contains(author), "{history}");
+    }
 }
