@@ -274,8 +274,6 @@ crate::with_defaults! {
         pub stanza_bytes_max: usize = XmlLimits::DEFAULT.stanza_bytes_max,
         /// Seconds from connecting to a bound or resumed session.
         pub login_seconds_max: u64 = 30,
-        /// Failed logins on one connection (RFC 6120 §6.4.5).
-        pub login_attempts_max: u32 = 5,
         /// Seconds without input from a client after which the server pings it.
         pub idle_seconds_max: u64 = 300,
         /// Bytes that may wait for a client that has read nothing for ten seconds.

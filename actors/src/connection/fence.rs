@@ -15,18 +15,13 @@ use crate::context::NodeContext;
 pub const FENCED_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Tracks how long the node has been without a lease.
+#[derive(Default)]
 pub struct Fence {
-    time_max: Duration,
     since: Mutex<Option<Instant>>,
     closed: AtomicBool,
 }
 
 impl Fence {
-    /// Keeps clients for this time without a lease.
-    pub fn new(time_max: Duration) -> Self {
-        Self { time_max, since: Mutex::new(None), closed: AtomicBool::new(false) }
-    }
-
     /// Whether client connections are closed.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
@@ -45,7 +40,7 @@ impl SocketRegistry {
             }
             return;
         }
-        if since.get_or_insert_with(Instant::now).elapsed() < self.fence.time_max + context.grace() {
+        if since.get_or_insert_with(Instant::now).elapsed() < FENCED_TIME_MAX + context.grace() {
             return;
         }
         let (clients, is_first) = (self.count(), !self.fence.closed.swap(true, Ordering::Relaxed));

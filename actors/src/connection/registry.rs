@@ -114,7 +114,7 @@ impl SocketShard {
 
 impl SocketRegistry {
     /// A registry without connections.
-    pub fn new(executors: &[Executor], limits: &Limits, fenced_time_max: Duration) -> Self {
+    pub fn new(executors: &[Executor], limits: &Limits) -> Self {
         let shard = |executor: &Executor| SocketShard {
             executor: executor.clone(),
             sockets: Mutex::default(),
@@ -124,7 +124,7 @@ impl SocketRegistry {
         Self {
             shards: executors.iter().map(shard).collect(),
             open_failovers: watch::Sender::new(()),
-            fence: Fence::new(fenced_time_max),
+            fence: Fence::default(),
             listeners: Mutex::default(),
             dialer: OnceLock::new(),
             last: AtomicU64::new(0),

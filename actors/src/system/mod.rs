@@ -50,7 +50,6 @@ use tokio::time::Instant;
 use self::sites::SiteSupport;
 use crate::account_providers::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
 use crate::connection::dialer::{Dialer, Federation};
-use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
 use crate::connection::registry::SocketRegistry;
 use crate::connection::relay::ScramHashes;
@@ -93,8 +92,6 @@ pub struct Setup {
     pub credential_cache: CacheLimits,
     /// The node and its cluster.
     pub cluster: muster_cluster::Config,
-    /// How long clients stay connected while the node has no lease.
-    pub fenced_time_max: Duration,
     /// The number of copies that a committed change needs: one or two.
     pub copies_min: u8,
     /// Whether logs may contain JIDs.
@@ -193,11 +190,7 @@ impl System {
             let mut executors: Vec<_> = arbiters.iter().map(|it| Executor::Arbiter(it.handle())).collect();
             let link_executors = executors.split_off(workers);
             let parts = ContextParts {
-                sockets: Box::new(SocketRegistry::new(
-                    &executors,
-                    &setup.options.limits,
-                    setup.fenced_time_max,
-                )),
+                sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits)),
                 options: setup.options,
                 features: Features::new(setup.features),
                 storage: storage.clone(),
@@ -249,7 +242,7 @@ impl System {
         let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
         let executors = vec![Executor::Local];
         let parts = ContextParts {
-            sockets: Box::new(SocketRegistry::new(&executors, &options.limits, FENCED_TIME_MAX)),
+            sockets: Box::new(SocketRegistry::new(&executors, &options.limits)),
             options,
             features: Features::new(features),
             storage: storage.clone(),

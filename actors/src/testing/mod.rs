@@ -77,11 +77,7 @@ pub async fn context_with_kinds(
     let executors = vec![Executor::Arbiter(Arbiter::current())];
     let parts = ContextParts {
         tasks: Default::default(),
-        sockets: Box::new(SocketRegistry::new(
-            &executors,
-            &limits,
-            crate::connection::fence::FENCED_TIME_MAX,
-        )),
+        sockets: Box::new(SocketRegistry::new(&executors, &limits)),
         options: Options { registries: Registries::new(vec![domain].into()), limits, ..Options::default() },
         features,
         providers: crate::AccountProviders::of_store(storage.clone()),

@@ -15,8 +15,6 @@ pub struct Config {
     pub kind: Kind,
     /// Bytes of requests that may wait. Beyond it senders are told to wait. Default 64 MiB.
     pub queue_bytes_max: usize,
-    /// Seconds for which a write may wait for an unreachable store. Then its sender is told to wait. Default 30.
-    pub queue_seconds_max: u64,
     /// SQLite: the database file. Its directory must exist, be writable and be on a local disk (WAL needs shared memory).
     pub path: PathBuf,
     /// SQLite: the failures that an acknowledged write survives. Default `full`.
@@ -26,8 +24,6 @@ pub struct Config {
     pub url: String,
     /// PostgreSQL: the connections for queries and writes, from 1 to 64. Fewer connections make larger groups of writes. Default 4.
     pub connections: usize,
-    /// PostgreSQL: milliseconds in which a node collects messages for one transaction, from 0 to 200. Default 20.
-    pub commit_delay_ms: u64,
     /// Redis: `host:port` of the server, of the sentinels, or of some nodes of the cluster. Default `127.0.0.1:6379`.
     pub addresses: Vec<String>,
     /// Redis: the kind of servers at these addresses. Default `standalone`, which detects a Redis Cluster.
@@ -75,12 +71,10 @@ impl Default for Config {
         Self {
             kind: Kind::Sqlite,
             queue_bytes_max: 64 * 1024 * 1024,
-            queue_seconds_max: 30,
             path: "/var/lib/muster/muster.db".into(),
             synchronous: Synchronous::Full,
             url: "postgres://muster@127.0.0.1:5432/muster".to_owned(),
             connections: 4,
-            commit_delay_ms: 20,
             addresses: vec!["127.0.0.1:6379".to_owned()],
             topology: Topology::Standalone,
             sentinel_master: "mymaster".to_owned(),
@@ -104,9 +98,7 @@ impl Default for Config {
 
 impl Config {
     /// How long a write may wait for an unreachable store.
-    pub fn queue_time(&self) -> Duration {
-        Duration::from_secs(self.queue_seconds_max)
-    }
+    pub const QUEUE_TIME_MAX: Duration = Duration::from_secs(30);
 
     /// How long a request may wait for its turn, and then for its answer.
     pub fn timeout(&self) -> Duration {

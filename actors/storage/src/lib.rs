@@ -192,7 +192,7 @@ pub struct Batch {
 /// How long a batch is repeated while the store is unavailable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Retry {
-    /// For `storage.queue_seconds_max`. A full queue refuses the batch.
+    /// For [`Config::QUEUE_TIME_MAX`]. A full queue refuses the batch.
     #[default]
     UntilTimeout,
     /// Without a time limit, also if the queue is full. The writer has checked [`Storage::queue_state`] before.
@@ -265,7 +265,7 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
         Kind::Redis => Arc::new(redis::open(config).await?),
         Kind::Postgres => Arc::new(postgres::open(config).await?),
     };
-    let retrying = RetryingStorage::new(store, config.queue_bytes_max, config.queue_time())?;
+    let retrying = RetryingStorage::new(store, config.queue_bytes_max, Config::QUEUE_TIME_MAX)?;
     retrying.report_to(outage::observer(config));
     Ok(Arc::new(MeteredStorage::new(Arc::new(retrying))))
 }

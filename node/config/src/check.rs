@@ -314,9 +314,6 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
             if !(1..=64).contains(&storage.connections) {
                 errors.at(&key("connections"), "must be from 1 to 64", "4 is the default");
             }
-            if storage.commit_delay_ms > 200 {
-                errors.at(&key("commit_delay_ms"), "must be from 0 to 200", "20 is the default");
-            }
             storage.ca.iter().for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
         }
         StoreKind::Redis => {
@@ -474,14 +471,8 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
     if sections.node.drain_delay_seconds > 300 {
         errors.at("node.drain_delay_seconds", "must be at most 300", "15 is enough for most load balancers");
     }
-    if !(1..=60).contains(&sections.cluster.fenced_seconds_max) {
-        errors.at("cluster.fenced_seconds_max", "must be 1 to 60", "2 is the default");
-    }
     if !(1..=2).contains(&sections.cluster.copies_min) {
         errors.at("cluster.copies_min", "must be 1 or 2", "1 is the default");
-    }
-    if !(1..=3_600).contains(&sections.storage.queue_seconds_max) {
-        errors.at("storage.queue_seconds_max", "must be between 1 and 3600", "30 is the default");
     }
     if sections.storage.recent_writes_seconds_max > 600 {
         errors.at("storage.recent_writes_seconds_max", "must be at most 600", "10 is the default");

@@ -220,8 +220,6 @@ muster_proto::with_defaults! {
         pub token_days_max: u64 = 30,
         /// The number of accounts whose keys are cached, so that they can log in while the store is unavailable.
         pub credential_cache_max: usize = 10_000,
-        /// The time for which cached keys are valid after the store last confirmed them, in seconds.
-        pub credential_cache_seconds_max: u64 = 3_600,
     }
 }
 
@@ -246,8 +244,6 @@ muster_proto::with_defaults! {
         pub seeds: Vec<String>,
         /// The address at which other nodes reach this node. The default is the address of its listeners.
         pub advertise: Option<IpAddr>,
-        /// The time for which clients stay connected while this node is cut off from the majority, in seconds.
-        pub fenced_seconds_max: u64 = 2,
         /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
         /// second node. With 2, it waits.
         pub copies_min: u8 = 1,

@@ -15,6 +15,9 @@ use crate::accounts::{self, SourceError};
 use crate::{duplicate_id, secrets};
 use muster_config::{Config, KeyFile, Kind, Role, SecretError, read_secret, receivers, trimmed};
 
+/// The time for which cached keys stay valid after the store has confirmed them.
+const CACHED_KEYS_TIME_MAX: Duration = Duration::from_secs(3_600);
+
 /// An error in the configuration, or in a file that has changed since the configuration was checked.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
@@ -62,10 +65,9 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         sources: config.account_sources.iter().map(sources).collect::<Result<_, SourceError>>()?,
         credential_cache: CacheLimits {
             accounts_max: config.auth.credential_cache_max,
-            time_max: Duration::from_secs(config.auth.credential_cache_seconds_max),
+            time_max: CACHED_KEYS_TIME_MAX,
         },
         cluster: cluster(config)?,
-        fenced_time_max: Duration::from_secs(config.cluster.fenced_seconds_max),
         copies_min: config.cluster.copies_min,
         log_jids: config.log.jids,
         federation: None,

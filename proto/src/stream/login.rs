@@ -22,7 +22,9 @@ use crate::session::stream_management::guest_of;
 use crate::site::Location;
 use crate::xml::{Build, el};
 
-/// The failures without a test of a password that a connection has in addition to `limits.login_attempts_max`.
+/// The failed logins after which a connection is closed (RFC 6120 §6.4.5).
+pub(super) const FAILURES_MAX: u32 = 5;
+/// The failures without a test of a password that a connection has in addition to [`FAILURES_MAX`].
 /// A client can try each mechanism before it finds one that works.
 const FREE_FAILURES_MAX: u8 = 10;
 
@@ -384,16 +386,16 @@ impl Stream {
         step.push(Effect::LoginFailed { account, method, refusal });
         let text = self.unavailability(step).map(|text| el("text", ns).text_of(text.as_str()));
         step.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
-        self.count_failure(is_free, step)
+        self.count_failure(is_free)
     }
 
     /// Returns the state for the next attempt, unless too many have failed.
-    pub(super) fn count_failure(&mut self, is_free: bool, env: &Env<'_>) -> Result<State, StreamError> {
+    pub(super) fn count_failure(&mut self, is_free: bool) -> Result<State, StreamError> {
         match is_free && self.free_failures < FREE_FAILURES_MAX {
             true => self.free_failures += 1,
             false => self.failures += 1,
         }
-        if self.failures >= env.options.limits.login_attempts_max {
+        if self.failures >= FAILURES_MAX {
             return Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed logins"));
         }
         Ok(if self.channel == Channel::Clear { State::AwaitingStartTls } else { State::Unauthenticated })

@@ -247,7 +247,7 @@ impl Store {
         let waiting = Arc::new(AtomicUsize::new(0));
         let line = Arc::new(StoreConnection { of, jobs, waiting: waiting.clone(), store: self.clone() });
         let queue =
-            Arc::new(RetryingStorage::without_thread(line, config.queue_bytes_max, config.queue_time()));
+            Arc::new(RetryingStorage::without_thread(line, config.queue_bytes_max, Config::QUEUE_TIME_MAX));
         let storage = queue.clone();
         let store = self.clone();
         let serve = async move {

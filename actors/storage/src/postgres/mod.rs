@@ -38,6 +38,8 @@ pub(super) use standbys::asynchronous_standbys;
 pub use standbys::{Standbys, standbys};
 use worker::StoreWorker;
 
+/// The time in which a node collects messages for one transaction.
+const COMMIT_DELAY: Duration = Duration::from_millis(20);
 /// With Citus, a group takes one transaction on each worker. So a node collects messages for so many commit delays.
 const CITUS_DELAY_FACTOR: u32 = 3;
 
@@ -63,7 +65,7 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
     let factor = if store.is_sharded() { CITUS_DELAY_FACTOR } else { 1 };
-    Ok(store.with_commit_delay(factor * Duration::from_millis(config.commit_delay_ms)))
+    Ok(store.with_commit_delay(factor * COMMIT_DELAY))
 }
 
 /// Reads the clock of the primary.

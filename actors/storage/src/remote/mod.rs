@@ -110,9 +110,9 @@ impl RemoteStore {
         !self.workers.allows_multi_slot
     }
 
-    /// Sets the time for [`Backend::commit_delay`]. Zero means no delay.
+    /// Sets the time for [`Backend::commit_delay`].
     pub(super) fn with_commit_delay(mut self, time: Duration) -> Self {
-        self.commit_delay = (!time.is_zero()).then(|| CommitDelay { time, runtime: self.runtime.clone() });
+        self.commit_delay = Some(CommitDelay { time, runtime: self.runtime.clone() });
         self
     }
 

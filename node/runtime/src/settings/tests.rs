@@ -145,3 +145,19 @@ async fn a_stored_password_cannot_be_sent_to_another_server() {
         editor.change("test", &Edit::Undo(revision)).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_restored_key_of_another_version_is_reported_and_can_be_unset() {
+    const UNKNOWN: &str = "limits.unknown_max";
+    let (store, config) = (Memory::default(), node("a", ""));
+    let (editor, mut restored) = (Editor::new(&config, &store), SettingsDocument::default());
+    let value = muster_proto::revisions::Stored::Plain(json!(3));
+    restored.entries.entry(UNKNOWN.into()).or_default().value = Some(value);
+    store.write(Batch::unfenced(vec![CLUSTER_SETTINGS.put(CLUSTER, &restored)])).await.unwrap();
+    set(&editor, None, json!({ LIMIT: 8 })).await.unwrap();
+    let (usable, _) = editor.predict().await.unwrap();
+    assert!(matches!(&usable.problems[..], [only] if only.contains(UNKNOWN)));
+    assert_eq!(json!(usable.values), json!({ LIMIT: 8 }));
+    set(&editor, None, json!({ UNKNOWN: null })).await.unwrap();
+    assert_eq!(values(&editor).await, json!({ LIMIT: 8 }));
+}

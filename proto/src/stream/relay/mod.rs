@@ -245,7 +245,7 @@ impl Stream {
     /// Ends a login that has failed at the home, or that the client has abandoned.
     pub(super) fn end_remote_login(&mut self, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
         step.push(Effect::Relay(RelayEffect::Disconnect));
-        self.count_failure(false, step)
+        self.count_failure(false)
     }
 
     /// Gives the stream to the home once it has asked for that and has written a success. With SASL2 the request can come first.

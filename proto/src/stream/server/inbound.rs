@@ -5,6 +5,7 @@ use minidom::Element;
 use subtle::ConstantTimeEq;
 
 use super::super::framing::StreamStep;
+use super::super::login::FAILURES_MAX;
 use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, oversize};
 use super::{
     DialbackClaim, Phase, dialback_key, is_federated, is_served, may_be_bidirectional, parse_domain,
@@ -131,7 +132,7 @@ impl Stream {
         let peer = peer.filter(|peer| self.has_certificate_for(peer) && is_federated(step.options, peer));
         let (Some(peer), Some("EXTERNAL")) = (peer, element.attr("mechanism")) else {
             step.element(&el("failure", ns::SASL).child(el("not-authorized", ns::SASL)));
-            return self.count_auth_failure(step);
+            return self.count_auth_failure();
         };
         step.element(&el("success", ns::SASL));
         self.peer = Peer::LoggedIn(super::AuthenticatedClient { account: peer, anonymous: false });
@@ -140,9 +141,9 @@ impl Stream {
     }
 
     /// Counts a failed authentication. Attempts are limited, because each claim can make this node connect to another server.
-    fn count_auth_failure(&mut self, env: &Env<'_>) -> Result<State, StreamError> {
+    fn count_auth_failure(&mut self) -> Result<State, StreamError> {
         self.failures += 1;
-        match self.failures >= env.options.limits.login_attempts_max {
+        match self.failures >= FAILURES_MAX {
             true => Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed attempts")),
             false => Ok(State::Server(Phase::Unauthenticated)),
         }
@@ -174,7 +175,7 @@ impl Stream {
             }
         };
         write_error(&claim, refusal, step);
-        self.count_auth_failure(step)
+        self.count_auth_failure()
     }
 
     /// Handles the result of [`Effect::VerifyDialback`]. `Err`: the claim could not be verified.
@@ -192,7 +193,7 @@ impl Stream {
             }
             Err(why) => {
                 write_error(&claim, why, step);
-                self.count_auth_failure(step)
+                self.count_auth_failure()
             }
         }
     }

@@ -195,7 +195,7 @@ fn after_a_failure_at_the_home_the_next_name_can_be_a_local_one() {
 #[test]
 fn failures_at_the_home_count_for_the_connection() {
     let mut journey = Journey::opened();
-    let attempts = journey.visited.options.limits.login_attempts_max as usize;
+    let attempts = crate::stream::login::FAILURES_MAX as usize;
     assert!(
         journey.says(&auth("PLAIN", "\0nobody\0wrong").repeat(attempts)).contains("too many failed logins")
     );
