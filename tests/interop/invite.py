@@ -99,7 +99,7 @@ async def scene(muster, ports):
     print("invited by a client: an account by pre-authenticated registration, and a contact")
 
     config = str(folder / "node-1" / "muster.toml")
-    made = subprocess.run([muster, "user", "invite", "--name", "cli" + stamp, "--from", romeo_jid, "--config", config],
+    made = subprocess.run([muster, "invitation", "add", "--name", "cli" + stamp, "--from", romeo_jid, "--config", config],
                           capture_output=True, text=True, check=True)
     page = made.stdout.split()[0]
     async with aiohttp.ClientSession() as session:

@@ -121,10 +121,6 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
         uses: "POST /accounts";
     "user link" ["--to ldap --all --dry-run", "--to oidc --file subjects.txt", "--to local juliet@example.org"]
         uses: "POST /accounts/link";
-    /// Create an invitation link for one new user, like `muster invitation add`
-    "user invite" [""]
-        call: "POST /invitations", rename: "groups=group", defaults: "days=7", offline: Some(user::invite),
-        done: "{page}\n{uri}\nvalid until {expires}";
     "user import" ["accounts.txt"] uses: "POST /accounts/import";
     /// Set the password of an account, read from standard input; its sessions end
     "user password JID" ["juliet@example.org"]
@@ -153,8 +149,6 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user waiting" [""] call: "GET /cluster/waiting", list: "sessions";
     /// Show the recent logins of an account on all nodes, and the reasons of failures
     "user logins JID" ["juliet@example.org"] call: "GET /accounts/{jid}/logins", print: Some(diagnostics::print_logins);
-    /// Show the presence of an account's clients
-    "user presence JID" ["juliet@example.org"] call: "GET /accounts/{jid}/presence";
     /// Show the profile of an account
     "user profile JID" ["juliet@example.org"] call: "GET /accounts/{jid}/profile";
     /// Replace the names and the mail address in a profile
@@ -208,7 +202,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "group list" [""]
         call: "GET /groups/{domain}", list: "groups", columns: "id members name role from_directory",
         piped: "{id}\t{members}\t{name}";
-    "group show" ["sales"] uses: "GET /groups/{domain}/{id}";
+    "group show" ["sales"] uses: "GET /groups/{domain}/{id}, GET /groups/{domain}/{id}/members";
     /// Add a group; its members become each other's contacts
     "group add ID" ["sales --name Sales"]
         call: "POST /groups/{domain}", rename: "members_see_each_other=contacts", done: "{id}: added";
@@ -218,8 +212,6 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Remove a group; its members lose its contacts, rooms and role
     "group remove GROUP" ["sales"]
         call: "DELETE /groups/{domain}/{group}", ask: "Remove the group {group}?", done: "{group}: removed";
-    /// List the members of a group
-    "group members GROUP" ["sales"] call: "GET /groups/{domain}/{group}/members", list: "members";
     "group add-member" ["sales juliet romeo"] uses: "POST /groups/{domain}/{id}/members";
     "group remove-member" ["sales romeo"] uses: "POST /groups/{domain}/{id}/members";
 
@@ -390,8 +382,6 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "cluster status" ["", "--json"] uses: "GET /status";
     /// List the warnings of all nodes, with their fixes
     "cluster health" [""] call: "GET /cluster/health", list: "warnings", columns: "level check what fix";
-    /// Show the last findings of `muster doctor`. The checks run again if they are some minutes old
-    "cluster checks" [""] call: "GET /cluster/checks", list: "findings", columns: "level check what fix";
     /// List the nodes that recently joined, left or failed, newest first
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour
@@ -468,8 +458,6 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "site cut SITE OTHER" ["berlin tokyo"] call: "POST /network/{site}/{other}/cut", done: "{site} and {other}: cut";
     /// End such a cut
     "site heal SITE OTHER" ["berlin tokyo"] call: "POST /network/{site}/{other}/heal", done: "{site} and {other}: connected";
-    /// List the links that are cut in a cluster of `muster up --sites`
-    "site cuts" [""] call: "GET /network", omit: "site", done: "Links that are cut:\n  {cuts*}";
 
     "up" ["", "--nodes 5 --detach"] text_only: true;
     "down" [""] text_only: true;

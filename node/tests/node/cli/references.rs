@@ -7,11 +7,14 @@ use std::path::Path;
 use clap::{Arg, Command};
 use serde_json::Value;
 
-/// The login of the dashboard. The command line has the token of its node. The other operations serve only apps.
-const WITHOUT_COMMAND: [&str; 8] = [
+/// The operations that serve only the dashboard or apps.
+const WITHOUT_COMMAND: [&str; 11] = [
     "POST /session",
     "GET /session",
     "DELETE /session",
+    "GET /cluster/checks",
+    "GET /network",
+    "GET /accounts/{jid}/presence",
     "GET /accounts/{jid}/push",
     "POST /accounts/{jid}/push",
     "DELETE /accounts/{jid}/push/{id}",

@@ -133,7 +133,7 @@ fn the_primary_site_rotates_the_secrets_of_all_sites() {
 #[test]
 fn the_store_has_no_token_of_an_invitation() {
     let scene = Scene::new("");
-    let links = scene.says(&["user", "invite", "--name", "benvolio"], "");
+    let links = scene.says(&["invitation", "add", "--name", "benvolio"], "");
     let token = &links.split_once("preauth=").unwrap().1[..24];
     let stored = scene.content("db") + &scene.content("db-wal");
     assert!(stored.contains("benvolio") && !stored.contains(token));
