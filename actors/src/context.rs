@@ -1,6 +1,6 @@
 //! State that all actors of a node share. Actors call it directly, so no single actor handles all stanzas.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::future::LocalBoxFuture;
 use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Encoded, Fitness, Incarnation, Role, Slot, simulation};
-use muster_proto::groups::{GroupId, Totals};
+use muster_proto::groups::GroupId;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
     Clocks, ClusterTime, Connect, Env, SocketCopy, SocketId, ToSocket, UnreplicatedOutput,
@@ -408,22 +408,18 @@ pub struct GroupReloads {
     /// Requests that the entities under a list of rules hear of its change. The key is the owner of the list.
     pub(crate) rule_changes: Refresher<String>,
     pub(crate) is_started: AtomicBool,
-    totals: Mutex<Totals>,
+    oversized: AtomicUsize,
 }
 
 impl GroupReloads {
-    /// The numbers of groups and members at the last comparison of revisions.
-    pub fn totals(&self) -> Totals {
-        *self.totals.lock()
+    /// The number of oversized groups at the last comparison of revisions.
+    pub fn oversized(&self) -> usize {
+        self.oversized.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count(&self, totals: Totals) {
-        let before = std::mem::replace(&mut *self.totals.lock(), totals);
-        if totals.oversized > before.oversized {
-            tracing::warn!(
-                groups = totals.oversized,
-                "groups with more members than limits.roster_items_max share no contacts"
-            );
+    pub(crate) fn set_oversized(&self, groups: usize) {
+        if groups > self.oversized.swap(groups, Ordering::Relaxed) {
+            tracing::warn!(groups, "groups with more members than limits.roster_items_max share no contacts");
         }
     }
 }

@@ -6,8 +6,6 @@ muster_metrics::declare! {
     pub Gauge muster_cluster_slots(role, copy): "Slots of this node, by role and copy (owner or replica).";
     pub Gauge muster_cluster_register_up(): "1 if the view register answered when last asked.";
     pub Counter muster_cluster_register_errors_total(): "Calls to the view register that failed.";
-    pub Counter muster_cluster_proposals_total(outcome = ["agreed", "conflict", "unknown"]):
-        "Views proposed, by outcome (agreed, conflict, unknown).";
     pub Counter muster_cluster_suspicions_total(): "Members that this node began to suspect.";
     pub Gauge muster_cluster_lease_held(): "1 if this node may act as an owner, 0 if it is fenced.";
     pub Counter muster_cluster_fenced_total(): "Times that this node lost its lease.";
@@ -24,7 +22,6 @@ muster_metrics::declare! {
     pub Counter muster_link_unreadable_total(kind = ["unknown"]): "Messages from peers that could not be decoded, by kind.";
     pub Gauge muster_link_outbox_bytes(node): "Bytes that wait for a node, unconfirmed ones included.";
     pub Gauge muster_link_rtt_seconds(node): "Round trip to a node over its link.";
-    pub Counter muster_gossip_datagrams_total(direction = ["in", "out"]): "Gossip datagrams, by direction.";
     pub Counter muster_gossip_dropped_total(
         reason = ["short", "version", "decryption", "unreadable", "encryption", "unsent"],
     ): "Gossip datagrams dropped, by reason.";

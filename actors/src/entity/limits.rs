@@ -40,7 +40,6 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
 fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let (messages, bytes) = (expired.size.entries, expired.size.bytes);
     crate::runtime::metrics::muster_archive_removed_total().increment(messages);
-    crate::runtime::metrics::muster_archive_removed_bytes_total().increment(bytes);
     let Ok(jid) = BareJid::new(&expired.archive.owner) else { return };
     let jid = context.redacted(&jid);
     match expired.is_first_time {

@@ -16,7 +16,6 @@ muster_metrics::declare! {
     pub Counter muster_bursts_slowed_total():
         "Times that bursts of clients and busy rooms were slowed down, because a node had a backlog.";
     pub Counter muster_archive_removed_total(): "Messages removed from archives that exceeded a limit.";
-    pub Counter muster_archive_removed_bytes_total(): "Bytes removed from archives that exceeded a limit.";
     pub Counter muster_stanzas_over_limit_total(direction = ["in", "out"]):
         "Stanzas refused for their size, depth or expansion, by direction.";
     pub Counter muster_slow_clients_total(): "Clients disconnected because they did not read.";

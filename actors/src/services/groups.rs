@@ -68,7 +68,7 @@ impl NodeContext {
             Some(id) => groups::reload(&host, &id, &mut affected).await,
             None => {
                 let read = groups::reload_all(&host, &mut affected).await;
-                self.group_reloads.count(self.options.groups.totals(&self.options.load()));
+                self.group_reloads.set_oversized(self.options.groups.count_oversized(&self.options.load()));
                 read
             }
         };

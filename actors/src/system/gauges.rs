@@ -7,16 +7,13 @@ use crate::context::NodeContext;
 
 muster_metrics::declare! {
     Gauge muster_connections(): "Client connections of this node.";
-    Gauge muster_accounts(): "Accounts in use whose owner is this node.";
     Gauge muster_sessions():
         "Client sessions of the accounts whose owner is this node, including those that wait to be resumed.";
     Gauge muster_sleeping_devices():
         "Devices that stay in their rooms without a session, of the accounts whose owner is this node.";
     Gauge muster_entities(kind): "Entities whose owner is this node, by kind.";
     Gauge muster_rooms(): "Rooms in use whose owner is this node.";
-    Gauge muster_groups(): "Shared groups that this node knows.";
     Gauge muster_groups_oversized(): "Shared groups that share no contacts because they have too many members.";
-    Gauge muster_group_memberships(): "The sum of the members of the shared groups that this node knows.";
     Gauge muster_replicas(): "Replicas of sessions and rooms that this node keeps for other nodes.";
     Gauge muster_deliveries_unconfirmed(): "Deliveries to other nodes that are not confirmed to be safe there.";
     Gauge muster_under_replicated_slots():
@@ -35,14 +32,10 @@ muster_metrics::declare! {
 #[allow(clippy::cast_precision_loss)] // gauges are floating point
 pub(super) fn set(context: &NodeContext, load: Load) {
     muster_connections().set(load.connections as f64);
-    muster_accounts().set(context.kinds.of::<Session>().count() as f64);
     muster_sessions().set(load.sessions as f64);
     muster_sleeping_devices().set(context.kinds.of::<Session>().sleeping_devices() as f64);
     muster_rooms().set(load.rooms as f64);
-    let groups = context.group_reloads.totals();
-    muster_groups().set(groups.groups as f64);
-    muster_groups_oversized().set(groups.oversized as f64);
-    muster_group_memberships().set(groups.memberships as f64);
+    muster_groups_oversized().set(context.group_reloads.oversized() as f64);
     let mut replicas = 0;
     for registry in context.kinds.iter() {
         muster_entities(registry.kind.name).set(registry.count() as f64);

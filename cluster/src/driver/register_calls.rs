@@ -36,14 +36,11 @@ pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation, confi
 
 pub(super) async fn propose(register: &dyn ViewRegister, expected: u64, view: View) -> Input {
     let call = register.compare_and_set(expected, view.epoch, view.to_bytes());
-    let (outcome, input) = match timeout(REGISTER_TIME_MAX, call).await {
-        Ok(Ok(true)) => ("agreed", Input::Proposed(true)),
-        Ok(Ok(false)) => ("conflict", Input::Proposed(false)),
-        Ok(Err(error)) => ("unknown", unavailable(&error)),
-        Err(_) => ("unknown", unavailable(&RegisterError("no answer in time".into()))),
-    };
-    metrics::muster_cluster_proposals_total(outcome).increment(1);
-    input
+    match timeout(REGISTER_TIME_MAX, call).await {
+        Ok(Ok(is_agreed)) => Input::Proposed(is_agreed),
+        Ok(Err(error)) => unavailable(&error),
+        Err(_) => unavailable(&RegisterError("no answer in time".into())),
+    }
 }
 
 pub(super) async fn claim(

@@ -10,7 +10,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
-use muster_metrics::Counter;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
@@ -146,8 +145,6 @@ pub(super) struct EncryptedSocket {
     cipher: DatagramCipher,
     log_throttle: Arc<LogThrottle>,
     buffer: Vec<u8>,
-    received: Counter,
-    sent: Counter,
     pub(super) fanout: Arc<Mutex<Fanout>>,
 }
 
@@ -157,16 +154,7 @@ impl EncryptedSocket {
         cipher: DatagramCipher,
         log_throttle: Arc<LogThrottle>,
     ) -> EncryptedSocket {
-        let [received, sent] = ["in", "out"].map(metrics::muster_gossip_datagrams_total);
-        EncryptedSocket {
-            socket,
-            cipher,
-            log_throttle,
-            buffer: Vec::new(),
-            received,
-            sent,
-            fanout: Arc::default(),
-        }
+        EncryptedSocket { socket, cipher, log_throttle, buffer: Vec::new(), fanout: Arc::default() }
     }
 
     fn dropped(&self, reason: &'static str, peer: SocketAddr) {
@@ -194,10 +182,11 @@ impl Socket for EncryptedSocket {
         let mut plain = Vec::new();
         message.serialize(&mut plain);
         match self.cipher.seal(&plain) {
-            Ok(datagram) => match self.socket.send_to(&datagram, to).await {
-                Ok(_) => self.sent.increment(1),
-                Err(_) => self.dropped("unsent", to),
-            },
+            Ok(datagram) => {
+                if self.socket.send_to(&datagram, to).await.is_err() {
+                    self.dropped("unsent", to);
+                }
+            }
             Err(_) => self.dropped("encryption", to),
         }
         Ok(())
@@ -210,7 +199,6 @@ impl Socket for EncryptedSocket {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
-            self.received.increment(1);
             let opened = self.cipher.open(&self.buffer[..length]);
             match opened.map(|plain| ChitchatMessage::deserialize(&mut &plain[..])) {
                 Ok(Ok(message)) => return Ok((from, message)),

@@ -73,17 +73,6 @@ pub struct Affected {
     pub rule_owners: BTreeSet<String>,
 }
 
-/// Numbers for operators.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// All groups.
-    pub groups: usize,
-    /// The groups that would share contacts, but have too many members.
-    pub oversized: usize,
-    /// The sum of the members of all groups.
-    pub memberships: usize,
-}
-
 impl Affected {
     /// The accounts.
     pub fn accounts(&self) -> BTreeSet<&BareJid> {
@@ -258,18 +247,16 @@ impl LiveGroups {
             .collect()
     }
 
-    /// Counts the groups and their members.
-    pub fn totals(&self, options: &Options) -> Totals {
-        let mut totals = Totals::default();
+    /// Counts the groups that would share contacts, but have too many members.
+    pub fn count_oversized(&self, options: &Options) -> usize {
+        let mut count = 0;
         for domain in self.0.table.read().domains.values() {
             for (id, Loaded { group, list, .. }) in &domain.groups {
                 let shares = group.members_see_each_other || domain.linked(id, group).next().is_some();
-                totals.groups += 1;
-                totals.memberships += list.members().len();
-                totals.oversized += usize::from(shares && !options.shares_contacts(list.members().len()));
+                count += usize::from(shares && !options.shares_contacts(list.members().len()));
             }
         }
-        totals
+        count
     }
 
     /// The revisions of the known domains.

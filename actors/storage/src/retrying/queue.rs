@@ -382,7 +382,7 @@ impl Queue {
             }
             _ => {}
         }
-        self.report.record_result(&outcome, *failures > 0);
+        self.report.record_result(&outcome);
         match self.remove(id).map(|entry| entry.body) {
             Some(RequestBody::Started { parts, .. }) => {
                 parts.into_iter().map(|part| (part.answer, outcome.clone())).collect()
@@ -474,7 +474,7 @@ impl Queue {
                 expired.writes.extend(parts.into_iter().map(|part| (part.answer, unavailable())));
             }
         }
-        self.report.record_result(&Err(unavailable()), true);
+        self.report.record_result(&Err(unavailable()));
     }
 
     /// Refuses further requests. The result completes when the queue is empty.

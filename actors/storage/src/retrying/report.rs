@@ -9,7 +9,6 @@ use crate::outage;
 
 muster_metrics::declare! {
     Counter muster_storage_retries_total(): "Attempts to write that the store did not answer; they are repeated.";
-    Counter muster_storage_writes_late_total(): "Writes that succeeded after a retry.";
     Counter muster_storage_writes_refused_total(reason = ["full", "time", "stale", "failed"]):
         "Writes refused with a temporary error, by reason (full, time, stale, failed).";
     Gauge muster_storage_queue_bytes() = 0: "Bytes of queries and writes that wait for the store.";
@@ -39,13 +38,10 @@ impl OutageReporter {
     }
 
     /// Records the final result of a write, perhaps after retries.
-    pub(super) fn record_result(&mut self, outcome: &Result<(), StoreError>, repeated: bool) {
+    pub(super) fn record_result(&mut self, outcome: &Result<(), StoreError>) {
         let why = match outcome {
             Ok(()) => {
                 self.is_recovering = true;
-                if repeated {
-                    muster_storage_writes_late_total().increment(1);
-                }
                 return;
             }
             Err(StoreError::Unavailable(_)) => "time",

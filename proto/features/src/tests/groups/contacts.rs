@@ -152,7 +152,7 @@ fn the_limit_of_the_roster_applies_to_shared_contacts_separately() {
     assert_eq!(roster(&mut world, a).len(), 2);
     add(&mut world, "Town", &["c"]);
     assert_eq!(roster(&mut world, a).len(), 0);
-    assert_eq!(world.options.groups.totals(&world.options).oversized, 1);
+    assert_eq!(world.options.groups.count_oversized(&world.options), 1);
 }
 
 #[test]
