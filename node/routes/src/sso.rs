@@ -88,7 +88,7 @@ impl Flow {
 
     /// The flow of this browser that has this state.
     fn find(request: &HttpRequest, listener: &HttpListener, state: &str, secret: &[u8; 32]) -> Option<Self> {
-        let cookie = request.cookie(cookie(listener, state, String::new(), 0).name())?;
+        let cookie = read_cookie(request, cookie(listener, state, String::new(), 0).name())?;
         let flow: Self = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(cookie.value()).ok()?).ok()?;
         (is_same_secret(&flow.parameters(secret).state, state) && now().0 < flow.expires).then_some(flow)
     }
@@ -118,6 +118,14 @@ pub(super) fn host_cookie(
         .same_site(SameSite::Lax)
         .max_age(time::Duration::seconds(seconds.into()))
         .finish()
+}
+
+/// The cookie with exactly this name. `HttpRequest::cookie` also accepts `%5F_Host-`, which another host can set.
+pub(super) fn read_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<Cookie<'a>> {
+    let headers =
+        request.headers().get_all("cookie").filter_map(|it| std::str::from_utf8(it.as_bytes()).ok());
+    let mut pairs = headers.flat_map(|header| header.split(';')).map(str::trim_ascii);
+    Cookie::parse_encoded(pairs.find(|pair| pair.split('=').next() == Some(name))?).ok()
 }
 
 /// The query of a page that can name its domain.

@@ -112,7 +112,7 @@ fn named_account(
 
 /// The token in the cookie of a request.
 fn token(request: &HttpRequest, listener: &HttpListener) -> Option<SessionToken> {
-    let cookie = request.cookie(host_cookie(listener, COOKIE, String::new(), 0).name())?;
+    let cookie = sso::read_cookie(request, host_cookie(listener, COOKIE, String::new(), 0).name())?;
     SessionToken::parse(cookie.value()).map(SessionToken::for_account_page)
 }
 

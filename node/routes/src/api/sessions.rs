@@ -18,7 +18,7 @@ use super::caller::{Caller, Credential};
 use super::domains::require_active;
 use super::error::ApiError;
 use super::{ApiResult, Done, Scope};
-use crate::sso::host_cookie;
+use crate::sso::{host_cookie, read_cookie};
 use crate::state::Shared;
 use crate::{forwarding, reply};
 use muster_admin::rpc::{self, query_all};
@@ -53,7 +53,7 @@ pub(super) async fn current(
     let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
     let token = request
         .app_data::<Data<HttpListener>>()
-        .and_then(|listener| request.cookie(cookie(listener, String::new(), 0).name()))
+        .and_then(|listener| read_cookie(request, cookie(listener, String::new(), 0).name()))
         .and_then(|cookie| SessionToken::parse(cookie.value()))
         .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;

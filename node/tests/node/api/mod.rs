@@ -377,6 +377,8 @@ fn with_tls_only_a_cookie_with_the_host_prefix_is_valid() {
     let set = api.call("POST", "/session", &[https, client], &login).2;
     assert!(set.contains("; Secure") && set.contains("; Path=/;") && !set.contains("; Domain"), "{set}");
     let cookie = set.split(';').next().unwrap();
-    let status = |cookie| api.call("GET", "/session", &[https, client, ("cookie", cookie)], &Value::Null).0;
-    assert_eq!([cookie, cookie.strip_prefix("__Host-").unwrap()].map(status), [200, 401]);
+    let status =
+        |cookie: &str| api.call("GET", "/session", &[https, client, ("cookie", cookie)], &Value::Null).0;
+    let prefixes = ["a=b; __Host-", "", "%5F_Host-"];
+    assert_eq!(prefixes.map(|prefix| status(&cookie.replace("__Host-", prefix))), [200, 401, 401]);
 }
