@@ -5,6 +5,7 @@
 mod builds;
 mod core_names;
 mod documents;
+mod interfaces;
 mod layers;
 mod mechanisms;
 mod queues;

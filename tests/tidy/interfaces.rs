@@ -1,0 +1,108 @@
+//! A change of a stable interface needs a line in `CHANGELOG.md`. That line has a checksum of the interface in a comment.
+//!
+//! The checksums cover names, types and defaults, and no prose. Other tests compare their sources with the code.
+
+use std::collections::BTreeSet;
+
+use crate::{assert_none, root, sources};
+
+/// The facts that define an interface.
+type Facts = BTreeSet<String>;
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(root().join(path)).unwrap()
+}
+
+/// The keys of `muster.toml` with their defaults. A value that is commented out is only an example.
+fn settings(file: &str) -> Facts {
+    let (mut facts, mut header) = (Facts::new(), "");
+    for written in file.lines() {
+        let line = written.trim_start_matches(['#', ' ']);
+        for (key, value) in line.parse::<toml::Table>().unwrap_or_default() {
+            header = if line.starts_with('[') { line } else { header };
+            facts.insert(format!("{header} {key}"));
+            facts.extend((line == written).then(|| format!("{header} {key} {value}")));
+        }
+    }
+    facts
+}
+
+/// The sections of a generated page, without prose. The last column of a table is prose, except for values and defaults.
+fn reference(page: &str) -> Facts {
+    let fact = |line: &str| match line.rsplit_once(" | ") {
+        Some((cells, help)) if line.starts_with("| `") => {
+            let values = help.find(". One of `").or(help.find(". Default: `"));
+            Some(format!("{cells}{}", values.map_or("", |at| &help[at..])))
+        }
+        _ => {
+            let labels = ["#", "- Scope: ", "- Request: ", "- Response ", "Value: "];
+            labels.iter().any(|label| line.starts_with(label)).then(|| line.to_owned())
+        }
+    };
+    page.split("\n#").map(|section| section.lines().filter_map(fact).collect::<String>()).collect()
+}
+
+/// The golden files in a directory.
+fn golden(directory: &str) -> Facts {
+    let paths = root().join(directory).read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let files = paths.filter(|path| path.extension().is_some_and(|extension| extension == "txt"));
+    files.map(|path| std::fs::read_to_string(path).unwrap()).collect()
+}
+
+/// The golden records, the names of all tables, and the versions of the schemas and of backups.
+fn stored_data() -> Facts {
+    let mut facts = golden("proto/features/src/tests/golden");
+    for (_, text) in sources().iter().filter(|(path, _)| !path.contains("test")) {
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let tables =
+            code.lines().filter(|line| !line.contains("//")).filter_map(|line| line.split_once("> = \""));
+        facts.extend(tables.filter_map(|(_, rest)| Some(rest.split_once("\",")?.0.to_owned())));
+    }
+    assert!(facts.contains("cluster-settings"), "the declarations of tables have another form");
+    for path in [
+        "actors/storage/src/postgres/schema.rs",
+        "actors/storage/src/sqlite/schema.rs",
+        "node/admin/src/backup/format.rs",
+    ] {
+        facts.insert(read(path).lines().find(|line| line.contains("const VERSION:")).unwrap().to_owned());
+    }
+    facts
+}
+
+/// FNV-1a. The hash of the standard library can change with the compiler.
+fn checksum(facts: &Facts) -> u32 {
+    let bytes = facts.iter().flat_map(|fact| fact.bytes().chain([0]));
+    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
+#[test]
+fn each_change_of_an_interface_is_in_the_changelog() {
+    let (changelog, mut faults) = (read("CHANGELOG.md"), Vec::new());
+    for (name, facts) in [
+        ("settings", settings(&read("muster.toml"))),
+        ("commands", reference(&read("docs/commands.md"))),
+        ("api", reference(&read("docs/api-reference.md"))),
+        ("metrics", reference(&read("docs/metrics.md"))),
+        ("data", stored_data()),
+        ("protocol", &golden("actors/src/testing/golden") | &golden("cluster/src/wire/golden")),
+    ] {
+        let mark = format!("<!--{name}:{:08x}-->", checksum(&facts));
+        let newest = changelog.lines().find(|line| line.contains(&format!("<!--{name}:")));
+        if !newest.is_some_and(|line| line.starts_with("- ") && line.contains(&mark)) {
+            faults.push(format!("CHANGELOG.md: add above the older changes: - What has changed. {mark}"));
+        }
+    }
+    assert_none(faults);
+}
+
+#[test]
+fn only_prose_and_examples_can_change_without_a_line() {
+    let check = |facts: fn(&str) -> Facts, text: &str, words: &str| {
+        let changes = |word: &str| checksum(&facts(&text.replace(word, "9"))) != checksum(&facts(text));
+        assert!(!changes("prose"), "{text}");
+        words.split(' ').for_each(|word| assert!(changes(word), "{word}"));
+    };
+    check(settings, "[node]\n# prose\nweight = 100\n# zone = 'prose'\n", "node weight 100 zone");
+    let page = "# A\n## init\nprose\n- Scope: read\n| `port` | integer | prose. Default: `80` |\n";
+    check(reference, page, "init read port integer 80");
+}
