@@ -11,7 +11,7 @@ permissions:
 concurrency: publish-${{ github.ref }}
 
 env:
-  REGISTRY: ghcr.io/${{ github.repository_owner }}
+  REGISTRY: ${{ vars.REGISTRY }}
 
 jobs:
   sources:
@@ -38,8 +38,8 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - name: Check that the tag has the version of Cargo.toml, and that MAINTAINER is set
-        run: test "$GITHUB_REF_NAME" = "v$(make -s version)" && test -n "$MAINTAINER"
+      - name: Check that the tag has the version of Cargo.toml, and that the variables are set
+        run: test "$GITHUB_REF_NAME" = "v$(make -s version)" && test -n "$MAINTAINER" && test -n "$REGISTRY"
       - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with:
           node-version: 20.20.2
@@ -80,7 +80,7 @@ jobs:
           path: target/dist
           merge-multiple: true
       - run: |
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker login "${REGISTRY%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           make publish
           [[ $GITHUB_REF_NAME != *-* ]] || candidate=true
           gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="${candidate:-false}" \
