@@ -123,14 +123,15 @@ release: audit ## Build the fastest program, and its archive, Debian package, im
 	rm -rf $(DIST)
 	$(MAKE) --no-print-directory PROFILE=published archive deb image chart
 
-# The test of the chart runs the program of the archive.
+# Tests the files that `make release` has built; needs root. The test of the chart runs the program of the archive.
 .PHONY: test-release
-test-release: ## Test the files that `make release` has built; needs root
+test-release:
 	rm -rf $(TARGET)/archive && mkdir $(TARGET)/archive && tar -xzf $(DIST)/$(ARCHIVE_NAME).tar.gz -C $(TARGET)/archive
 	$(MAKE) --no-print-directory BUILT=1 MUSTER=$(TARGET)/archive/$(ARCHIVE_NAME)/bin/muster long-chart long-image long-package
 
+# Signs the files of both architectures in target/dist with cosign 3, and pushes the image and the chart to REGISTRY. KEY= outside a workflow.
 .PHONY: publish
-publish: needs-helm ## Sign the files of both architectures in target/dist with cosign 3, and push the image and the chart to REGISTRY; KEY= outside a workflow
+publish: needs-helm
 	$(call need,command -v buildah,buildah)
 	$(WITH_HELM) node/package/publish $(DIST) $(VERSION) $(registry) $(KEY)
 

@@ -228,9 +228,7 @@ impl AdmissionQueue {
 
     /// The number of admitted logins that are [delayed](DELAYED_AFTER). A silent peer does not count.
     pub(crate) fn delayed(&self) -> usize {
-        let (state, now) = (self.state.lock(), clock::now());
-        let waits = state.held.values().filter(|it| !it.has_session).filter_map(|it| it.awaits_server_since);
-        waits.filter(|since| now >= *since + DELAYED_AFTER).count()
+        self.state.lock().delayed(clock::now())
     }
 
     /// The time for which the oldest connection has waited.
@@ -248,6 +246,11 @@ impl AdmissionQueue {
 impl State {
     fn in_use(&self) -> Held {
         Held { all: self.held.len(), ..self.counted }
+    }
+
+    fn delayed(&self, now: Duration) -> usize {
+        let waits = self.held.values().filter(|it| !it.has_session).filter_map(|it| it.awaits_server_since);
+        waits.filter(|since| now >= *since + DELAYED_AFTER).count()
     }
 
     /// Hands out the free permits.
