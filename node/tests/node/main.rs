@@ -26,7 +26,8 @@ use muster_config::Config;
 fn start_node(config: Config) -> Running {
     embedded::ASSETS.install();
     let running = Node::start(config).unwrap();
-    assert!(running.wait_until_ready(Duration::from_secs(60)), "the node is not ready");
+    let state = || running.system().map(|system| (system.is_ready(), system.load()));
+    assert!(running.wait_until_ready(Duration::from_secs(60)), "the node is not ready: {:?}", state());
     running
 }
 
