@@ -570,6 +570,7 @@ impl System {
         let (mut before, mut announcing) = (0, None);
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
+            let began = Instant::now();
             self.stop_outdated_site();
             self.context.check_slot_timeouts();
             // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
@@ -598,6 +599,10 @@ impl System {
             self.context.overload.tick(self.cluster.peer_delay());
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
+            // A round visits each arriving slot. On a slow node, overdue rounds would leave no time to start these slots.
+            if began.elapsed() > TICK / 2 {
+                tick.reset();
+            }
         }
     }
 
