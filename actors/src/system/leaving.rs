@@ -133,8 +133,7 @@ impl System {
             values.get(values.len() * number / 4).copied().unwrap_or_default()
         };
         let waiting = usize::try_from(quartile(2, |it| it.waiting_logins)).ok()?.saturating_mul(loads.len());
-        let millis = quartile(3, |it| it.admission_wait_millis).max(quartile(2, |it| it.delay_millis));
-        let wait = Duration::from_millis(millis);
+        let wait = Duration::from_millis(quartile(3, |it| it.admission_wait_millis.max(it.delay_millis)));
         (!self.is_last()).then_some(Peers { connections, waiting, wait })
     }
 
