@@ -134,10 +134,10 @@ def test_directory():
             end_processes()
 
 
-def admin_request(url, data_directory, body=None):
+def admin_request(url, data_directory, body=None, method=None):
     """The answer of a node to a request with the token in its data directory."""
     headers = {'Authorization': 'Bearer ' + Path(data_directory, 'admin-token').read_text().strip(), 'Content-Type': 'application/json'}
-    return HTTP.open(urllib.request.Request(url, body and json.dumps(body).encode(), headers)).read()
+    return HTTP.open(urllib.request.Request(url, body and json.dumps(body).encode(), headers, method=method)).read()
 
 
 class Postgres:
