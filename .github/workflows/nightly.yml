@@ -36,6 +36,7 @@ jobs:
       matrix:
         test:
           - acme
+          - arm64
           - block-lists
           - crowds
           - deployment
@@ -61,6 +62,7 @@ jobs:
           - site-recovery
           - site-steps
           - sites
+          - soak
           - software
           - suites
     # The tests install programs from Debian 12. Some create network namespaces and mount file systems.
