@@ -35,8 +35,6 @@ use window::{Held, Window};
 
 /// The longest wait in the queue. Most clients give up earlier, and each refusal causes another attempt.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
-/// A login is delayed when the store or an owner has owed it an answer for this time.
-const DELAYED_AFTER: Duration = Duration::from_millis(1_500);
 /// The number of administrators' addresses that a node remembers.
 const ADMINISTRATORS_MAX: usize = 64;
 /// The interval at which permits expire while connections wait.
@@ -226,9 +224,10 @@ impl AdmissionQueue {
         self.state.lock().waiting.len()
     }
 
-    /// The number of admitted logins that are [delayed](DELAYED_AFTER). A silent peer does not count.
+    /// The number of admitted logins without a session, while online users wait. Each of their many steps then waits too.
     pub(crate) fn delayed(&self) -> usize {
-        self.state.lock().delayed(clock::now())
+        let state = self.state.lock();
+        state.held.values().filter(|it| state.window.do_users_wait && !it.has_session).count()
     }
 
     /// The time for which the oldest connection has waited.
@@ -246,11 +245,6 @@ impl AdmissionQueue {
 impl State {
     fn in_use(&self) -> Held {
         Held { all: self.held.len(), ..self.counted }
-    }
-
-    fn delayed(&self, now: Duration) -> usize {
-        let waits = self.held.values().filter(|it| !it.has_session).filter_map(|it| it.awaits_server_since);
-        waits.filter(|since| now >= *since + DELAYED_AFTER).count()
     }
 
     /// Hands out the free permits.

@@ -70,14 +70,13 @@ async fn the_permit_of_a_session_lasts_until_its_requests_are_answered() {
 }
 
 #[actix::test]
-async fn only_a_login_that_has_waited_for_the_server_is_delayed() {
+async fn admitted_logins_are_delayed_while_online_users_wait() {
     let queue = AdmissionQueue::new(&[]);
-    let _silent = queue.acquire(PeerClass::Client, ATTACKER, pending()).await.unwrap();
-    let mut permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
-    permit.begin_request();
-    permit.record(clock::now(), false);
-    let since = queue.state.lock().held.values().find_map(|it| it.awaits_server_since).unwrap();
-    assert_eq!([since, since + DELAYED_AFTER].map(|now| queue.state.lock().delayed(now)), [0, 1]);
+    let _permit = queue.acquire(PeerClass::Client, USER, pending()).await.unwrap();
+    for (seconds, delayed) in [(0, 0), (1, 1)] {
+        queue.state.lock().window.set_load(1.0, Duration::from_secs(seconds), Held::default());
+        assert_eq!(queue.delayed(), delayed);
+    }
 }
 
 #[actix::test]

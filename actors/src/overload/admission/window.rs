@@ -61,7 +61,7 @@ pub(super) struct Window {
     /// The threads of actors and of HTTP listeners that have worked on logins.
     usage: Vec<(ThreadId, Usage)>,
     is_idle: bool,
-    do_users_wait: bool,
+    pub(super) do_users_wait: bool,
     admitted_at: Duration,
     adapted_at: Duration,
     /// The last growth by [`GROWTH_STARVED`].
