@@ -29,8 +29,8 @@ pub(super) struct Peers {
     pub(super) connections: usize,
     /// The logins that wait, before or after their admission, estimated from the median. So a flood at one node does not count.
     pub(super) waiting: usize,
-    /// The wait of new clients or online users at the busier peers.
-    /// Clients and their accounts are spread evenly, so the absent ones would gather at the slowest node.
+    /// The wait of new clients at the busier peers, or the median wait of online users if that is longer.
+    /// Clients choose their nodes evenly, so they would gather at a node that admits fewer.
     pub(super) wait: Duration,
 }
 
