@@ -10,6 +10,7 @@ use std::time::Duration;
 use muster_cluster::clock;
 use tokio::sync::oneshot;
 
+use super::window::CLUSTER_DELAY_MAX;
 use super::{PeerClass, QueueEntry};
 
 /// The longest wait for one answer of the store or an owner.
@@ -135,7 +136,7 @@ impl LoginPermit {
         let now = clock::now();
         (self.turn, self.progress_at) = (None, now);
         // The delay of the thread is unknown here, so the share of a busy thread applies.
-        self.entry.queue.update(now, |state| state.window.adapt(Duration::MAX, state.in_use(), now));
+        self.entry.queue.update(now, |state| state.window.adapt(CLUSTER_DELAY_MAX, state.in_use(), now));
         Poll::Ready(true)
     }
 

@@ -32,7 +32,7 @@ const GROWTH_STARVED: f64 = 0.25;
 /// Tasks wait if a new one waits for this time. It is half the delay at which the pacer slows the reads of online users.
 const THREAD_DELAY_MAX: Duration = Duration::from_millis(25);
 /// Online users wait from this delay on.
-const CLUSTER_DELAY_MAX: Duration = Duration::from_millis(150);
+pub(super) const CLUSTER_DELAY_MAX: Duration = Duration::from_millis(150);
 /// The part of a thread's time that logins always get.
 const SHARE_MIN: f64 = 0.25;
 /// The time over which the work before a session is averaged.
@@ -161,7 +161,8 @@ impl Window {
     /// Adapts the window at an admission. `delay` is the queueing delay of this thread.
     pub(super) fn adapt(&mut self, delay: Duration, held: Held, now: Duration) {
         let share = match () {
-            () if self.do_users_wait => SHARE_MIN,
+            // The load of the node omits the threads of HTTP listeners, which serve users too.
+            () if self.do_users_wait || delay > CLUSTER_DELAY_MAX => SHARE_MIN,
             () if delay > THREAD_DELAY_MAX => 1.0 - SHARE_MIN,
             () => f64::INFINITY,
         };
@@ -253,11 +254,12 @@ mod tests {
 
     #[test]
     fn the_window_shrinks_only_if_logins_exceed_their_share() {
-        let (none, long) = (Duration::ZERO, Duration::from_secs(1));
+        let (none, short, long) = (Duration::ZERO, CLUSTER_DELAY_MAX, Duration::from_secs(1));
         for (thread_delay, cluster_delay, percent, awaiting, expected) in [
             (none, none, 100, 0, 516),
-            (long, none, 70, 0, 516),
-            (long, none, 95, 0, 1),
+            (short, none, 70, 0, 516),
+            (short, none, 95, 0, 1),
+            (long, none, 35, 0, 1),
             (long, long, 20, 30, 516),
             (long, long, 20, 70, 141),
             (none, long, 35, 0, 1),
