@@ -294,7 +294,9 @@ impl Health {
 
     /// Whether a node without slots takes none. It takes them early if its peers need it.
     fn stays_out(&self, fitness: Fitness, peers: &Peers, now: Duration) -> bool {
-        if now < self.impaired_at + self.hold && !peers.are_heard() && now < self.heard_at + SILENCE_MAX {
+        // A node that lacks processor time can miss gossip even while it has no delay.
+        let is_held = now < self.impaired_at + self.hold || self.slow_start.is_some() && !self.hold.is_zero();
+        if is_held && !peers.are_heard() && now < self.heard_at + SILENCE_MAX {
             return true;
         }
         let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();

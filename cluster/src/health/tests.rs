@@ -157,6 +157,16 @@ fn a_withdrawn_node_stays_out_while_its_gossip_starts_again() {
 }
 
 #[test]
+fn a_slow_node_without_headroom_stays_out_during_a_short_gap_in_gossip() {
+    let mut node = Node::with_peers(&[Proven, Proven]);
+    node.run(Stalled, 5);
+    node.load = load((100, 100, 0));
+    node.run(Normal, 20);
+    node.members[1].gossip.as_mut().unwrap().alive = false;
+    assert_eq!([node.run(Normal, 9), node.run(Normal, 2)], [State::Down, State::Up]);
+}
+
+#[test]
 fn an_impaired_node_takes_no_slots() {
     let mut node = Node::with_peers(&[Normal, Normal]);
     node.members[0].member.state = State::Joining;
