@@ -6,6 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+// queue: Connections that a drain has still to close | those of the node | none | slower while users or logins wait | The last one closes after half an hour.
+
 /// The interval at which a drain closes connections.
 pub(super) const STEP: Duration = Duration::from_millis(100);
 /// The first window, and the connections of the first step. A small node closes all at once.

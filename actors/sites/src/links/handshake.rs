@@ -33,6 +33,7 @@ pub(crate) const GREETING_BYTES_MAX: usize = 512 * 1024;
 const ANONYMOUS_BYTES_MAX: usize = 32 * 1024;
 /// The time limit for TLS, and then for the other side's greeting.
 pub(crate) const STEP_TIME_MAX: Duration = Duration::from_secs(5);
+// queue: Handshakes of other sites | {HANDSHAKES_MAX} from known networks, and as many from others | no queue | – | The connection closes.
 /// The limits of incoming handshakes in progress: in total, and from one network.
 const HANDSHAKES_MAX: usize = 1024;
 const HANDSHAKES_PER_NETWORK_MAX: usize = 256;

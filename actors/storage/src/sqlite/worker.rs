@@ -5,6 +5,8 @@ use std::thread::Thread;
 
 use super::{Request, StartError};
 
+// queue: Requests to SQLite | `storage.queue_bytes_max` | FIFO; the view's register first | – | The request fails. A query whose caller has gone is skipped.
+
 /// Sends requests to a thread.
 #[derive(Clone)]
 pub(super) struct Worker {
