@@ -11,14 +11,15 @@ long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and
 	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
 .PHONY: long-package
-long-package: $(if $(BUILT),,deb) ## Run lintian, follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root.
+long-package: $(if $(BUILT),,deb archive) ## Run lintian, follow docs/install.md and docs/cluster.md in a clean Debian, upgrade and roll back, as root; PREVIOUS= names an older package
 	$(call need,command -v lintian,lintian)
 	lintian --fail-on error,warning $(DEB)
 	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
-	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
+	  && command -v jq && command -v python3 && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl jq python3 chromium lua-unbound)
 	$(call need,command -v prosody,prosody,prosody)
 	tests/interop/install browser
-	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(DIST)/$(ARCHIVE_NAME).tar.gz $(TARGET)/package $(TARGET)/browser/node_modules
+	$(SUDO) tests/package/upgrade $(or $(PREVIOUS),$(DEB)) $(DEB) $(TARGET)/package
 
 OUTAGE_SECONDS ?= 600
 OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
@@ -223,9 +224,9 @@ long-chart: needs-helm manifests $(if $(BUILT),,chart) $(if $(MUSTER),,quick) ##
 IMAGE ?= localhost/muster:$(VERSION)
 
 .PHONY: long-kubernetes
-long-kubernetes: needs-helm ## Install, scale, upgrade and roll back in the cluster of KUBECONFIG while users chat; IMAGE= HELM_OPTIONS=
+long-kubernetes: needs-helm $(if $(BUILT),,chart) ## Install, scale, upgrade and roll back in the cluster of KUBECONFIG while users chat; IMAGE= HELM_OPTIONS=; PREVIOUS= names an older chart
 	$(call need,command -v kubectl && command -v python3,kubernetes-client python3)
-	$(WITH_HELM) python3 -B tests/containers/cluster.py $(IMAGE) $(HELM_OPTIONS)
+	$(WITH_HELM) python3 -B tests/containers/cluster.py $(CHART) $(IMAGE) $(HELM_OPTIONS)
 
 .PHONY: long-bench-parts
 long-bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log

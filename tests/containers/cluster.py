@@ -1,31 +1,34 @@
 #!/usr/bin/env python3
-"""Installs the chart, scales it 3-5-3, upgrades it and rolls it back, while users chat. Then it restores a backup.
+"""Installs the chart, upgrades it, rolls it back and scales it 3-5-3, while users chat. Then it restores backups.
 
-Usage: cluster.py IMAGE [HELM-OPTION...]
+Usage: cluster.py CHART IMAGE [HELM-OPTION...]
 
-The test works in a new namespace of the current context, and deletes it at the end unless KEEP is set. The users run in a pod with the image PYTHON_IMAGE.
-UPGRADE_IMAGE names the image of the upgrade. Without it the upgrade changes only a setting of the nodes, which also replaces every pod.
+The test works in new namespaces of the current context, and deletes them at the end unless KEEP is set. The users run in a pod with the image PYTHON_IMAGE.
+PREVIOUS names the chart before the upgrade, which uses its own image. Without it the upgrade changes only a setting of the nodes, which also replaces every pod.
 """
 import base64
 import json
 import os
 import secrets
+import subprocess
 import sys
 
 from kit import run
-from steps import HANG_SECONDS, HERE, PASSWORD, SOURCES, USERS, Chat, accounts, expect, members, until
+from steps import HANG_SECONDS, HERE, PASSWORD, USERS, Chat, accounts, expect, members, until
 
-IMAGE, OPTIONS = sys.argv[1], sys.argv[2:]
-NAMESPACE, DOMAIN, TIMEOUT = f'muster-test-{secrets.token_hex(3)}', 'chat.example.org', f'--timeout={HANG_SECONDS}s'
+CHART, IMAGE, *OPTIONS = sys.argv[1:]
+DOMAIN, TIMEOUT = 'chat.example.org', f'--timeout={HANG_SECONDS}s'
 NODES = '--selector=app.kubernetes.io/name=muster'
+# The commands use the last one.
+namespaces = []
 
 
 def kubectl(*arguments, **options):
-    return run('kubectl', '--namespace', NAMESPACE, *arguments, **options)
+    return run('kubectl', '--namespace', namespaces[-1], *arguments, **options)
 
 
 def helm(*arguments):
-    return run('helm', '--namespace', NAMESPACE, *arguments)
+    return run('helm', '--namespace', namespaces[-1], *arguments)
 
 
 def objects(*arguments):
@@ -40,10 +43,18 @@ def status():
     return muster('cluster', 'status', '--json', check=False)
 
 
-def deploy(core, edge=0, image=IMAGE, *more):
-    repository, tag = image.rsplit(':', 1)
-    values = f'domain={DOMAIN},image.repository={repository},core.replicas={core},edge.replicas={edge},service.type=ClusterIP'
-    helm('upgrade', '--install', 'muster', SOURCES / 'k8s/chart', '--set', values, '--set-string', f'image.tag={tag}',
+def enter_new_namespace():
+    namespaces.append(f'muster-test-{secrets.token_hex(3)}')
+    print(f'context {run("kubectl", "config", "current-context").strip()}, namespace {namespaces[-1]}', flush=True)
+    kubectl('create', 'namespace', namespaces[-1])
+    # The pods must satisfy the strictest of the Pod Security Standards.
+    kubectl('label', 'namespace', namespaces[-1], 'pod-security.kubernetes.io/enforce=restricted')
+
+
+def deploy(core, edge=0, *more, previous=None):
+    repository, tag = IMAGE.rsplit(':', 1)
+    chart = [previous] if previous else [CHART, '--set-string', f'image.repository={repository},image.tag={tag}']
+    helm('upgrade', '--install', 'muster', *chart, '--set', f'domain={DOMAIN},core.replicas={core},edge.replicas={edge},service.type=ClusterIP',
          '--set', 'core.resources.requests.cpu=100m,edge.resources.requests.cpu=100m,backup.enabled=true', TIMEOUT, *OPTIONS, *more)
 
 
@@ -62,21 +73,35 @@ def generated_secrets():
     return {name: secret['data'] for name, secret in objects('secrets', NODES).items()}
 
 
+def version():
+    """The version of the installed chart. Each node must run it."""
+    wanted = json.loads(helm('get', 'metadata', 'muster', '--output=json'))['appVersion']
+    expect('the versions', {kubectl('exec', pod, '--', 'muster', 'version').split()[1] for pod in objects('pods', NODES)}, {wanted})
+    return wanted
+
+
+def create(kind, name, spec):
+    kubectl('create', '-f', '-', input=json.dumps({'apiVersion': 'v1', 'kind': kind, 'metadata': {'name': name}, 'spec': spec}))
+
+
+def start_pod(name, volume, *command):
+    """Starts a pod with Python, and with the volume at /NAME."""
+    container = {
+        'name': name, 'image': os.environ.get('PYTHON_IMAGE', 'docker.io/library/python:3-slim'), 'command': command,
+        'volumeMounts': [{'name': name, 'mountPath': f'/{name}'}],
+        'securityContext': {'runAsNonRoot': True, 'runAsUser': 10001, 'allowPrivilegeEscalation': False,
+                            'capabilities': {'drop': ['ALL']}, 'seccompProfile': {'type': 'RuntimeDefault'}},
+    }
+    create('Pod', name, {'restartPolicy': 'Never', 'automountServiceAccountToken': False, 'containers': [container],
+                         'securityContext': {'runAsGroup': 10001, 'fsGroup': 10001}, 'volumes': [{'name': name, **volume}]})
+    kubectl('wait', f'pod/{name}', '--for=condition=Ready', TIMEOUT)
+
+
 def start_chat():
     muster('user', 'import', '-', input=accounts(DOMAIN))
     ca = base64.b64decode(generated_secrets()['muster-test-tls']['ca.crt']).decode()
     kubectl('create', 'configmap', 'chat', f'--from-file={HERE / "chat.py"}', f'--from-literal=ca.crt={ca}')
-    container = {
-        'name': 'chat', 'image': os.environ.get('PYTHON_IMAGE', 'docker.io/library/python:3-slim'),
-        'command': ['python3', '/chat/chat.py', DOMAIN, '/chat/ca.crt', PASSWORD, str(USERS), 'muster:5223'],
-        'volumeMounts': [{'name': 'chat', 'mountPath': '/chat'}],
-        'securityContext': {'runAsNonRoot': True, 'runAsUser': 10001, 'allowPrivilegeEscalation': False,
-                            'capabilities': {'drop': ['ALL']}, 'seccompProfile': {'type': 'RuntimeDefault'}},
-    }
-    spec = {'restartPolicy': 'Never', 'automountServiceAccountToken': False, 'containers': [container],
-            'volumes': [{'name': 'chat', 'configMap': {'name': 'chat'}}]}
-    kubectl('create', '-f', '-', input=json.dumps({'apiVersion': 'v1', 'kind': 'Pod', 'metadata': {'name': 'chat'}, 'spec': spec}))
-    kubectl('wait', 'pod/chat', '--for=condition=Ready', TIMEOUT)
+    start_pod('chat', {'configMap': {'name': 'chat'}}, 'python3', '/chat/chat.py', DOMAIN, '/chat/ca.crt', PASSWORD, str(USERS), 'muster:5223')
     return Chat(lambda: kubectl('logs', 'chat', '--tail=100'))
 
 
@@ -91,14 +116,28 @@ def scale(chat, pods):
 
 def upgrade_and_roll_back(chat, pods):
     before, resumed = kubectl('get', 'configmap', 'muster', '--output=jsonpath={.data}'), chat.reports()[-1]['resumed']
-    deploy(3, 0, os.environ.get('UPGRADE_IMAGE', IMAGE), '--set', 'settings.node.drain_seconds_max=21')
+    deploy(3, 0, '--set', 'settings.node.drain_seconds_max=21')
     upgraded = settle(3)
     expect('pods that the upgrade has not replaced', pods & upgraded, set())
-    expect('every user has resumed', chat.continues('upgrade')['resumed'] >= resumed + USERS, True)
+    expect('every user has resumed', chat.continues(f'upgrade to {version()}')['resumed'] >= resumed + USERS, True)
     helm('rollback', 'muster')
     expect('pods that the rollback has not replaced', upgraded & settle(3), set())
     expect('the configuration', kubectl('get', 'configmap', 'muster', '--output=jsonpath={.data}'), before)
-    chat.continues('rollback')
+    chat.continues(f'rollback to {version()}')
+
+
+def log_in_to_dashboard():
+    """Sends the headers of a browser behind `kubectl port-forward`."""
+    expect('the dashboard is public', 8443 in [port['port'] for port in objects('services')['muster']['spec']['ports']], False)
+    muster('user', 'add', f'admin@{DOMAIN}', input=PASSWORD)
+    login = json.dumps({'jid': f'admin@{DOMAIN}', 'password': PASSWORD}).encode()
+    headers = {'Host': 'localhost:8443', 'Origin': 'https://localhost:8443', 'Content-Type': 'application/json'}
+    kubectl('exec', 'chat', '--', 'python3', '-c', f"""import ssl, urllib.request as web
+tls = ssl.create_default_context(cafile='/chat/ca.crt')
+tls.check_hostname = False
+for path, body in ('admin', None), ('api/v1/session', {login}):
+    web.urlopen(web.Request('https://muster-internal:8443/' + path, body, {headers}), context=tls)""")
+    print('ok: the private dashboard')
 
 
 def keep_a_missing_pod(chat):
@@ -118,7 +157,7 @@ def change_a_setting(pods):
         return json.loads(muster('config', 'show', 'limits.resources_max', '--json'))['settings'][0]['value']
 
     default = limit()
-    deploy(3, 0, IMAGE, '--set', 'settings.limits.resources_max=17')
+    deploy(3, 0, '--set', 'settings.limits.resources_max=17')
     until('the node has the limit', lambda: limit() == 17)
     helm('rollback', 'muster')
     until('the node has the default', lambda: limit() == default)
@@ -131,10 +170,10 @@ def back_up_and_restore():
     kubectl('create', 'job', 'backup-now', '--from=cronjob/muster-backup')
     kubectl('wait', 'job/backup-now', '--for=condition=Complete', TIMEOUT)
     muster('user', 'add', f'late@{DOMAIN}', input=PASSWORD)
-    deploy(3, 0, IMAGE, '--set', 'stopped=true')
+    deploy(3, 0, '--set', 'stopped=true')
     kubectl('wait', 'pod', NODES, '--for=delete', TIMEOUT)
     kubectl('exec', 'muster-postgres-0', '--', 'psql', '-U', 'postgres', '-c', 'DROP DATABASE muster', '-c', 'CREATE DATABASE muster OWNER muster')
-    deploy(3, 0, IMAGE, '--set', 'restore.file=newest')
+    deploy(3, 0, '--set', 'restore.file=newest')
     deploy(3)
     settle(3)
     helm('test', 'muster')
@@ -142,28 +181,54 @@ def back_up_and_restore():
     print('ok: backup, restore and helm test')
 
 
+def restore_in_new_namespace():
+    """The steps of docs/kubernetes.md for a new cluster."""
+    def read():
+        return muster('user', 'list'), muster('message', 'list', f'user0@{DOMAIN}', '--json')
+
+    def pipe(pod, *command, data=b''):
+        return subprocess.check_output(['kubectl', '--namespace', namespaces[-1], 'exec', '-i', pod, '--', *command], input=data, timeout=HANG_SECONDS)
+
+    before, backup = read(), pipe('muster-0', 'muster', 'backup', '-')
+    key = pipe('muster-0', 'muster', 'restore', '--print-secret', '-', data=backup).decode()
+    helm('uninstall', 'muster')
+    enter_new_namespace()
+    create('PersistentVolumeClaim', 'saved', {'accessModes': ['ReadWriteOnce'], 'resources': {'requests': {'storage': '1Gi'}}})
+    start_pod('saved', {'persistentVolumeClaim': {'claimName': 'saved'}}, 'sleep', 'infinity')
+    pipe('saved', 'tee', '/saved/muster.backup', data=backup)
+    kubectl('delete', 'pod', 'saved', '--now')
+    kubectl('create', 'secret', 'generic', 'restored', '--from-file=cluster-key=/dev/stdin', f'--from-literal=postgres-password={PASSWORD}', input=key)
+    values = '--set=existingSecret=restored,backup.existingClaim=saved'
+    deploy(3, 0, values, '--set', 'restore.file=muster.backup')
+    deploy(3, 0, values)
+    settle(3)
+    expect('the restored users and messages', read(), before)
+    print('ok: restore in a new namespace')
+
+
 def main():
-    # The pods must satisfy the strictest of the Pod Security Standards.
-    kubectl('label', 'namespace', NAMESPACE, 'pod-security.kubernetes.io/enforce=restricted')
-    deploy(3)
+    deploy(3, previous=os.environ.get('PREVIOUS'))
     pods, first_secrets = settle(3), generated_secrets()
     chat = start_chat()
-    chat.continues('install')
+    chat.continues(f'install {version()}')
+    upgrade_and_roll_back(chat, pods)
+    deploy(3)
+    pods = settle(3)
+    log_in_to_dashboard()
     change_a_setting(pods)
     scale(chat, pods)
-    upgrade_and_roll_back(chat, pods)
     keep_a_missing_pod(chat)
-    deploy(3, 2, IMAGE, '--set', 'edge.autoscaling.enabled=true')
+    deploy(3, 2, '--set', 'edge.autoscaling.enabled=true')
     settle(3, 2)
     chat.continues('add an edge tier')
     expect('the generated secrets are unchanged', generated_secrets() == first_secrets, True)
     kubectl('exec', 'chat', '--', 'python3', '-c', 'import os; os.kill(1, 15)', check=False)
     chat.ends()
     back_up_and_restore()
+    restore_in_new_namespace()
 
 
-print(f'context {run("kubectl", "config", "current-context").strip()}, namespace {NAMESPACE}', flush=True)
-kubectl('create', 'namespace', NAMESPACE)
+enter_new_namespace()
 try:
     main()
 except (SystemExit, Exception):
@@ -171,4 +236,4 @@ except (SystemExit, Exception):
     raise
 finally:
     if not os.environ.get('KEEP'):
-        kubectl('delete', 'namespace', NAMESPACE, '--wait=false')
+        kubectl('delete', 'namespace', *namespaces, '--wait=false')
