@@ -209,6 +209,8 @@ GOLDEN_SUMS := sha256sum actors/src/testing/golden/*.txt proto/features/src/test
 
 .PHONY: check-upgrades
 check-upgrades:
+	@sha256sum --check --quiet tests/released.sha256 || \
+	  { echo "A file of a release has changed. Restore it, and follow the rules in proto/wire/src/lib.rs." >&2; exit 1; }
 	@$(GOLDEN_SUMS) | cmp -s - tests/upgrades.sha256 || \
 	  { echo "A golden file has changed. Run make test-long T=upgrades, and commit tests/upgrades.sha256." >&2; exit 1; }
 
@@ -237,6 +239,7 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 	$(call need,command -v curl && command -v jq && command -v openssl,curl jq openssl)
 	SEEDS=100 $(TEST) $(OPTIMISED) --test '*' --no-fail-fast -- --skip seeds::every_history
 	tests/system/certificates.py $(QUICK) first
+	tests/system/release_backups.py $(QUICK)
 
 .PHONY: test-simulation
 test-simulation: needs web

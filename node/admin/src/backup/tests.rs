@@ -148,18 +148,12 @@ fn decodes(record: Record<'_>) -> bool {
         && (collection != DOMAINS.name || serde_json::from_slice::<DomainRecord>(value).is_ok())
 }
 
-/// Build b734912e wrote the file, and no later build may replace it. Its secrets belong to no server.
-#[tokio::test]
-async fn the_oldest_supported_backup_is_restored() {
-    use muster_proto::accounts::stored::CREDENTIALS;
-    use muster_proto::runtime_settings::{LiveSettings, SETTINGS};
-    use muster_proto::store::{CLUSTER, Codec};
-    use muster_proto::{invitations::Token, room, sasl};
-    use serde_json::json;
+/// Returns the restored server and the number of its records.
+async fn restore_and_decode(backup: &[u8]) -> (Server, u64) {
     // The features register the types of their states.
     drop(Features::new(muster_features::all()));
-    let (new, hall) = (Server::new(IN_DIRECTORY).await, "hall@conference.localhost");
-    new.restore(include_bytes!("golden/oldest.backup")).await.unwrap();
+    let new = Server::new(IN_DIRECTORY).await;
+    new.restore(backup).await.unwrap();
     new.start().await.unwrap();
     let mut count = 0;
     let mut visit = |record: Record<'_>| {
@@ -170,9 +164,31 @@ async fn the_oldest_supported_backup_is_restored() {
         ControlFlow::Continue(())
     };
     storage::scan(&new.config.storage, &mut visit).await.unwrap();
+    (new, count)
+}
+
+/// `tests/system/release_backups.py` writes these files, and reads them through a running node.
+#[tokio::test]
+async fn each_record_in_the_backups_of_releases_is_decoded() {
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/golden")).unwrap() {
+        let backup = std::fs::read(entry.unwrap().path()).unwrap();
+        let saved: u64 = verify(&backup[..]).unwrap().records.values().sum();
+        assert_eq!(restore_and_decode(&backup).await.1, saved);
+    }
+}
+
+/// Build b734912e wrote the file, and no later build may replace it. Its secrets belong to no server.
+#[tokio::test]
+async fn the_oldest_supported_backup_is_restored() {
+    use muster_proto::accounts::stored::CREDENTIALS;
+    use muster_proto::runtime_settings::{LiveSettings, SETTINGS};
+    use muster_proto::store::{CLUSTER, Codec};
+    use muster_proto::{invitations::Token, room, sasl};
+    use serde_json::json;
+    let (new, count) = restore_and_decode(include_bytes!("golden/oldest.backup")).await;
     assert_eq!(count, 158);
 
-    let store = &*new.storage;
+    let (store, hall) = (&*new.storage, "hall@conference.localhost");
     let keys = CREDENTIALS.get("juliet@localhost").read(store).await.unwrap();
     assert!(sasl::is_password("pw", keys.as_ref(), 10_000));
     assert!(CREDENTIALS.get("paris@localhost").read(store).await.unwrap().unwrap().disabled);
