@@ -131,7 +131,10 @@ class User:
 
 
 def report(**more):
-    print(json.dumps({**counters, 'faults': faults[:5], **more}), flush=True)
+    # A report has the first faults. The others can explain them.
+    while faults[5:]:
+        print(faults.pop(5), file=sys.stderr)
+    print(json.dumps({**counters, 'faults': faults, **more}), flush=True)
 
 
 async def enter(users):
