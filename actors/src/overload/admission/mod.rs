@@ -77,7 +77,8 @@ pub struct AdmissionQueue {
 
 struct State {
     window: Window,
-    waiting: Turns<oneshot::Sender<()>>,
+    /// Each connection gets the time of its turn.
+    waiting: Turns<oneshot::Sender<Duration>>,
     /// The permits by their number.
     held: BTreeMap<u64, Holder>,
     /// The kinds of holders at the last expiry.
@@ -128,11 +129,13 @@ impl AdmissionQueue {
         leaves: impl Future<Output = ()>,
     ) -> Result<LoginPermit, NotAdmitted> {
         let (entry, mut turn) = self.enter(Path::new(class, address));
+        // A thread can work in long batches, between which it has no ready tasks. Only this delay shows them.
+        let mut wake_delay = Duration::ZERO;
         if turn.try_recv().is_err() {
             tokio::select! {
                 biased;
                 () = leaves => return Err(NotAdmitted::Left),
-                _ = turn => {}
+                Ok(at) = turn => wake_delay = clock::now().saturating_sub(at),
                 () = sleep(WAIT_MAX) => {
                     crate::runtime::metrics::muster_logins_refused_total().increment(1);
                     return Err(NotAdmitted::TimedOut);
@@ -143,11 +146,12 @@ impl AdmissionQueue {
         // A new task runs after all tasks that are ready now.
         drop(actix_rt::spawn(std::future::ready(())).await);
         let now = clock::now();
-        self.update(now, |state| state.window.adapt(now.saturating_sub(began), state.in_use(), now));
+        let delay = now.saturating_sub(began).max(wake_delay);
+        self.update(now, |state| state.window.adapt(delay, state.in_use(), now));
         Ok(LoginPermit::new(entry, now))
     }
 
-    fn enter(self: &Arc<Self>, path: Path) -> (QueueEntry, oneshot::Receiver<()>) {
+    fn enter(self: &Arc<Self>, path: Path) -> (QueueEntry, oneshot::Receiver<Duration>) {
         let ((sender, turn), now) = (oneshot::channel(), clock::now());
         let mut state = self.state.lock();
         state.last_number += 1;
@@ -255,7 +259,7 @@ impl State {
         {
             self.held.insert(number, Holder { expires_at: now + SERVER_WAIT_MAX, ..Holder::default() });
             // If the connection has just ended, its entry releases the permit.
-            _ = sender.send(());
+            _ = sender.send(now);
         }
     }
 }

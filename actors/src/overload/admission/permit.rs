@@ -34,7 +34,7 @@ const BATCHES_MAX: u8 = 32;
 pub struct LoginPermit {
     entry: QueueEntry,
     /// Set while the login waits for a new permit.
-    turn: Option<oneshot::Receiver<()>>,
+    turn: Option<oneshot::Receiver<Duration>>,
     answers: u32,
     /// The number of answers that the server owes.
     open_requests: u32,

@@ -42,7 +42,20 @@ async fn a_flood_delays_another_address_and_an_administrator_by_one_turn_each() 
     let others = [USER, "2001:db8::1".parse().unwrap()].map(|it| enter(queue.web_class(it), it));
     assert_eq!(queue.web_class(USER), PeerClass::Web);
     all.truncate(all.len() - 3);
-    assert!(others.into_iter().all(|(_, turn)| turn.now_or_never() == Some(Ok(()))));
+    assert!(others.into_iter().all(|(_, turn)| matches!(turn.now_or_never(), Some(Ok(_)))));
+}
+
+#[actix::test]
+async fn the_window_shrinks_if_a_thread_notices_a_turn_late() {
+    let queue = AdmissionQueue::new(&[]);
+    let all = fill(&queue);
+    let mut acquired = std::pin::pin!(queue.acquire(PeerClass::Web, USER, pending()));
+    assert!(acquired.as_mut().now_or_never().is_none());
+    // Work at the latest time does not decay.
+    queue.state.lock().window.charge(Duration::from_secs(1), false, Duration::MAX);
+    queue.state.lock().waiting.pop(Duration::ZERO).unwrap().1.send(Duration::ZERO).unwrap();
+    acquired.await.unwrap();
+    assert!(queue.state.lock().window.permits() < all.len());
 }
 
 #[actix::test]
