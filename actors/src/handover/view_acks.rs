@@ -17,7 +17,7 @@ use crate::message::call::Call;
 use crate::runtime::executor::Executor;
 use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::SlotKey;
-use crate::state::moving_slots::view_acks::{DepartedSlots, VIEW_ACK_TIME_MAX};
+use crate::state::moving_slots::view_acks::{DepartedSlots, view_ack_time_max};
 use crate::state::registry::EntityRegistry;
 use crate::state::stops::{STORE, Stage};
 
@@ -97,7 +97,7 @@ impl NodeContext {
         let lowest_applied_epoch = view_acks.lowest_applied_epoch(&others);
         departed.retain(|it| {
             let waits =
-                lowest_applied_epoch < it.epoch && it.since.elapsed() <= VIEW_ACK_TIME_MAX + self.grace();
+                lowest_applied_epoch < it.epoch && it.since.elapsed() <= view_ack_time_max(self.grace());
             waits || !self.send_slots_moved(it.role, it.to, &it.slots) && others.contains(&it.to)
         });
     }

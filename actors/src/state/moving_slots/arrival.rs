@@ -9,7 +9,7 @@ use muster_proto::machine::{Input, SocketId};
 use tokio::time::Instant;
 
 use super::table_diff::SlotSource;
-use super::view_acks::{MessageSource, VIEW_ACK_TIME_MAX};
+use super::view_acks::{MessageSource, view_ack_time_max};
 use super::{Handovers, ParkedCall, SlotKey};
 use crate::message::call::Call;
 
@@ -79,7 +79,7 @@ impl OrphanedSlot {
     /// Whether earlier messages may still arrive, given the lowest epoch that the other nodes have applied. The wait is
     /// limited.
     pub(crate) fn may_receive_more(&self, lowest_applied_epoch: u64, grace: Duration) -> bool {
-        self.since.elapsed() <= VIEW_ACK_TIME_MAX + grace && lowest_applied_epoch < self.epoch
+        self.since.elapsed() <= view_ack_time_max(grace) && lowest_applied_epoch < self.epoch
     }
 
     /// Whether the slot may still wait for the node that has given it to the dead owner.
@@ -319,6 +319,15 @@ mod tests {
     fn noted(what: &'static str) -> ParkedCall {
         let address = jid::BareJid::new(&what.replace(' ', "-")).unwrap();
         Box::new((KindId(0), address, Call::Resume))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_orphaned_slot_waits_for_the_messages_of_a_slow_member() {
+        let orphaned = OrphanedSlot { epoch: 8, since: Instant::now() };
+        tokio::time::advance(Duration::from_secs(40)).await;
+        for (applied, grace, waits) in [(7, 15, true), (8, 15, false), (7, 0, false)] {
+            assert_eq!(orphaned.may_receive_more(applied, Duration::from_secs(grace)), waits);
+        }
     }
 
     fn said(mut arrival: Arrival) -> Vec<String> {

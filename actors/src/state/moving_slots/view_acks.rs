@@ -11,9 +11,13 @@ use tokio::time::Instant;
 
 use crate::state::moving_slots::SlotKey;
 
-/// How long a moved slot waits for nodes that do not report their view, besides the grace of the cluster. Silent nodes are
-/// removed from the view before that.
-pub(crate) const VIEW_ACK_TIME_MAX: Duration = Duration::from_secs(4);
+/// How long a moved slot waits for nodes that do not report their view. Afterwards their older messages can arrive out of order.
+///
+/// Silent nodes are removed from the view within seconds. During a grace of the cluster, a slow node stays a member however late
+/// it reports. That wait ends before the new owner gives up the handover.
+pub(crate) fn view_ack_time_max(grace: Duration) -> Duration {
+    Duration::from_secs(if grace.is_zero() { 4 } else { 50 })
+}
 
 /// The view that each node has applied, and the slots that wait for these acknowledgements.
 #[derive(Default)]
