@@ -142,7 +142,11 @@ fn decodes(record: Record<'_>) -> bool {
         Position::Field(field) => (catalogue::Shape::Map, field),
         Position::Entry(_) => (catalogue::Shape::Log, ""),
     };
-    let Record { collection, value, .. } = record;
+    let Record { collection, owner, value, .. } = record;
+    // The keys of a site are plain bytes.
+    if collection == "sites" && owner != muster_proto::store::CLUSTER {
+        return true;
+    }
     catalogue::find(collection).is_some_and(|table| table.shape == shape && (table.decodes)(field, value))
         && (collection != FEATURES.name || States::decodes(field, value))
         && (collection != DOMAINS.name || serde_json::from_slice::<DomainRecord>(value).is_ok())
