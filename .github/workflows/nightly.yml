@@ -36,7 +36,6 @@ jobs:
       matrix:
         test:
           - acme
-          - arm64
           - block-lists
           - crowds
           - deployment
