@@ -80,6 +80,22 @@ long-soak: $(if $(MUSTER),,build) needs-postgres ## Memory, descriptors and rows
 	$(call need,command -v python3,python3)
 	mkdir -p var && python3 -B tests/system/soak.py $(or $(MUSTER),$(RELEASE)) $(or $(SOAK_MINUTES),120) var/soak.jsonl
 
+ARM64 := aarch64-unknown-linux-gnu
+
+.PHONY: arm64-program
+arm64-program: needs web
+	$(SUDO) dpkg --add-architecture arm64
+	$(call need,command -v aarch64-linux-gnu-gcc && command -v qemu-aarch64 && dpkg -s libssl-dev:arm64,gcc-aarch64-linux-gnu libc6-dev-arm64-cross libssl-dev:arm64 qemu-user)
+	rustup target add $(ARM64)
+	PKG_CONFIG_ALLOW_CROSS=1 PKG_CONFIG_LIBDIR=/usr/lib/aarch64-linux-gnu/pkgconfig \
+	  cargo build --profile $(PROFILE) --locked -p muster --target $(ARM64) --config 'target.$(ARM64).linker="aarch64-linux-gnu-gcc"'
+
+# QEMU's default processor authenticates pointers, which is slow.
+.PHONY: long-arm64
+long-arm64: arm64-program $(if $(BUILT),,harness) ## Cross-compile for arm64 on Debian, and play a chat with a failover and a drain under QEMU
+	printf '#!/bin/sh\nexec qemu-aarch64 -cpu cortex-a72 %s "$$@"\n' $(abspath $(TARGET))/$(ARM64)/$(PROFILE)/muster | install /dev/stdin $(TARGET)/$(ARM64)/emulated
+	$(UNTIMED) --muster $(TARGET)/$(ARM64)/emulated --out var/arm64 --seed 1 --minutes 0.01 --factor 0.1 --fault crash,drain --load pairs,rooms
+
 .PHONY: long-limits
 long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
 	$(call need,command -v python3,python3)

@@ -36,6 +36,7 @@ jobs:
       matrix:
         test:
           - acme
+          - arm64
           - block-lists
           - crowds
           - deployment
