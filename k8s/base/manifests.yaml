@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: f95e50f3b47751b6d2b9c1606d59e684
+# k8s/generate has written this file and muster.toml. Checksum: d65a13383c123cb811fbac5f78baa18e
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -18,7 +18,6 @@ spec:
     - ports:
         - port: client
         - port: client-tls
-        - port: dashboard
         - port: server
     - ports:
         - port: web
@@ -33,6 +32,9 @@ spec:
     - ports:
         - port: metrics
       from: [{"namespaceSelector":{}},{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"muster","app.kubernetes.io/name":"muster-job"}}}]
+    - ports:
+        - port: dashboard
+      from: [{"podSelector":{}}]
 ---
 # One pod at a time: its sessions and rooms move to the others before the next pod stops.
 apiVersion: policy/v1

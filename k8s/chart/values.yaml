@@ -155,6 +155,7 @@ storage:
 # One PostgreSQL server with a disk. The chart starts it if it needs PostgreSQL and storage.postgres.url is empty.
 bundledPostgres:
   # A Debian-based image. A new major version cannot read the disk of an older one.
+  # The tag follows the security updates of PostgreSQL. Add @sha256:DIGEST to pin one.
   image: docker.io/library/postgres:17-bookworm
   size: 10Gi
   # Empty: the default class of the cluster.
@@ -198,7 +199,7 @@ jobs:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 1Gi}
   # An image with Bash, for `helm test`.
-  testImage: bash:5
+  testImage: docker.io/library/bash:5
 
 # The Service for clients (5222, 5223), other servers (5269) and, without an Ingress, browsers (443).
 service:
@@ -292,6 +293,9 @@ networkPolicy:
   enabled: true
   metricsFrom:
     - namespaceSelector: {}
+  # The dashboard and the API, unless service.dashboard publishes them.
+  dashboardFrom:
+    - podSelector: {}
   componentsFrom:
     - podSelector: {}
   # Empty: all sources.

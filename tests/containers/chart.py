@@ -118,6 +118,8 @@ def check_dashboard():
         expect('the Services of the dashboard', names, [service])
         listeners = tomllib.loads(objects['ConfigMap', 'muster']['data']['muster.toml'])['listener']
         expect('its PROXY protocol', ['proxy_protocol' in it for it in listeners if it['address'] == '[::]:8443'], [bool(option)])
+        rules = [it for it in objects['NetworkPolicy', 'muster']['spec']['ingress'] if {'port': 'dashboard'} in it['ports']]
+        expect('it admits all sources', any('from' not in it for it in rules), bool(option))
 
 
 def check_restore():

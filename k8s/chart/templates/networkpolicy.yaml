@@ -13,7 +13,7 @@ spec:
     - ports:
         - port: client
         - port: client-tls
-        {{- if include "muster.adminServices" $ }}
+        {{- if and (include "muster.adminServices" $) $.Values.service.dashboard }}
         - port: dashboard
         {{- end }}
         {{- if $.Values.federation.enabled }}
@@ -40,6 +40,11 @@ spec:
         - port: metrics
       from: {{ append (.metricsFrom | default list) $jobs | toJson }}
     {{- /* A rule with an empty list would admit all sources. */}}
+    {{- if and (include "muster.adminServices" $) .dashboardFrom }}
+    - ports:
+        - port: dashboard
+      from: {{ toJson .dashboardFrom }}
+    {{- end }}
     {{- if and $.Values.components .componentsFrom }}
     - ports:
         - port: component

@@ -9,4 +9,4 @@ ingress: {enabled: true, backendTls: false, proxies: [10.244.0.0/16]}
 service: {type: ClusterIP}
 federation: {enabled: false}
 components: [{name: irc.chat.example.org}]
-networkPolicy: {metricsFrom: [], componentsFrom: []}
+networkPolicy: {metricsFrom: [], dashboardFrom: [], componentsFrom: []}
