@@ -1,6 +1,6 @@
 //! A change of a stable interface needs a line in `CHANGELOG.md`. That line has a checksum of the interface in a comment.
 //!
-//! The checksums cover names, types and defaults, and no prose. Other tests compare their sources with the code.
+//! The checksums cover names, types and defaults, and little prose. Other tests compare their sources with the code.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,7 @@ fn settings(file: &str) -> Facts {
     let (mut facts, mut header) = (Facts::new(), "");
     for written in file.lines() {
         let line = written.trim_start_matches(['#', ' ']);
+        facts.extend(line.split_once("Default: ").map(|(_, default)| format!("{header} {default}")));
         for (key, value) in line.parse::<toml::Table>().unwrap_or_default() {
             header = if line.starts_with('[') { line } else { header };
             facts.insert(format!("{header} {key}"));
@@ -40,6 +41,16 @@ fn reference(page: &str) -> Facts {
         }
     };
     page.split("\n#").map(|section| section.lines().filter_map(fact).collect::<String>()).collect()
+}
+
+/// The commands, and the introduction of their page, which has the common options and the exit codes.
+fn commands(page: &str) -> Facts {
+    reference(page).into_iter().chain(page.split("\n## ").next().map(str::to_owned)).collect()
+}
+
+/// The values of the chart with their defaults.
+fn chart_values(file: &str) -> Facts {
+    Facts::from([file.lines().filter(|line| !line.trim_start().starts_with('#')).collect()])
 }
 
 /// The golden files in a directory.
@@ -80,7 +91,8 @@ fn each_change_of_an_interface_is_in_the_changelog() {
     let (changelog, mut faults) = (read("CHANGELOG.md"), Vec::new());
     for (name, facts) in [
         ("settings", settings(&read("muster.toml"))),
-        ("commands", reference(&read("docs/commands.md"))),
+        ("chart", chart_values(&read("k8s/chart/values.yaml"))),
+        ("commands", commands(&read("docs/commands.md"))),
         ("api", reference(&read("docs/api-reference.md"))),
         ("metrics", reference(&read("docs/metrics.md"))),
         ("data", stored_data()),
@@ -103,6 +115,9 @@ fn only_prose_and_examples_can_change_without_a_line() {
         words.split(' ').for_each(|word| assert!(changes(word), "{word}"));
     };
     check(settings, "[node]\n# prose\nweight = 100\n# zone = 'prose'\n", "node weight 100 zone");
+    check(settings, "# prose. Default: 1024.\n", "1024");
+    check(chart_values, "core:\n  # prose\n  replicas: 3\n", "core replicas 3");
+    check(commands, "# A\nexit code 64\n## init\nprose\n", "64 init");
     let page = "# A\n## init\nprose\n- Scope: read\n| `port` | integer | prose. Default: `80` |\n";
     check(reference, page, "init read port integer 80");
 }
