@@ -250,10 +250,12 @@ impl<A: AdmissionPolicy> Acceptor<A> {
         while self.wants_connections() {
             let _ = timeout(OPEN_CHECK_INTERVAL, self.accept(Some(&listener))).await;
         }
-        // Without the filter, only the handshakes of the last moment are reset.
-        let _ = SockRef::from(&listener).attach_filter(&DROP_SYN);
+        // Newer kernels refuse the filter to an unprivileged process. New connections would then prolong the wait for
+        // handshakes, so the port closes when its queue is empty. That resets the handshakes of the last moment.
+        let has_filter = SockRef::from(&listener).attach_filter(&DROP_SYN).is_ok();
+        let wait = if has_filter { HANDSHAKE_TIME_MAX } else { Duration::from_millis(1) };
         for _ in 0..2 * BACKLOG {
-            if timeout(HANDSHAKE_TIME_MAX, self.accept(Some(&listener))).await != Ok(true) {
+            if timeout(wait, self.accept(Some(&listener))).await != Ok(true) {
                 return;
             }
         }
