@@ -1,8 +1,11 @@
 //! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it, `SEEDS=n` sets their number,
 //! `FIRST=n` the first seed. `SITES=3` chooses the histories with sites.
 
+use std::backtrace::Backtrace;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
+use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_simulation::{Invariant, Outcome, aloud};
@@ -40,10 +43,31 @@ struct Totals {
     marks: BTreeMap<&'static str, u64>,
 }
 
+/// Runs a function. Any panic of this thread is an error, also one that a node or its runtime has caught.
+fn without_panic<T>(run: impl FnOnce() -> T) -> Result<T, Backtrace> {
+    thread_local!(static FIRST: RefCell<Option<Backtrace>> = const { RefCell::new(None) });
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = take_hook();
+        set_hook(Box::new(move |panic| {
+            FIRST.set(Some(FIRST.take().unwrap_or_else(Backtrace::force_capture)));
+            print(panic);
+        }));
+    });
+    let result = catch_unwind(AssertUnwindSafe(run));
+    FIRST.take().map_or_else(|| result.map_err(|_| Backtrace::disabled()), Err)
+}
+
+#[test]
+fn a_caught_panic_fails_only_its_own_history() {
+    assert!(without_panic(|| catch_unwind(|| panic!("in a task")).is_err()).is_err());
+    assert!(without_panic(|| ()).is_ok());
+}
+
 fn attempt(seed: u64, totals: &Mutex<Totals>) -> Option<Failure> {
-    let outcome = match catch_unwind(AssertUnwindSafe(|| play(seed, false))) {
+    let outcome = match without_panic(|| play(seed, false)) {
         Ok(outcome) => outcome,
-        Err(_) => return Some((seed, "it panics".into(), String::new())),
+        Err(backtrace) => return Some((seed, "it panics".into(), backtrace.to_string())),
     };
     let mut totals = totals.lock();
     outcome.tolerated.iter().for_each(|invariant| *totals.tolerated.entry(*invariant).or_default() += 1);
