@@ -13,16 +13,21 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap()
 }
 
-/// The keys of `muster.toml` with their defaults. A value that is commented out is only an example.
+/// The parts of a text between two of these marks.
+fn enclosed<'a>(text: &'a str, marks: &'a [char]) -> impl Iterator<Item = &'a str> {
+    text.split(marks).skip(1).step_by(2)
+}
+
+/// The keys of `muster.toml` with their values, and the allowed values that its comments quote.
+/// A value that is commented out counts too, because it can be the default of an optional section.
 fn settings(file: &str) -> Facts {
     let (mut facts, mut header) = (Facts::new(), "");
-    for written in file.lines() {
-        let line = written.trim_start_matches(['#', ' ']);
+    for line in file.lines().map(|line| line.trim_start_matches(['#', ' '])) {
+        facts.extend(enclosed(line, &['"']).map(|value| format!("{header} {value}")));
         facts.extend(line.split_once("Default: ").map(|(_, default)| format!("{header} {default}")));
         for (key, value) in line.parse::<toml::Table>().unwrap_or_default() {
             header = if line.starts_with('[') { line } else { header };
-            facts.insert(format!("{header} {key}"));
-            facts.extend((line == written).then(|| format!("{header} {key} {value}")));
+            facts.insert(format!("{header} {key} {value}"));
         }
     }
     facts
@@ -48,7 +53,19 @@ fn commands(page: &str) -> Facts {
     reference(page).into_iter().chain(page.split("\n## ").next().map(str::to_owned)).collect()
 }
 
-/// The values of the chart with their defaults.
+/// The metrics, and the values of labels that their descriptions list.
+fn metrics(page: &str) -> Facts {
+    let lists = enclosed(page, &['(', ')']).filter(|text| text.contains(", "));
+    reference(page).into_iter().chain(lists.map(str::to_owned)).collect()
+}
+
+/// The names of events, fields and values, for each line of a section.
+fn events(page: &str, heading: &str) -> Facts {
+    let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    section.lines().map(|line| enclosed(line, &['`']).collect()).collect()
+}
+
+/// The values of the chart with their defaults, or their schema.
 fn chart_values(file: &str) -> Facts {
     Facts::from([file.lines().filter(|line| !line.trim_start().starts_with('#')).collect()])
 }
@@ -91,10 +108,12 @@ fn each_change_of_an_interface_is_in_the_changelog() {
     let (changelog, mut faults) = (read("CHANGELOG.md"), Vec::new());
     for (name, facts) in [
         ("settings", settings(&read("muster.toml"))),
-        ("chart", chart_values(&read("k8s/chart/values.yaml"))),
+        ("chart", chart_values(&(read("k8s/chart/values.yaml") + &read("k8s/chart/values.schema.json")))),
         ("commands", commands(&read("docs/commands.md"))),
         ("api", reference(&read("docs/api-reference.md"))),
-        ("metrics", reference(&read("docs/metrics.md"))),
+        ("events", events(&read("docs/events.md"), "Events")),
+        ("journal", events(&read("docs/journal.md"), "The form of a record")),
+        ("metrics", metrics(&read("docs/metrics.md"))),
         ("data", stored_data()),
         ("protocol", &golden("actors/src/testing/golden") | &golden("cluster/src/wire/golden")),
     ] {
@@ -108,14 +127,16 @@ fn each_change_of_an_interface_is_in_the_changelog() {
 }
 
 #[test]
-fn only_prose_and_examples_can_change_without_a_line() {
+fn only_prose_can_change_without_a_line() {
     let check = |facts: fn(&str) -> Facts, text: &str, words: &str| {
         let changes = |word: &str| checksum(&facts(&text.replace(word, "9"))) != checksum(&facts(text));
         assert!(!changes("prose"), "{text}");
         words.split(' ').for_each(|word| assert!(changes(word), "{word}"));
     };
-    check(settings, "[node]\n# prose\nweight = 100\n# zone = 'prose'\n", "node weight 100 zone");
-    check(settings, "# prose. Default: 1024.\n", "1024");
+    check(settings, "[node]\n# prose\nweight = 100\n# retries = 3\n", "node weight 100 retries 3");
+    check(settings, "# prose, or \"direct\". Default: 1024.\n", "direct 1024");
+    check(metrics, "| `pushes` | prose (sent, delayed) (see prose) |\n", "pushes sent delayed");
+    check(|page| events(page, "A"), "\n## A\n| `left` | prose | `nick` |\n## B\n`prose`", "left nick");
     check(chart_values, "core:\n  # prose\n  replicas: 3\n", "core replicas 3");
     check(commands, "# A\nexit code 64\n## init\nprose\n", "64 init");
     let page = "# A\n## init\nprose\n- Scope: read\n| `port` | integer | prose. Default: `80` |\n";
