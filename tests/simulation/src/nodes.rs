@@ -18,6 +18,7 @@ use muster_proto::stream::Profile;
 use muster_proto::wire::{VERSION, VersionGuard};
 use muster_sites::{HasSite, SITES};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -88,6 +89,8 @@ struct NodeProcess {
     line: AbortHandle,
     /// Continues the process when its processor is free.
     alarm: Option<Pin<Box<Sleep>>>,
+    /// True after the signal to stop. The channel closes when the process ends.
+    is_stopping: watch::Sender<bool>,
 }
 
 impl Nodes {
@@ -230,6 +233,7 @@ impl Nodes {
             system,
             line: line_task,
             alarm: None,
+            is_stopping: watch::Sender::new(false),
         };
         all.nodes[place].run = Some(run);
         all.nodes[place].paused = false;
@@ -261,11 +265,19 @@ impl Nodes {
     }
 
     /// Stops a node in order. Returns when its process has ended or was killed.
+    /// Like a real process, it stops only once: a further call just waits for that end.
     pub async fn drain(&self, place: HostId) {
+        let signal = |run: &NodeProcess| (run.is_stopping.send_replace(true), run.is_stopping.subscribe());
+        let Some((was_stopping, mut stopping)) = self.0.borrow().nodes[place].run.as_ref().map(signal) else {
+            return;
+        };
+        if was_stopping {
+            return drop(stopping.wait_for(|_| false).await);
+        }
         let since = Instant::now();
         let task = {
             let all = self.0.borrow();
-            let Some(run) = &all.nodes[place].run else { return };
+            let run = all.nodes[place].run.as_ref().expect("the process has just got the signal");
             note!(all.history, "n{place} is drained");
             let (system, _outside) = (run.system.clone(), enter(&run.environment));
             let local = run.local.borrow();
