@@ -38,6 +38,7 @@ fn reference(page: &str) -> Facts {
     let fact = |line: &str| match line.rsplit_once(" | ") {
         Some((cells, help)) if line.starts_with("| `") => {
             let values = help.find(". One of `").or(help.find(". Default: `"));
+            let values = if help.contains("default") { Some(0) } else { values };
             Some(format!("{cells}{}", values.map_or("", |at| &help[at..])))
         }
         _ => {
@@ -141,4 +142,5 @@ fn only_prose_can_change_without_a_line() {
     check(commands, "# A\nexit code 64\n## init\nprose\n", "64 init");
     let page = "# A\n## init\nprose\n- Scope: read\n| `port` | integer | prose. Default: `80` |\n";
     check(reference, page, "init read port integer 80");
+    check(reference, "| `limit` | integer | 50 by default |\n", "50");
 }
