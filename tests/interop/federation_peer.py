@@ -24,6 +24,8 @@ HEADER = (
 STARTTLS = "<{} xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>"
 # Far over the limit of messages from one domain.
 FLOOD = 30_000
+# That limit. A domain can use one minute of it at once, and can owe ten further seconds.
+STANZAS_PER_SECOND, BURST_SECONDS = 100, 70
 CONNECTIONS = 500
 
 
@@ -233,6 +235,7 @@ async def scene(folder, port, server_port, own_port):
     others = await asyncio.create_subprocess_exec(sys.executable, __file__, "talk", folder, str(port), stdin=pipe, stdout=pipe)
     files = await certificates(server_port, folder, to)
     await asyncio.start_server(answering(files), "127.0.0.1", own_port)
+    begin = time.monotonic()
     for what, act in {
         "forged senders and keys": forgeries(server_port, files, victim),
         "endless elements": endless(server_port, files, to),
@@ -248,7 +251,9 @@ async def scene(folder, port, server_port, own_port):
         print(f"{what}: others waited {longest:.2f} s at most, {memory(folder)} MiB", flush=True)
         assert memory(folder) < 600
     heard = [victim.inbox.get_nowait()["body"] for _ in range(victim.inbox.qsize())]
-    assert "Forged" not in heard and 0 < heard.count("Flood") < FLOOD // 2, heard.count("Flood")
+    # A node can delay the excess or refuse it, so only the rate is certain.
+    allowed = STANZAS_PER_SECOND * (BURST_SECONDS + time.monotonic() - begin)
+    assert "Forged" not in heard and 0 < heard.count("Flood") <= allowed, (heard.count("Flood"), allowed)
     others.stdin.close()
     await asyncio.gather(others.wait(), victim.disconnect())
 
