@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::{assert_none, root};
+use crate::{assert_none, enclosed, root};
 
 const ARCHITECTURE_WORDS_MAX: usize = 2_500;
 /// The handwritten words of `docs/` and of the documents at the root.
@@ -37,7 +37,7 @@ fn the_documents_are_short() {
 
 /// The paths in code spans that do not exist. Each path begins at the root of the repository.
 fn missing_paths(markdown: &str) -> Vec<&str> {
-    let spans = markdown.split('`').skip(1).step_by(2).filter(|span| !span.contains(char::is_whitespace));
+    let spans = enclosed(markdown, &['`']).filter(|span| !span.contains(char::is_whitespace));
     let paths = spans.filter(|span| span.contains(['/', '.']));
     paths.filter(|path| !root().join(path).exists()).collect()
 }

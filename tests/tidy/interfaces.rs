@@ -4,18 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::{assert_none, root, sources};
+use crate::{assert_none, enclosed, root, sources};
 
 /// The facts that define an interface.
 type Facts = BTreeSet<String>;
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap()
-}
-
-/// The parts of a text between two of these marks.
-fn enclosed<'a>(text: &'a str, marks: &'a [char]) -> impl Iterator<Item = &'a str> {
-    text.split(marks).skip(1).step_by(2)
 }
 
 /// The keys of `muster.toml` with their values, and the allowed values that its comments quote.
