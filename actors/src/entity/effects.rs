@@ -356,6 +356,11 @@ impl<M: EntityKind> EntityActor<M> {
             }
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
             self.report_dead_socket_nodes(ctx);
+            // The slot has moved on. Otherwise each node on its way would wait for the same effects.
+            if let Some((_, deadline)) = self.leaving.as_deref_mut() {
+                reached!("entity-in-transit-has-pending-effects", if !self.tracker.is_settled());
+                *deadline = Instant::now();
+            }
         }
     }
 

@@ -60,6 +60,7 @@ use backpressure::PostponedInputs;
 // queue: Effects and handovers that wait for a lease or a link | {BLOCKED_STEPS_MAX} steps for each entity | FIFO | {RELEASE_RETRY} | Inputs get `resource-constraint`.
 
 /// How long a moving entity waits for its pending effects. After that its clients repeat what is not safe.
+/// The wait can be circular: two moving entities have written to each other, and each message waits for its receiver's slot.
 const LEAVE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The pauses between checks for a lease or for room on a link.
@@ -106,7 +107,7 @@ pub struct EntityActor<M: EntityKind> {
     postponed: Option<Box<PostponedInputs>>,
     /// Inputs that wait for a filter.
     questions: Option<Box<questions::HeldInputs>>,
-    /// The new owner of the slot, and when the move began.
+    /// The new owner of the slot, and the end of the wait for pending effects.
     leaving: Option<Box<(u64, Instant)>>,
     lingering: bool,
     quiet_timer: passivation::QuietTimer,
@@ -298,7 +299,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.report_left();
             }
             Call::Leave(to) => {
-                self.leaving = Some(Box::new((to, Instant::now())));
+                self.leaving = Some(Box::new((to, Instant::now() + LEAVE_WAIT_MAX)));
                 self.await_all();
                 ctx.run_later(LEAVE_WAIT_MAX, |owner, ctx| owner.after_step(ctx));
             }
@@ -487,9 +488,9 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.held.is_empty() {
             return;
         }
-        if let Some(&(to, since)) = self.leaving.as_deref() {
+        if let Some(&(to, deadline)) = self.leaving.as_deref() {
             let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
-            if is_safe && self.questions.is_none() || since.elapsed() >= LEAVE_WAIT_MAX {
+            if is_safe && self.questions.is_none() || Instant::now() >= deadline {
                 self.report_all_safe(ctx);
                 if self.awaits_writes() || self.holds_local_input() {
                     self.release_later(ctx);

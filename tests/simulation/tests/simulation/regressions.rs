@@ -159,6 +159,12 @@ fn messages_stay_in_order_while_a_slot_moves_repeatedly() {
     reach("parked-message-moves-on", &races::slot_moves_twice());
 }
 
+/// Each node on the way of an entity waited again for its pending effects, so a drain exceeded its time limit.
+#[test]
+fn an_entity_in_transit_does_not_wait_again() {
+    reach("entity-in-transit-has-pending-effects", &races::slot_moves_twice());
+}
+
 /// The old owner of a slot has died during its handover, and its backup takes over.
 #[test]
 fn a_promoted_backup_keeps_the_order_of_messages() {
