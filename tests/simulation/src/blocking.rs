@@ -43,7 +43,7 @@ impl BlockingWorld {
                 job(world.clone()).await;
             }
             for site in SITES.map(|site| world.site(site)) {
-                let faults = [site.nodes.commits().faults(), site.store.faults()].concat();
+                let faults = [site.nodes.commits().faults(), site.store.writers().faults()].concat();
                 assert!(faults.is_empty(), "{faults:?}");
             }
         };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
-use muster_cluster::{GossipReport, NodeId};
+use muster_cluster::{GossipReport, NodeId, Slot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -146,6 +146,8 @@ pub struct NodeEnvironment {
     pub gossip_board: GossipBoard,
     /// The commits of all nodes.
     pub commits: Commits,
+    /// The writers of each slot in the store of this node.
+    pub writers: Commits,
     /// The way to other sites, if the cluster is a site.
     pub uplink: Option<Uplink>,
 }
@@ -214,6 +216,7 @@ impl Environment for NodeEnvironment {
 
     fn adopts(&self, kind: &'static str, address: &str) {
         self.commits.note_handover(kind, address, self.place);
+        self.writers.note_handover("slot", &Slot::of(address.as_bytes()).0.to_string(), self.place);
     }
 
     fn counts_messages(&self) -> bool {

@@ -191,6 +191,7 @@ impl Nodes {
             network: all.network.clone(),
             gossip_board: all.gossip_board.clone(),
             commits: all.commits.clone(),
+            writers: all.store.writers(),
             uplink: all.setting.uplink.clone(),
         });
         let local = LocalSet::new();

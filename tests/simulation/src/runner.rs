@@ -207,6 +207,7 @@ pub(crate) fn run<F: Future + 'static>(
             network: network.clone(),
             gossip_board: GossipBoard::default(),
             commits: Commits::default(),
+            writers: Commits::default(),
             uplink: None,
         });
         let inside = nodes::enter(&world);
@@ -370,7 +371,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         leftovers::check(&scene, &oracle).await;
     }
     nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
-    store.faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
+    store.writers().faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
     let demanded = |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
     verdict(&oracle, demanded, epoch, &history)
 }

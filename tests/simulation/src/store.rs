@@ -217,9 +217,9 @@ impl Store {
         *self.0.latency.lock() = latency;
     }
 
-    /// Violations by writers.
-    pub fn faults(&self) -> Vec<String> {
-        self.0.writers.faults()
+    /// The writers of each slot.
+    pub fn writers(&self) -> Commits {
+        self.0.writers.clone()
     }
 
     fn is_away(&self, from: HostId) -> bool {

@@ -109,7 +109,12 @@ impl Checks {
         self.data_unchanged();
         for cluster in SITES.map(|site| self.world.site(site)) {
             cluster.nodes.commits().faults().iter().for_each(|it| self.oracle.fault(Invariant::OneOwner, it));
-            cluster.store.faults().iter().for_each(|it| self.oracle.fault(Invariant::OneWriter, it));
+            cluster
+                .store
+                .writers()
+                .faults()
+                .iter()
+                .for_each(|it| self.oracle.fault(Invariant::OneWriter, it));
         }
     }
 
