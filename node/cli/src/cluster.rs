@@ -234,7 +234,8 @@ fn table(status: &Value) -> String {
     for node in status["nodes"].as_array().into_iter().flatten() {
         let member = &node["member"];
         let own = member["node"] == status["me"];
-        let load = if own { &status["load"] } else { &node["gossip"]["load"] };
+        let gossip = if member["state"] == "down" { &Value::Null } else { &node["gossip"] };
+        let load = if own { &status["load"] } else { &gossip["load"] };
         let both = |what: &str| {
             let count = |of: &str| node[format!("{of}_{what}")].as_u64().unwrap_or(0);
             format!("{}+{}", count("sessions"), count("rooms"))
@@ -262,4 +263,20 @@ fn table(status: &Value) -> String {
          CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\
          OWNED, BACKED: slots of sessions + slots of rooms. LOAD: below 1 the rest is headroom, above 1 work waits."
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State;
+
+    use super::*;
+
+    #[test]
+    fn the_table_omits_the_last_load_of_a_dead_node() {
+        let shows_load = |state: State| {
+            let node = json!({"member": {"node": "b", "state": state}, "gossip": {"load": {"rooms": 4711}}});
+            table(&json!({"me": "a", "nodes": [node]})).contains("4711")
+        };
+        assert!(shows_load(State::Up) && !shows_load(State::Down));
+    }
 }
