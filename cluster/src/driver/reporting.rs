@@ -38,7 +38,8 @@ impl MembershipDriver<'_> {
         self.ticks_without_lease = if is_explained { 0 } else { self.ticks_without_lease.saturating_add(1) };
         if std::mem::replace(&mut self.had_lease, holds) && !holds {
             metrics::muster_cluster_fenced_total().increment(1);
-            if !self.membership.left() && self.lease_outage.begins() {
+            // The other nodes can learn first that this one has left.
+            if !self.desired_state.is_gone() && self.lease_outage.begins() {
                 tracing::warn!("this node has lost contact with the majority of nodes; its users wait");
             }
         } else if holds && let Some(seconds) = self.lease_outage.ends() {
