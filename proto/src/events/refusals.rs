@@ -11,7 +11,7 @@ use crate::session;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use crate::store::QueueState;
 
-/// [`Decision::enforce`] at an account, with the event.
+/// `Decision::enforce` at an account, with the event.
 pub fn enforce_at_account(decision: &Decision, stanza: &mut Stanza, cx: &mut Cx<'_, '_>) -> Verdict {
     record_at_account(decision, stanza, cx);
     decision.enforce(stanza, cx.step)
@@ -26,7 +26,7 @@ pub fn record_at_account(decision: &Decision, stanza: &Stanza, cx: &mut Cx<'_, '
     }
 }
 
-/// [`Decision::enforce`] at a room, with the event.
+/// `Decision::enforce` at a room, with the event.
 pub fn enforce_at_room(decision: &Decision, stanza: &mut Stanza, cx: &mut RoomCx<'_, '_>) -> Verdict {
     record_at_room(decision, stanza, cx.room, cx.step);
     decision.enforce(stanza, cx.step)

@@ -1,10 +1,10 @@
 //! The admission queue. Each new connection waits here before the node spends any time on it, so also before TLS.
 //!
 //! - A connection that closes leaves the queue at no cost. One that waits for [`WAIT_MAX`] is refused.
-//! - Classes of peers, their networks and their addresses take [turns](turns).
+//! - Classes of peers, their networks and their addresses take [turns].
 //! - An admitted connection holds a [`LoginPermit`] until it has resumed, or its first requests are answered. It waits in no other queue.
 //!   Only a peer that has paused before the end of TLS takes a new turn.
-//! - The [window](window) is the number of permits. It follows the delay of the threads, so no rate or limit is configured.
+//! - The [window] is the number of permits. It follows the delay of the threads, so no rate or limit is configured.
 
 mod permit;
 #[cfg(test)]
@@ -64,7 +64,7 @@ pub enum PeerClass {
 pub enum NotAdmitted {
     /// The connection has ended while it waited.
     Left,
-    /// The connection has waited for [`WAIT_MAX`].
+    /// The connection has waited for `WAIT_MAX`.
     TimedOut,
 }
 
