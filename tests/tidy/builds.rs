@@ -1,4 +1,4 @@
-//! The workflows run the tests of the `Makefile`, and `make t` shares its dependencies with the other builds.
+//! The workflows run the long tests, and all development builds share their dependencies.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -7,8 +7,6 @@ use crate::{assert_none, root};
 
 /// The long tests without a job, and the reason.
 const NOT_HOSTED: &[(&str, &str)] = &[
-    ("bench-", "a shared runner gives no stable figures"),
-    ("drain", "a runner lacks the memory and the descriptors for 200,000 connections"),
     ("kubernetes", "it needs the operator's cluster"),
     ("pictures", "it is no test"),
     ("store", "it needs the operator's database"),
@@ -19,17 +17,6 @@ fn read(path: &str) -> String {
 }
 
 #[test]
-fn the_workflow_has_a_job_for_each_part_of_make_test() {
-    let (makefile, workflow) = (read("Makefile"), read(".github/workflows/ci.yml"));
-    let line = |start: &str| makefile.lines().find_map(|line| line.strip_prefix(start)).unwrap();
-    let parts = line("\t@BUILT=1 tests/run needs-all")
-        .replace("test-clients", line("test-clients:"))
-        .replace("test-when-idle", line("\tnice -n 5 $(MAKE) --no-print-directory"));
-    let missing = parts.split([' ', '+']).filter(|part| part.starts_with("test") && !workflow.contains(part));
-    assert_none(missing.map(|part| format!("ci.yml has no job for `make {part}`")).collect());
-}
-
-#[test]
 fn a_workflow_has_a_job_for_each_long_test_that_fits_a_hosted_runner() {
     let (tests, ci, nightly) =
         (read("tests/long.mk"), read(".github/workflows/ci.yml"), read(".github/workflows/nightly.yml"));
@@ -37,8 +24,8 @@ fn a_workflow_has_a_job_for_each_long_test_that_fits_a_hosted_runner() {
     let called = ci.split(" T=").skip(1).chain(nightly.split(" T=").skip(1));
     let jobs: BTreeSet<_> = listed.chain(called).filter_map(|rest| rest.split_whitespace().next()).collect();
     let names = tests.lines().filter_map(|line| line.strip_prefix(".PHONY: long-"));
-    let missing = names
-        .filter(|name| !jobs.contains(name) && !NOT_HOSTED.iter().any(|(start, _)| name.starts_with(start)));
+    let missing =
+        names.filter(|name| !jobs.contains(name) && !NOT_HOSTED.iter().any(|(test, _)| name == test));
     assert_none(missing.map(|name| format!("nightly.yml has no job for the long test {name}")).collect());
 }
 

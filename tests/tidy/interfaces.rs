@@ -1,10 +1,11 @@
-//! A change of a stable interface needs a line in `CHANGELOG.md`. That line has a checksum of the interface in a comment.
+//! Each stable interface has a snapshot in `snapshots/`, with one fact in each line. So a review sees what has changed.
 //!
-//! The checksums cover names, types and defaults, and little prose. Other tests compare their sources with the code.
+//! The snapshots have names, types and defaults, and little prose. Other tests compare their sources with the code.
+//! The golden files are the snapshots of stored records and of the protocol between nodes.
 
 use std::collections::BTreeSet;
 
-use crate::{assert_none, enclosed, root, sources};
+use crate::{enclosed, root, sources};
 
 /// The facts that define an interface.
 type Facts = BTreeSet<String>;
@@ -18,11 +19,18 @@ fn read(path: &str) -> String {
 fn settings(file: &str) -> Facts {
     let (mut facts, mut header) = (Facts::new(), "");
     for line in file.lines().map(|line| line.trim_start_matches(['#', ' '])) {
-        facts.extend(enclosed(line, &['"']).map(|value| format!("{header} {value}")));
-        facts.extend(line.split_once("Default: ").map(|(_, default)| format!("{header} {default}")));
-        for (key, value) in line.parse::<toml::Table>().unwrap_or_default() {
-            header = if line.starts_with('[') { line } else { header };
-            facts.insert(format!("{header} {key} {value}"));
+        let keys = line.parse::<toml::Table>().unwrap_or_default();
+        if keys.is_empty() {
+            facts.extend(enclosed(line, &['"']).map(|value| format!("{header} value {value:?}")));
+        }
+        facts.extend(line.split_once("Default: ").map(|(_, default)| format!("{header} default {default}")));
+        for (key, value) in keys {
+            if line.starts_with('[') {
+                header = line;
+                facts.insert(header.to_owned());
+            } else {
+                facts.insert(format!("{header} {key} = {value}"));
+            }
         }
     }
     facts
@@ -34,108 +42,138 @@ fn reference(page: &str) -> Facts {
         Some((cells, help)) if line.starts_with("| `") => {
             let values = help.find(". One of `").or(help.find(". Default: `"));
             let values = if help.contains("default") { Some(0) } else { values };
-            Some(format!("{cells}{}", values.map_or("", |at| &help[at..])))
+            Some(format!("{cells} | {}", values.map_or("", |at| help[at..].trim_start_matches(". "))))
         }
         _ => {
-            let labels = ["#", "- Scope: ", "- Request: ", "- Response ", "Value: "];
+            let labels = ["- Scope: ", "- Request: ", "- Response ", "Value: "];
             labels.iter().any(|label| line.starts_with(label)).then(|| line.to_owned())
         }
     };
-    page.split("\n#").map(|section| section.lines().filter_map(fact).collect::<String>()).collect()
+
+    let mut facts = Facts::new();
+    for section in page.split("\n#") {
+        let heading = section.lines().next().unwrap().trim_start_matches(['#', ' ']);
+        facts.insert(heading.to_owned());
+        facts.extend(section.lines().filter_map(fact).map(|fact| format!("{heading}: {fact}")));
+    }
+    facts
 }
 
 /// The commands, and the introduction of their page, which has the common options and the exit codes.
 fn commands(page: &str) -> Facts {
-    reference(page).into_iter().chain(page.split("\n## ").next().map(str::to_owned)).collect()
+    let introduction = page.split("\n## ").next().unwrap();
+    reference(page).into_iter().chain(introduction.lines().map(str::to_owned)).collect()
 }
 
 /// The metrics, and the values of labels that their descriptions list.
 fn metrics(page: &str) -> Facts {
-    let lists = enclosed(page, &['(', ')']).filter(|text| text.contains(", "));
-    reference(page).into_iter().chain(lists.map(str::to_owned)).collect()
+    let mut facts = reference(page);
+    for line in page.lines() {
+        let name = enclosed(line, &['`']).next().unwrap_or_default();
+        let lists = enclosed(line, &['(', ')']).filter(|text| text.contains(", "));
+        facts.extend(lists.map(|list| format!("{name}: {list}")));
+    }
+    facts
 }
 
 /// The names of events, fields and values, for each line of a section.
 fn events(page: &str, heading: &str) -> Facts {
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
-    section.lines().map(|line| enclosed(line, &['`']).collect()).collect()
+    section.lines().map(|line| enclosed(line, &['`']).collect::<Vec<_>>().join(" ")).collect()
 }
 
-/// The values of the chart with their defaults, or their schema.
+/// The lines of the chart's values or of their schema. Each line follows the keys that enclose it.
 fn chart_values(file: &str) -> Facts {
-    Facts::from([file.lines().filter(|line| !line.trim_start().starts_with('#')).collect()])
+    let mut facts = Facts::new();
+    let mut path: Vec<(usize, &str)> = Vec::new();
+    for line in file.lines() {
+        let text = line.trim_matches([' ', ',']).trim_end_matches(" {");
+        if text.starts_with('#') || !text.contains(char::is_alphanumeric) {
+            continue;
+        }
+
+        let indent = line.len() - line.trim_start().len();
+        path.retain(|(outer, _)| *outer < indent);
+        path.push((indent, text));
+        facts.insert(path.iter().map(|(_, text)| *text).collect::<Vec<_>>().join(" "));
+    }
+    facts
 }
 
-/// The golden files in a directory.
-fn golden(directory: &str) -> Facts {
-    let paths = root().join(directory).read_dir().unwrap().map(|entry| entry.unwrap().path());
-    let files = paths.filter(|path| path.extension().is_some_and(|extension| extension == "txt"));
-    files.map(|path| std::fs::read_to_string(path).unwrap()).collect()
-}
-
-/// The golden records, the names of all tables, and the versions of the schemas and of backups.
+/// The names of all tables, and the versions of the schemas and of backups.
 fn stored_data() -> Facts {
-    let mut facts = golden("proto/features/src/tests/golden");
+    let mut facts = Facts::new();
     for (_, text) in sources().iter().filter(|(path, _)| !path.contains("test")) {
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
         let tables =
             code.lines().filter(|line| !line.contains("//")).filter_map(|line| line.split_once("> = \""));
-        facts.extend(tables.filter_map(|(_, rest)| Some(rest.split_once("\",")?.0.to_owned())));
+        facts.extend(tables.filter_map(|(_, rest)| Some(format!("table {}", rest.split_once("\",")?.0))));
     }
-    assert!(facts.contains("cluster-settings"), "the declarations of tables have another form");
+    assert!(facts.contains("table cluster-settings"), "the declarations of tables have another form");
     for path in [
         "actors/storage/src/postgres/schema.rs",
         "actors/storage/src/sqlite/schema.rs",
         "node/admin/src/backup/format.rs",
     ] {
-        facts.insert(read(path).lines().find(|line| line.contains("const VERSION:")).unwrap().to_owned());
+        let code = read(path);
+        let version = code.lines().find_map(|line| line.split_once("const VERSION:")).unwrap().1;
+        facts.insert(format!("{path}: VERSION:{version}"));
     }
     facts
 }
 
-/// FNV-1a. The hash of the standard library can change with the compiler.
-fn checksum(facts: &Facts) -> u32 {
-    let bytes = facts.iter().flat_map(|fact| fact.bytes().chain([0]));
-    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+/// The facts that differ from the snapshot, in the form of a diff. `MUSTER_BLESS=1` first rewrites the snapshot.
+fn differences(name: &str, facts: &Facts) -> Vec<String> {
+    let path = format!("tests/tidy/snapshots/{name}.txt");
+    let current: BTreeSet<&str> =
+        facts.iter().map(|fact| fact.trim()).filter(|fact| !fact.is_empty()).collect();
+    if std::env::var_os("MUSTER_BLESS").is_some() {
+        let text: String = current.iter().flat_map(|fact| [fact, "\n"]).collect();
+        std::fs::write(root().join(&path), text).unwrap();
+    }
+
+    let snapshot = read(&path);
+    let recorded: BTreeSet<&str> = snapshot.lines().collect();
+    let removed = recorded.difference(&current).map(|fact| format!("{path}: - {fact}"));
+    let added = current.difference(&recorded).map(|fact| format!("{path}: + {fact}"));
+    removed.chain(added).collect()
 }
 
 #[test]
-fn each_change_of_an_interface_is_in_the_changelog() {
-    let (changelog, mut faults) = (read("CHANGELOG.md"), Vec::new());
+fn each_interface_equals_its_snapshot() {
+    let mut changes = Vec::new();
     for (name, facts) in [
         ("settings", settings(&read("muster.toml"))),
-        ("chart", chart_values(&(read("k8s/chart/values.yaml") + &read("k8s/chart/values.schema.json")))),
+        ("chart", chart_values(&read("k8s/chart/values.yaml"))),
+        ("chart-schema", chart_values(&read("k8s/chart/values.schema.json"))),
         ("commands", commands(&read("docs/commands.md"))),
         ("api", reference(&read("docs/api-reference.md"))),
         ("events", events(&read("docs/events.md"), "Events")),
         ("journal", events(&read("docs/journal.md"), "The form of a record")),
         ("metrics", metrics(&read("docs/metrics.md"))),
         ("data", stored_data()),
-        ("protocol", &golden("actors/src/testing/golden") | &golden("cluster/src/wire/golden")),
     ] {
-        let mark = format!("<!--{name}:{:08x}-->", checksum(&facts));
-        let newest = changelog.lines().find(|line| line.contains(&format!("<!--{name}:")));
-        if !newest.is_some_and(|line| line.starts_with("- ") && line.contains(&mark)) {
-            faults.push(format!("CHANGELOG.md: add above the older changes: - What has changed. {mark}"));
-        }
+        changes.extend(differences(name, &facts));
     }
-    assert_none(faults);
+
+    let advice = "Describe the change in CHANGELOG.md, and run: MUSTER_BLESS=1 make t IN=tests/tidy";
+    assert!(changes.is_empty(), "a stable interface has changed:\n{}\n{advice}", changes.join("\n"));
 }
 
 #[test]
-fn only_prose_can_change_without_a_line() {
+fn only_prose_can_change_without_a_new_snapshot() {
     let check = |facts: fn(&str) -> Facts, text: &str, words: &str| {
-        let changes = |word: &str| checksum(&facts(&text.replace(word, "9"))) != checksum(&facts(text));
+        let changes = |word: &str| facts(&text.replace(word, "9")) != facts(text);
         assert!(!changes("prose"), "{text}");
         words.split(' ').for_each(|word| assert!(changes(word), "{word}"));
     };
     check(settings, "[node]\n# prose\nweight = 100\n# retries = 3\n", "node weight 100 retries 3");
     check(settings, "# prose, or \"direct\". Default: 1024.\n", "direct 1024");
-    check(metrics, "| `pushes` | prose (sent, delayed) (see prose) |\n", "pushes sent delayed");
+    check(metrics, "# A\n| `pushes` | prose (sent, delayed) (see prose) |\n", "pushes sent delayed");
     check(|page| events(page, "A"), "\n## A\n| `left` | prose | `nick` |\n## B\n`prose`", "left nick");
     check(chart_values, "core:\n  # prose\n  replicas: 3\n", "core replicas 3");
     check(commands, "# A\nexit code 64\n## init\nprose\n", "64 init");
     let page = "# A\n## init\nprose\n- Scope: read\n| `port` | integer | prose. Default: `80` |\n";
     check(reference, page, "init read port integer 80");
-    check(reference, "| `limit` | integer | 50 by default |\n", "50");
+    check(reference, "# A\n| `limit` | integer | 50 by default |\n", "50");
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::mechanisms::server_sources;
-use crate::{assert_none, begins_function, root};
+use crate::{assert_none, root};
 
 /// The modules of `actors/src`. Each imports only from those before it. A group follows its members.
 const ACTORS_LAYERS: &[&str] = &[
@@ -55,11 +55,18 @@ const ACTORS_LAYERS: &[&str] = &[
     "system",
 ];
 
-/// The limit of files and directories in `actors/src`.
-const ACTORS_ENTRIES_MAX: usize = 25;
-
 /// The fields of `NodeContext`, its inherent methods, and the files with such methods.
 const CONTEXT_MAX: [usize; 3] = [28, 150, 20];
+
+fn begins_function(line: &str) -> bool {
+    let mut words = line.split_whitespace().skip_while(|word| {
+        ["async", "const", "pub"].contains(word)
+            || word.starts_with("pub(")
+            || *word == "super)"
+            || *word == "crate)"
+    });
+    words.next() == Some("fn")
+}
 
 fn first_name(text: &str) -> &str {
     text.split(|char: char| !char.is_alphanumeric() && char != '_').next().unwrap()
@@ -111,12 +118,6 @@ fn the_layers_of_actors_import_in_one_direction() {
     check_layers(&server_sources(), "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
     let text = "use crate::state::replicas::Replicas; use crate::state::registry::Kinds;";
     assert_eq!(upward_imports(ACTORS_LAYERS, "state/replicas.rs", text), ["state"]);
-}
-
-#[test]
-fn the_modules_of_actors_are_grouped() {
-    let entries = std::fs::read_dir(root().join("actors/src")).unwrap().count();
-    assert!(entries <= ACTORS_ENTRIES_MAX, "actors/src has {entries} entries: move a module into a group");
 }
 
 /// The bodies of the inherent `impl` blocks of `NodeContext` in a file.

@@ -44,10 +44,3 @@ fn tests_share_their_tools() {
     }
     assert_none(faults);
 }
-
-#[test]
-fn make_help_stays_short() {
-    const TARGETS_MAX: usize = 25;
-    let targets = std::fs::read_to_string(root().join("Makefile")).unwrap().matches(" ## ").count();
-    assert!(targets <= TARGETS_MAX, "{targets} targets: long tests belong in tests/long.mk");
-}

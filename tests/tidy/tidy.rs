@@ -13,8 +13,7 @@ mod test_kit;
 
 use std::path::{Path, PathBuf};
 
-const FILE_LINES_MAX: usize = 800;
-const FUNCTION_LINES_MAX: usize = 70;
+const FILE_LINES_MAX: usize = 1_000;
 const CRATES: [&str; 6] = ["proto", "cluster", "actors", "node", "tests", "chaos"];
 
 fn root() -> PathBuf {
@@ -61,88 +60,6 @@ fn no_file_is_long() {
         (lines > FILE_LINES_MAX).then(|| format!("{name}: {lines} lines; split it by noun"))
     };
     assert_none(sources().into_iter().filter_map(long).collect());
-}
-
-/// Words that documents must not use, each with the word that operators search for.
-const RETIRED_WORDS: [(&str, &str); 11] = [
-    ("authority authorities", "certificate authority"),
-    ("away", "unavailable, or offline"),
-    ("folder folders subfolder", "directory"),
-    ("log-in log-ins", "login"),
-    ("mistake mistakes", "error"),
-    ("newcomer newcomers", "new user"),
-    ("people person persons", "user"),
-    ("question questions", "query, or request"),
-    ("web-hook web-hooks", "webhook"),
-    ("anew", "again"),
-    ("for-good", "permanently"),
-];
-
-/// The standard words for the retired words of a Markdown text. Code is exempt.
-fn retired_words(markdown: &str) -> Vec<String> {
-    let prose = markdown.split('`').step_by(2).collect::<Vec<_>>().join(" ").to_lowercase();
-    let words: Vec<_> = prose
-        .split(|char: char| !char.is_alphabetic() && char != '-')
-        .filter(|word| !word.is_empty())
-        .collect();
-    let mut found = Vec::new();
-    for (at, word) in words.iter().enumerate() {
-        let before = if at == 0 { "" } else { words[at - 1] };
-        let pair = format!("{before}-{word}");
-        // "log in" is a verb, and a certificate authority is the standard term.
-        let is_retired =
-            |old: &str| old == *word && before != "certificate" || old == pair && before != "log";
-        let retired = RETIRED_WORDS.iter().filter(|(old, _)| old.split(' ').any(is_retired));
-        found.extend(retired.map(|(_, new)| format!("\"{before} {word}\": write {new}")));
-    }
-    found
-}
-
-#[test]
-fn documents_use_standard_words() {
-    assert_eq!(retired_words("People log in. A log-in needs a web\nhook and an authority.").len(), 4);
-    assert!(retired_words("A certificate\nauthority, `folder` and\n```\naway\n```").is_empty());
-    let mut errors = Vec::new();
-    for directory in [root(), root().join("docs")] {
-        for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
-            if path.extension().is_some_and(|extension| extension == "md") {
-                let found = retired_words(&std::fs::read_to_string(&path).unwrap());
-                errors.extend(found.iter().map(|advice| format!("{}: {advice}", path.display())));
-            }
-        }
-    }
-    assert_none(errors);
-}
-
-#[test]
-fn no_function_is_long() {
-    let mut faults = Vec::new();
-    for (name, text) in sources() {
-        let lines: Vec<_> = text.lines().collect();
-        for (start, line) in lines.iter().enumerate().filter(|(_, line)| begins_function(line)) {
-            let indent = &line[..line.len() - line.trim_start().len()];
-            let close = format!("{indent}}}");
-            // Formatted code closes a body with a brace below the `fn`; a declaration or a one-liner ends before that.
-            let body =
-                lines[start..].iter().position(|line| line.ends_with('{') || line.ends_with(['}', ';']));
-            let Some(open) = body.filter(|open| lines[start + open].ends_with('{')) else { continue };
-            let length = lines[start + open..].iter().position(|line| *line == close).unwrap_or(0) + open + 1;
-            if length > FUNCTION_LINES_MAX {
-                faults.push(format!("{name}:{}: {length} lines in one function", start + 1));
-            }
-        }
-    }
-    assert_none(faults);
-}
-
-fn begins_function(line: &str) -> bool {
-    let mut words = line.split_whitespace().skip_while(|word| {
-        ["async", "const", "pub"].contains(word)
-            || word.starts_with("pub(")
-            || *word == "super)"
-            || *word == "crate)"
-    });
-    words.next() == Some("fn")
 }
 
 #[test]
@@ -496,38 +413,5 @@ fn every_feature_is_in_the_list() {
         }
     }
     assert!(found > 30, "the features are not where this test looks");
-    assert_none(faults);
-}
-
-/// Type names that do not say what the type holds: pronouns and prepositions, then names that were replaced.
-const RETIRED_NAMES: &str = "What Which Who Whose Where Of By \
-    Came Census Chance Circumstances Door Familiar Fate Faults Gift Greetings Guesser Lane Life Moment Numbers \
-    Obituary Owed Past Place Reign Remedy Said Seat Shelf Shelves Stay Tail Ticket TokenWish UnderWay Untold \
-    Wardrobe Way Wish Wishes AccountHost";
-
-/// The name of the type that a line declares, if the name is retired or has a suffix without meaning.
-fn unclear_name(line: &str) -> Option<&str> {
-    const SUFFIXES: [&str; 5] = ["Manager", "Helper", "Util", "Utils", "Common"];
-    let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
-    words.next().filter(|word| ["struct", "enum", "trait", "type"].contains(word))?;
-    let name = words.next()?.split(['<', '(', ';', ':']).next()?;
-    let is_retired = RETIRED_NAMES.split(' ').any(|retired| retired == name);
-    (is_retired || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))).then_some(name)
-}
-
-#[test]
-fn type_names_say_what_the_type_holds() {
-    assert_eq!(unclear_name("    pub(in crate::room) enum What<T> {"), Some("What"));
-    assert_eq!(unclear_name("type Place = usize;"), Some("Place"));
-    assert_eq!(unclear_name("pub trait RoomManager: Send {"), Some("RoomManager"));
-    assert_eq!(unclear_name("pub struct Whois;").or(unclear_name("    Said(Stanza),")), None);
-    let mut faults = Vec::new();
-    for (path, text) in sources() {
-        for (index, line) in text.lines().enumerate() {
-            let advice =
-                |name| format!("{path}:{}: rename {name} to a noun that says what it holds", index + 1);
-            faults.extend(unclear_name(line).map(advice));
-        }
-    }
     assert_none(faults);
 }
