@@ -27,6 +27,7 @@ fn list(nodes: &Nodes, account: &str, query: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
     let nodes = Arc::new(Nodes::start(3, SETTINGS));
     let mut stage = Stage::at(&nodes, vec![0, 1]);
@@ -74,6 +75,7 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_list_moves_with_its_account_and_includes_rooms_of_another_site() {
     let (juliet, hall) = ("juliet@capulet.lit", "hall@conference.capulet.lit");
     let sites = Nodes::sites(&[1, 1], SETTINGS);
@@ -93,6 +95,7 @@ fn the_list_moves_with_its_account_and_includes_rooms_of_another_site() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_absent_member_gets_each_message_once_through_a_failover() {
     let nodes = Arc::new(Nodes::start(3, SETTINGS));
     let mut stage = Stage::at(&nodes, vec![0]);

@@ -44,6 +44,7 @@ fn get(url: &str, range: Option<&str>) -> (Answer, Vec<u8>) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_picture_is_sent_though_the_node_that_promised_its_place_has_died() {
     let nodes = Arc::new(Nodes::start(2, SETTINGS));
     let at = |number: usize, path: &str| format!("http://{}{path}", nodes.addresses(number, Kind::Upload)[0]);

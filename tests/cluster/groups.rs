@@ -4,6 +4,7 @@ use muster_tests::setup::{ask_for_roster, listen_for};
 use muster_tests::stage::SimulatedNodes;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_pushed() {
     let nodes = SimulatedNodes::start(module_path!(), 3);
     let mut stage = nodes.stage([0, 1]);

@@ -5,6 +5,7 @@ use muster_tests::stage::SimulatedNodes;
 use super::{UserPair, talk_until};
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn what_is_said_while_a_node_joins_arrives() {
     let nodes = SimulatedNodes::start(module_path!(), 1);
     let mut stage = nodes.stage([0]);

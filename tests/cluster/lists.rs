@@ -9,6 +9,7 @@ use muster_tests::stage::{Nodes, block_on};
 const DOMAIN: &str = "capulet.lit";
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_long_list_is_counted_whichever_node_changes_it() {
     let nodes = Nodes::start(2, "");
     for (node, numbers) in [(0, 0..10_001), (1, 10_001..10_002), (0, 10_002..10_003)] {

@@ -9,6 +9,7 @@ mod failover;
 #[cfg(feature = "real-nodes")]
 mod files;
 mod groups;
+mod histories;
 mod joining;
 mod leaving;
 #[cfg(feature = "real-nodes")]

@@ -60,6 +60,7 @@ fn note(nodes: &Nodes) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_new_table_task_and_request_need_no_other_edit() {
     let sites = Nodes::sites(&[2, 1], "");
     let (verona, mantua) = (sites.site(0), sites.site(1));

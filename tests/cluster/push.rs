@@ -4,6 +4,7 @@ use muster_tests::setup::chat;
 use muster_tests::stage::SimulatedNodes;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_frozen_phone_is_notified_once_after_a_failover_or_a_handover() {
     let nodes = SimulatedNodes::start(module_path!(), 4);
     let mut stage = nodes.stage([0, 1]);

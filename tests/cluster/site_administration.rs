@@ -71,6 +71,7 @@ fn entries(page: &Value, member: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_primary_site_administers_all_sites() {
     let sites = Nodes::sites(&[1, 1], &format!("{PAGES}[admin]\nadmins = [\"{ROMEO}\"]\n"));
     let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
@@ -175,6 +176,7 @@ fn a_removed_domain_is_erased_at_each_site(verona: &Nodes, mantua: &Nodes) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_branch_administers_only_its_own_accounts_rooms_and_nodes() {
     let sites = Nodes::sites(&[1, 1], &format!("[admin]\nadmins = [\"{ROMEO}\", \"prince@capulet.lit\"]\n"));
     let (verona, mantua) = (&**sites.site(0), &**sites.site(1));

@@ -15,6 +15,7 @@ fn assert_refused((status, answer): (u16, Value), part: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
     let sites = SiteNodes::start(&[(1, ""), (1, ""), (1, "[[domain]]\nname = \"rome.lit\"\n")]);
     let add = |name: &str| {
@@ -49,6 +50,7 @@ fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_foreign_certificate_is_refused_until_the_site_joins_again_and_a_removed_site_stays_stopped() {
     let sites = Nodes::sites(&[2, 1], "");
     let old_token = sites.token(1);

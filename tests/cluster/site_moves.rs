@@ -10,6 +10,7 @@ const HALL: &str = "hall@conference.capulet.lit";
 const ROMEO: &str = "romeo@montague.lit";
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
     let sites = Nodes::sites(&[1, 1], "");
     let (verona, mantua) = (sites.site(0), sites.site(1));

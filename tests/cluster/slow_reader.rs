@@ -7,6 +7,7 @@ use muster_tests::setup::gather;
 use muster_tests::stage::Nodes;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_that_does_not_read_is_cut_off_and_slows_nobody() {
     const HALL: &str = "hall@conference.verona.lit";
     /// More than the buffers of the operating system hold.

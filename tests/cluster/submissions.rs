@@ -13,6 +13,7 @@ fn bodies(nodes: &Nodes, account: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn after_a_failover_only_the_refused_message_is_sent_again() {
     let nodes = Arc::new(Nodes::start(3, ""));
     let mut stage = Stage::at(&nodes, vec![1]);
@@ -41,6 +42,7 @@ fn after_a_failover_only_the_refused_message_is_sent_again() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_home_of_the_sender_takes_the_message() {
     let (sites, juliet, romeo) = (Nodes::sites(&[1, 1], ""), "juliet@capulet.lit", "romeo@capulet.lit");
     let verona = sites.site(0);

@@ -1,7 +1,7 @@
 //! Random stanzas in random order. Nothing panics, the server's output is XML, the replica of each machine stays equal
 //! (the test environment checks that at every step), and clients that sent nothing invalid are still served.
 //!
-//! Each test runs for a moment; `FUZZ_SECONDS=600 cargo test -p muster-tests --test scenes fuzz` runs longer. A failure
+//! Each test runs for a moment; `make fuzz SECONDS=600` runs longer. A failure
 //! names its seed, and `FUZZ_SEED` plays it again.
 
 mod generator;
@@ -34,6 +34,7 @@ fn try_for_a_moment(play: impl Fn(&mut Rng) + std::panic::RefUnwindSafe) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn whatever_people_say_those_who_say_nothing_wrong_are_served() {
     try_for_a_moment(|chance| {
         let mut stage = Stage::memory();
@@ -67,6 +68,7 @@ fn whatever_people_say_those_who_say_nothing_wrong_are_served() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn whatever_strangers_say_those_who_are_in_are_served() {
     try_for_a_moment(|chance| {
         let mut stage = Stage::memory();
@@ -88,6 +90,7 @@ fn whatever_strangers_say_those_who_are_in_are_served() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_prepared_address_stays_as_it_is() {
     try_for_a_moment(|chance| {
         for _ in 0..500 {
@@ -102,6 +105,7 @@ fn a_prepared_address_stays_as_it_is() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_form_that_was_read_is_written_and_read_alike() {
     try_for_a_moment(|chance| {
         for _ in 0..200 {

@@ -55,6 +55,7 @@ fn logs_in(door: ListenerKind, mechanism: &str, binding: Option<&str>, outcome: 
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn by_starttls_one_comes_in_with_every_mechanism() {
     for mechanism in ["PLAIN", "SCRAM-SHA-1", "SCRAM-SHA-256"] {
         logs_in(ListenerKind::StartTls, mechanism, None, &Outcome::Success);
@@ -62,6 +63,7 @@ fn by_starttls_one_comes_in_with_every_mechanism() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_log_in_is_bound_to_the_channel() {
     for mechanism in ["SCRAM-SHA-1-PLUS", "SCRAM-SHA-256-PLUS"] {
         for binding in ["tls-exporter", "tls-server-end-point", "tls-unique"] {
@@ -73,6 +75,7 @@ fn a_log_in_is_bound_to_the_channel() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_log_in_bound_to_another_channel_fails() {
     let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
@@ -86,6 +89,7 @@ fn a_log_in_bound_to_another_channel_fails() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_that_was_lied_to_about_bindings_is_not_let_in() {
     // RFC 5802 §6: "y" says that the server offered no `-PLUS`, but it did.
     logs_in(
@@ -97,6 +101,7 @@ fn a_client_that_was_lied_to_about_bindings_is_not_let_in() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn bindings_are_announced() {
     let stage = Stage::on(&Nodes::one());
     let (_, features) = comes_in(&stage, ListenerKind::StartTls, None);
@@ -106,6 +111,7 @@ fn bindings_are_announced() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn direct_tls_speaks_xmpp_by_name() {
     let stage = Stage::on(&Nodes::one());
     let (client, features) = comes_in(&stage, ListenerKind::Direct, None);
@@ -114,6 +120,7 @@ fn direct_tls_speaks_xmpp_by_name() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_certificate_logs_its_owner_in() {
     let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
@@ -127,6 +134,7 @@ fn a_certificate_logs_its_owner_in() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn before_tls_nobody_logs_in() {
     let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
@@ -141,6 +149,7 @@ fn before_tls_nobody_logs_in() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn what_was_slipped_in_before_tls_is_not_heard() {
     let stage = Stage::on(&Nodes::one());
     let mut client = knocks(&stage, ListenerKind::StartTls);
@@ -154,6 +163,7 @@ fn what_was_slipped_in_before_tls_is_not_heard() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn who_speaks_no_tls_at_its_door_is_sent_away() {
     let stage = Stage::on(&Nodes::one());
     let mut client = knocks(&stage, ListenerKind::Direct);

@@ -3,7 +3,7 @@
 use muster_tests::on_every_stage;
 
 on_every_stage! {
-    always on real nodes:
+    essential:
 
     fn a_message_to_a_full_jid_reaches_that_client_alone(stage: &mut Stage) {
         let romeo = stage.enter("romeo@montague.lit/orchard");

@@ -41,7 +41,7 @@ fn resumed(id: &str, h: u32) -> String {
 }
 
 on_every_stage! {
-    always on real nodes:
+    essential:
 
     fn what_came_meanwhile_is_heard_once_and_in_order(stage: &mut Stage) {
         let romeo = stage.enter("romeo@montague.lit/orchard");

@@ -107,6 +107,7 @@ fn external(address: SocketAddr, certificate: Option<&(String, String)>) -> (boo
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_certificate_is_taken_up_on_sighup_and_on_change_and_a_wrong_one_is_not() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -135,6 +136,7 @@ fn a_certificate_is_taken_up_on_sighup_and_on_change_and_a_wrong_one_is_not() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_logs_in_with_a_certificate_that_names_its_account() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new();

@@ -11,6 +11,7 @@ use crate::start_node;
 
 /// Strangers who connect and say nothing cannot make an orchestrator restart the node.
 #[test]
+#[ignore = "slow: make test-all"]
 fn probes_are_answered_whatever_else_is_connected() {
     let folder = tempfile::tempdir().unwrap();
     let text = format!(
@@ -40,6 +41,7 @@ fn probes_are_answered_whatever_else_is_connected() {
 
 /// Programs try the next address only after a refusal, so a node must not accept a connection and drop it.
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_drained_node_refuses_connections_until_its_drain_is_cancelled() {
     let folder = tempfile::tempdir().unwrap();
     let listener = |kind| format!("[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\n", free_address());

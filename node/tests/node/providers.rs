@@ -98,6 +98,7 @@ fn set(client: &mut Client, payload: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
     let data = tempfile::tempdir().unwrap();
     let node = start(data.path(), Arc::default());
@@ -120,6 +121,7 @@ fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_unavailable_directory_causes_a_temporary_failure() {
     let (data, directory) = (tempfile::tempdir().unwrap(), Arc::<Directory>::default());
     let node = start(data.path(), directory.clone());
@@ -134,6 +136,7 @@ fn an_unavailable_directory_causes_a_temporary_failure() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_read_only_directory_refuses_changes() {
     let data = tempfile::tempdir().unwrap();
     let node = start(data.path(), Arc::default());

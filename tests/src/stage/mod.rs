@@ -273,11 +273,20 @@ impl SceneState {
 
 /// Makes each scene six tests. One runs in memory. The simulation has one node, three nodes, two sites, a kill and a drain.
 ///
-/// The feature `real-nodes` adds three long tests on real nodes. After `always on real nodes:`, only the test on sites is long.
+/// `make test` plays the scene in memory, and `make test-all` adds the other five.
+///
+/// The feature `real-nodes` adds three tests on real nodes. Those whose names begin with `real_` are long tests.
+///
+/// The scenes after `essential:` run more often. `make test` also plays them with the kill, and `make test-all` on a real node and cluster.
 #[macro_export]
 macro_rules! on_every_stage {
-    (always on real nodes: $($scenes:tt)*) => { $crate::on_every_stage!(@long false $($scenes)*); };
-    (@long $is_long:tt $($(#[$meta:meta])* fn $name:ident($stage:ident: &mut Stage) $scene:block)*) => {
+    (essential: $($scenes:tt)*) => {
+        $crate::on_every_stage!(@scenes false "slow: make test-all" on_real_node on_real_cluster $($scenes)*);
+    };
+    (
+        @scenes $ignores_kill:tt $reason:literal $real_node:ident $real_cluster:ident
+        $($(#[$meta:meta])* fn $name:ident($stage:ident: &mut Stage) $scene:block)*
+    ) => {
         $($(#[$meta])* mod $name {
             #[allow(unused_imports)]
             use super::*;
@@ -290,28 +299,32 @@ macro_rules! on_every_stage {
             }
 
             #[test]
+            #[cfg_attr($ignores_kill, ignore = "slow: make test-all")]
             fn with_kill() {
                 $crate::stage::NodeEnd::Kill.play(module_path!(), scene);
             }
 
             #[test]
+            #[ignore = "slow: make test-all"]
             fn with_drain() {
                 $crate::stage::NodeEnd::Drain.play(module_path!(), scene);
             }
 
-            $crate::on_every_stage!(@tests false node cluster sites);
+            $crate::on_every_stage!(@ignored "slow: make test-all" node: node, cluster: cluster, sites: sites);
             #[cfg(feature = "real-nodes")]
-            $crate::on_every_stage!(@tests $is_long real_node real_cluster);
+            $crate::on_every_stage!(@ignored $reason $real_node: real_node, $real_cluster: real_cluster);
             #[cfg(feature = "real-nodes")]
-            $crate::on_every_stage!(@tests true real_sites);
+            $crate::on_every_stage!(@ignored "slow: make test-long T=real-scenes" real_sites: real_sites);
         })*
     };
-    (@tests $is_long:tt $($constructor:ident)*) => {
+    (@ignored $reason:literal $($test:ident: $constructor:ident),*) => {
         $(#[test]
-        #[cfg_attr($is_long, ignore = "make test-long T=real-scenes")]
-        fn $constructor() {
+        #[ignore = $reason]
+        fn $test() {
             $crate::Stage::$constructor(module_path!()).play(scene);
         })*
     };
-    ($($scenes:tt)*) => { $crate::on_every_stage!(@long true $($scenes)*); };
+    ($($scenes:tt)*) => {
+        $crate::on_every_stage!(@scenes true "slow: make test-long T=real-scenes" real_node real_cluster $($scenes)*);
+    };
 }

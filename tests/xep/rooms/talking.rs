@@ -6,7 +6,7 @@ use muster_tests::setup::{enter_room, gather};
 use super::HALL;
 
 on_every_stage! {
-    always on real nodes:
+    essential:
 
     fn everybody_hears_it_in_the_same_order(stage: &mut Stage) {
         let juliet = stage.enter("juliet@capulet.lit/balcony");

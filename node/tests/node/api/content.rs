@@ -100,6 +100,7 @@ fn a_refusal_at_either_end_is_reported_and_does_not_use_up_the_key() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn history_is_paged_searched_and_exported_although_the_user_blocks_the_server() {
     let api = start();
     write(&api, ROMEO, JULIET, "It is the east");
@@ -127,6 +128,7 @@ fn history_is_paged_searched_and_exported_although_the_user_blocks_the_server() 
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_removed_message_leaves_the_archive_the_preview_and_the_offline_delivery() {
     let api = start();
     ["Good night", "A secret"].iter().for_each(|body| write(&api, ROMEO, JULIET, body));
@@ -259,6 +261,7 @@ fn members_of_a_shared_group_write_to_its_new_room_and_own_their_names() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn members_and_bots_keep_their_nicknames_through_a_restart() {
     let mut api = start_with_hall();
     affiliate(&api, json!({ "jid": NURSE, "affiliation": "member" }));
@@ -307,6 +310,7 @@ fn a_member_gets_no_nickname_of_an_occupant_and_a_notice_for_each_mention() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_id_of_a_response_pages_marks_and_removes_all_versions_in_all_archives() {
     let api = start_with_hall();
     let mut juliet = online(&api, JULIET);
@@ -383,6 +387,7 @@ fn a_sender_cannot_direct_a_removal_to_another_message_or_domain() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_route_honours_or_refuses_an_idempotency_key() {
     let mut api = start();
     let send = |api: &Api, key: &str, request: &str| {

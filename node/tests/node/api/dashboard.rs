@@ -42,6 +42,7 @@ fn require_totp(api: &mut Api) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_session_needs_its_own_origin_and_ends_when_totp_becomes_required() {
     let mut api = Api::new();
     add_admin(&api);
@@ -55,6 +56,7 @@ fn a_session_needs_its_own_origin_and_ends_when_totp_becomes_required() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_totp_secret_outlasts_the_server_secret() {
     let mut api = Api::new();
     require_totp(&mut api);
@@ -66,6 +68,7 @@ fn a_totp_secret_outlasts_the_server_secret() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn all_nodes_share_used_codes_and_the_limit_of_guesses() {
     let cluster = Cluster::new();
     let mut one = cluster.start(0);
@@ -94,6 +97,7 @@ fn all_nodes_share_used_codes_and_the_limit_of_guesses() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn with_totp_a_password_runs_no_command_of_administrators() {
     for is_required in [false, true] {
         let api = Api::with(&format!(

@@ -68,6 +68,12 @@ impl Cluster {
 
     /// Starts a node with further sections in its configuration.
     pub(super) fn start_with(&self, number: usize, more: &str) -> Api {
+        let (sections, environment) = self.settings(number, more);
+        Api::with_environment(&sections, &environment)
+    }
+
+    /// The sections of a node's configuration, and its environment variables.
+    pub(super) fn settings(&self, number: usize, more: &str) -> (String, Vec<(String, String)>) {
         let (at, node) = (self.0.path().display(), format!("node-{number}"));
         let sections = format!(
             "[[listener]]\nkind = \"link\"\naddress = \"127.0.0.1:{}\"\n\
@@ -90,7 +96,7 @@ impl Cluster {
             ]);
         }
         let environment = environment.into_iter().map(|(name, value)| (format!("MUSTER_{name}"), value));
-        Api::with_environment(&sections, &Vec::from_iter(environment))
+        (sections, environment.collect())
     }
 }
 
@@ -269,6 +275,7 @@ const OUTCOMES: [&[&str]; 16] = [
 ];
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     let cluster = Cluster::new();
     let mut nodes = vec![cluster.start(0), cluster.start(1)];
@@ -312,6 +319,7 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store() {
     let mut api = Api::with(&SETTINGS.replace("CLIENT", &free_port().to_string()));
     api.add_users();
@@ -360,6 +368,7 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() {
     let api = Api::with(&SETTINGS.replace("CLIENT", &free_port().to_string()));
     api.add_users();

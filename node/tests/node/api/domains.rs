@@ -52,6 +52,7 @@ pub(super) fn ask(client: &mut Client, kind: &str, to: &str, payload: &str) -> S
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     let cluster = Cluster::new();
     let (first, second) = (cluster.start(0), cluster.start(1));
@@ -140,6 +141,7 @@ fn certificate(name: &str) -> (String, String) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn quotas_hold_for_every_way_of_creation() {
     let quota = json!({ "accounts_max": 3, "rooms_max": 1, "upload_bytes_max": 1000 });
     let (api, _files) = start(json!({ "quota": quota, "registration": true }));
@@ -186,6 +188,7 @@ fn quotas_hold_for_every_way_of_creation() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
     let (chain, key) = certificate(VERONA);
     let ldap =
@@ -249,6 +252,7 @@ fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_next_user_of_a_removed_administrators_name_has_no_role() {
     let (api, _files) = start(json!({ "admins": [PRINCE, JULIET] }));
     api.does("DELETE", "/accounts/{jid}", &format!("/accounts/{PRINCE}"), Value::Null);
@@ -257,6 +261,7 @@ fn the_next_user_of_a_removed_administrators_name_has_no_role() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_damaged_domain_is_suspended_until_its_record_is_repaired() {
     let api = Api::with("[[domain]]\nname = \"capulet.lit\"");
     api.does("POST", "/domains", "/domains", json!({ "name": VERONA }));
@@ -276,6 +281,7 @@ fn a_damaged_domain_is_suspended_until_its_record_is_repaired() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_changed_address_gets_no_stored_secret() {
     let api = Api::new();
     api.does("POST", "/domains", "/domains", json!({ "name": "a.test" }));

@@ -22,6 +22,7 @@ impl Api {
 }
 
 #[test]
+#[ignore = "needs Redis: make test-all"]
 fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
     // After a kill, the server starts with the data of its last SAVE.
     let mut redis = Redis::temporary("appendonly no").unwrap();
@@ -88,6 +89,7 @@ fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
 }
 
 #[test]
+#[ignore = "needs Redis: make test-all"]
 fn the_doctor_names_an_asynchronous_standby() {
     let mut master = Redis::temporary("repl-diskless-sync-delay 0").unwrap();
     let mut replica = Redis::temporary(&format!("replicaof 127.0.0.1 {}", master.address.port())).unwrap();
@@ -108,6 +110,7 @@ fn the_doctor_names_an_asynchronous_standby() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_node_without_a_lease_refuses_all_changes_except_those_of_nodes() {
     let cluster = Cluster::new();
     let [mut a, mut b, mut c] = [0, 1, 2].map(|number| cluster.start(number));

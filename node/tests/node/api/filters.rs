@@ -126,6 +126,7 @@ fn join(other: &mut Client, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_filter_decides_once_on_each_message_of_clients_other_servers_and_the_api() {
     let scene = Scene::new("timeout_ms = 5000", asking());
     let (mut juliet, mut nurse, mut other) = (scene.user("juliet"), scene.user("nurse"), scene.other());
@@ -168,6 +169,7 @@ fn a_filter_decides_once_on_each_message_of_clients_other_servers_and_the_api() 
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_hung_filter_gets_no_further_messages_until_it_answers_a_probe() {
     let scene = Scene::new("timeout_ms = 300\non_failure = 'pass'", asking());
     let (mut juliet, mut nurse) = (scene.user("juliet"), scene.user("nurse"));
@@ -183,6 +185,7 @@ fn a_hung_filter_gets_no_further_messages_until_it_answers_a_probe() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn slow_messages_of_one_sender_are_reported_and_do_not_open_the_breaker() {
     let scene = Scene::new("timeout_ms = 2000", asking());
     let post =
@@ -241,6 +244,7 @@ fn wait_listed(other: &mut Client, name: &str, is_listed: bool) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_block_list_follows_only_its_service_spares_members_and_survives_a_restart() {
     let list = format!("[[block_list]]\nname = 'l'\nservice = '{OTHER}'\nnode = 'bans'");
     let mut scene = Scene::new(&list, json!([{ "name": "a", "on_list": ["l"], "action": "refuse" }]));

@@ -49,6 +49,7 @@ fn command(api: &Api, arguments: &str) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified() {
     let mut api = Api::new();
     let listener = webhook(&api, json!({ "journal": true }));
@@ -93,6 +94,7 @@ fn a_journal_keeps_its_order_through_a_restart_and_a_refusal_and_can_be_verified
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
     let api = Api::new();
     let listener = webhook(&api, json!({ "events": ["message"] }));
@@ -114,6 +116,7 @@ fn a_flood_into_an_ordinary_webhook_is_refused_and_its_events_stay() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_redis_stream_limits_each_sender() {
     let api = Api::with(
         "[[domain]]\nname = 'capulet.lit'\n[[redis_stream]]\nname = 'log'\nurl = 'redis://127.0.0.1:1'\n\
@@ -148,6 +151,7 @@ fn changes_of_accounts_and_groups_have_events() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_legal_hold_refuses_each_removal_and_keeps_expired_files_until_it_ends() {
     let mut api = Api::with(&format!(
         "[[domain]]\nname = 'capulet.lit'\n[upload]\nstore = 'directory'\ndirectory = 'files'\nurl = 'http://{0}'\n\
@@ -217,6 +221,7 @@ fn receive_choosily(listener: &TcpListener) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn no_record_blocks_its_chain_and_a_period_can_be_replayed() {
     let api = Api::new();
     let listener = webhook(&api, json!({ "journal": true }));
@@ -251,6 +256,7 @@ fn no_record_blocks_its_chain_and_a_period_can_be_replayed() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
     const HALL: &str = "hall@conference.capulet.lit";
     let api = Api::with("[[domain]]\nname = 'capulet.lit'\n[upload]\ndirectory = 'files'");
@@ -301,6 +307,7 @@ fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_journal_of_a_member_has_the_messages_of_a_room_that_the_member_never_joined() {
     const HALL: &str = "hall@conference.capulet.lit";
     let api =

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::Api;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_link_gives_no_source_and_no_tenant_more_rights() {
     let api = Api::with("[admin]\nadmins = [\"root@shop.lit\"]\n[[domain]]\nname = \"capulet.lit\"\n");
     let oidc = json!({ "issuer": "https://id.shop.lit", "client_id": "muster" });

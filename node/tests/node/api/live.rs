@@ -59,6 +59,7 @@ fn column(list: &Value, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn online_accounts_are_paged_searched_and_disconnected() {
     let (juliet, nurse, romeo) = ("juliet@capulet.lit", "nurse@capulet.lit", "romeo@montague.lit");
     let (api, _) = start("client", "", &[juliet, nurse, romeo, "tybalt@capulet.lit"]);
@@ -120,6 +121,7 @@ fn the_configuration_of_a_room_is_changed_and_its_password_stays_secret() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn occupants_are_kicked_and_banned() {
     let tybalt = "tybalt@capulet.lit";
     let (api, _) = start("client", "", &[tybalt]);

@@ -4,6 +4,7 @@ mod content;
 mod dashboard;
 mod diagnostics;
 mod domains;
+mod failover;
 mod failures;
 mod filters;
 mod groups;

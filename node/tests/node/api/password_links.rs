@@ -27,6 +27,7 @@ impl Api {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_link_sets_the_password_once_and_ends_sessions() {
     let api = Api::new();
     api.add(ADMIN);
@@ -43,6 +44,7 @@ fn a_link_sets_the_password_once_and_ends_sessions() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_link_ends_with_its_account_and_with_the_access_of_its_issuer() {
     let api = Api::new();
     api.add(JULIET);
@@ -67,6 +69,7 @@ fn a_link_ends_with_its_account_and_with_the_access_of_its_issuer() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_links_of_a_token_end_with_it_in_each_way() {
     let api = Api::with("[admin]\ntokens_file = 'tokens'\n[[domain]]\nname = 'capulet.lit'\n");
     api.add(JULIET);

@@ -8,6 +8,7 @@ use muster_proto::hooks::FEATURES;
 use super::*;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_health_page_advises_to_turn_federation_on() {
     let api = Api::new();
     api.does("POST", "/accounts", "/accounts", json!({ "jid": "juliet@capulet.lit", "password": "secret" }));
@@ -44,6 +45,7 @@ fn serve(listener: &TcpListener, status: u16, body: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_added_domain_sends_to_fcm_until_the_token_is_unregistered() {
     let (api, google) = (Api::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let url = format!("http://{}", google.local_addr().unwrap());

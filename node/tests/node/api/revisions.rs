@@ -28,6 +28,7 @@ impl Api {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_undo_goes_further_back_through_all_kinds_of_settings() {
     let (api, _files) = start(json!({ "accounts": { "jwt": { "secret": "mandrake".repeat(4) } } }));
     api.configure(json!({ "admin.admins": [PRINCE] }));
@@ -81,6 +82,7 @@ fn each_undo_goes_further_back_through_all_kinds_of_settings() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_tenant_neither_reads_nor_undoes_nor_displaces_foreign_revisions() {
     let (api, _files) = start(
         json!({ "quota": { "rooms_max": 1 }, "accounts": { "jwt": { "secret": "s".repeat(32), "issuer": "hidden" } } }),
@@ -108,6 +110,7 @@ fn a_tenant_neither_reads_nor_undoes_nor_displaces_foreign_revisions() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_undo_skips_no_revision_of_a_domain_that_the_overview_omits() {
     let (api, names) = (Api::new(), Vec::from_iter((0..21).map(|it| format!("d{it}.example"))));
     for name in &names {

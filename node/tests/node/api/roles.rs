@@ -281,6 +281,7 @@ fn walk_xmpp(mut world: World) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_role_may_do_exactly_what_the_table_says() {
     let api = Api::with(ROLES);
     let tokens = TOKENS.map(|scope| format!("{scope} {scope} {scope:-<16}\n"));
@@ -314,6 +315,7 @@ fn appoint(api: &Api, account: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_administrator_of_a_domain_sees_nothing_of_another() {
     let api = Api::with(ROLES);
     api.add("juliet@capulet.lit");
@@ -345,6 +347,7 @@ fn an_invited_stranger_cannot_take_a_name_with_rights() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_session_that_has_ended_never_works_again() {
     let (api, jid) = (Api::with(ROLES), "viewer@capulet.lit");
     api.add(jid);
@@ -404,6 +407,7 @@ fn the_audit_log_names_every_account() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn invitations_from_the_dashboard_end_with_the_access_of_their_administrator() {
     let (api, jid) = (Api::with(ROLES), "root@montague.lit");
     api.add(jid);

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_wall_is_set_explained_and_applied_to_the_api() {
     let api = Api::with("[[domain]]\nname = \"capulet.lit\"\nadmins = [\"lord@capulet.lit\"]\n");
     let token = vec![("authorization", api.token.clone())];

@@ -72,6 +72,7 @@ fn a_token_has_its_scopes_until_it_is_revoked() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_new_webhook_gets_the_next_event() {
     let (api, receiver) = (Api::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let url = format!("http://{}/mandrake", receiver.local_addr().unwrap());

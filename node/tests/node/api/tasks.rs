@@ -48,6 +48,7 @@ fn enable_acme(api: &mut Api) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn every_task_runs_again_after_a_panic() {
     let [client, site, upload, absent] = std::array::from_fn(|_| free_address());
     let secret = tempfile::NamedTempFile::new().unwrap();
@@ -91,6 +92,7 @@ fn every_task_runs_again_after_a_panic() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_panic_of_a_critical_task_ends_the_node() {
     for name in CRITICAL {
         let mut api = Api::with(DOMAIN);
@@ -102,6 +104,7 @@ fn the_panic_of_a_critical_task_ends_the_node() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn no_certificate_is_ordered_for_a_suspended_domain() {
     let mut api = Api::with(DOMAIN);
     for name in ["a.test", "b.test"] {
@@ -176,6 +179,7 @@ fn add_directory(api: &Api, name: &str, listings: Option<mpsc::Sender<(TcpStream
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_unreachable_directory_is_a_failing_task() {
     let api = Api::with(DOMAIN);
     let ldap =
@@ -193,6 +197,7 @@ fn an_unreachable_directory_is_a_failing_task() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_endless_directory_delays_no_other_domain_and_ends_with_its_suspension() {
     let (api, (sender, listings)) = (Api::with(DOMAIN), mpsc::channel());
     add_directory(&api, "a.test", Some(sender));

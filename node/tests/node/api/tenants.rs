@@ -268,6 +268,7 @@ impl Tenant {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_limit_permits_its_maximum_and_refuses_more() {
     let (tenant, mut faults) = (Tenant::new(""), vec![]);
     let defaults = tenant.set(json!({}));
@@ -290,6 +291,7 @@ fn each_limit_permits_its_maximum_and_refuses_more() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
     let (tenant, mut open) = (Tenant::new(""), vec![]);
     for (path, methods) in tenant.0.document["paths"].as_object().unwrap() {
@@ -313,6 +315,7 @@ fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_requests_of_a_domain_in_progress_are_limited() {
     let tenant = Tenant::new("");
     let headers = Vec::from_iter(tenant.1.iter().map(|(name, value)| (*name, value.as_str())));
@@ -334,6 +337,7 @@ fn the_requests_of_a_domain_in_progress_are_limited() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
     let tenant = Tenant::new("[admin]\ntokens_file = 'tokens'\n");
     std::fs::write(tenant.0.folder.path().join("tokens"), "shop accounts 0123456789abcdef\n").unwrap();
@@ -369,6 +373,7 @@ pub(super) fn next_event(webhook: &TcpListener) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
     let (tenant, other) = (Tenant::new(""), "juliet@capulet.lit");
     tenant.0.add(other);
@@ -397,6 +402,7 @@ fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_unfinished_stanza_counts_for_the_memory_of_its_domain() {
     let tenant = Tenant::new("");
     tenant.set(json!({ "quota": { "memory_bytes_max": 30_000 } }));

@@ -101,6 +101,7 @@ fn resumes(node: &Api, port: Port, session: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn older_clients_bind_their_login_to_tls_1_2_with_the_default_of_scram() {
     let files = TlsCluster::new();
     let node = files.start(0);
@@ -123,6 +124,7 @@ fn older_clients_bind_their_login_to_tls_1_2_with_the_default_of_scram() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate() {
     let files = TlsCluster::new();
     let (first, second) = (files.start(0), files.start(1));
@@ -152,6 +154,7 @@ fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate(
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_ticket_is_valid_only_for_its_protocol_and_name_with_tls_1_3_and_without_a_client_certificate() {
     let files = TlsCluster::new();
     let node = files.start(0);

@@ -99,6 +99,7 @@ pub(super) fn sign(claims: &str, secret: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_jwt_logs_in_as_a_password_and_as_a_bearer_token() {
     let server = Server::start(scene(), "[domain.accounts.jwt]\nsecret_file = \"secret\"\n");
     server.plain("juliet", &jwt("juliet", SECRET), BIND, "bound");
@@ -126,6 +127,7 @@ fn a_jwt_logs_in_as_a_password_and_as_a_bearer_token() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_login_token_outlasts_the_server_secret_unless_the_rotation_revokes_it() {
     let scene = scene();
     scene.edit("[admin]", "[admin]\nsocket = \"admin\"");
@@ -139,6 +141,7 @@ fn a_login_token_outlasts_the_server_secret_unless_the_rotation_revokes_it() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_device_password_has_fewer_rights_and_ends_alone() {
     let server = Server::start(scene(), "");
     let (cookie, csrf) = server.open_account_page("nurse", "well a day");
@@ -203,6 +206,7 @@ fn example(scene: &Scene, arguments: &[&str], input: &str) -> Child {
 }
 
 #[test]
+#[ignore = "needs Python: make test-all"]
 fn the_example_service_admits_customers_until_they_cancel() {
     let scene = scene();
     for name in ["juliet", "romeo", "nurse"] {
@@ -230,6 +234,7 @@ fn the_example_service_admits_customers_until_they_cancel() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_administrator_is_linked_to_one_subject_and_an_account_precedes_its_first_login() {
     let scene = scene();
     scene.edit("[admin]", "[admin]\nsocket = \"socket\"");

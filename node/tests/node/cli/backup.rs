@@ -15,6 +15,7 @@ fn start(scene: &Scene) -> muster_cli::serve::Running {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
     let (old, new) = (Scene::new(""), Scene::empty());
     let file = old.folder.path().join("backup");
@@ -46,6 +47,7 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_backup_passes_through_a_pipe_but_not_into_a_store_with_an_administrator_in_use() {
     let [old, new, used] = [(); 3].map(|()| Scene::new("[admin]\nadmins = [\"admin@capulet.lit\"]\n"));
     old.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
@@ -67,6 +69,7 @@ fn a_backup_passes_through_a_pipe_but_not_into_a_store_with_an_administrator_in_
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_export_has_the_keys_of_the_chosen_domains() {
     let scene = Scene::new("[[domain]]\nname = \"montague.lit\"\n");
     scene.says(&["user", "import", "-"], "juliet@capulet.lit r0m30\nromeo@montague.lit jul13t\n");
@@ -84,6 +87,7 @@ fn an_export_has_the_keys_of_the_chosen_domains() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_directory_keeps_the_newest_backups_and_all_other_files() {
     let scene = Scene::new("");
     let (directory, old) = (scene.folder.path(), ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"]);

@@ -9,6 +9,7 @@ use super::Scene;
 
 /// Prometheus computes no increase for the first value of a series, so an alert would miss the first event.
 #[test]
+#[ignore = "slow: make test-all"]
 fn every_documented_counter_exists_from_the_start() {
     let scene = Scene::new("");
     let url = format!("http://{}/metrics", scene.config().admin_listener().unwrap().address);

@@ -64,6 +64,7 @@ const STEPS: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs the program script: make test-all"]
 fn daily_work_needs_only_the_command_line() {
     let scene = Scene::new("[auth]\niterations = 4096\n");
     let _running = scene.run();
@@ -82,6 +83,7 @@ fn daily_work_needs_only_the_command_line() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_list_joins_its_pages_and_fails_if_a_site_is_missing() {
     let scene = Scene::new("");
     let listener = TcpListener::bind(scene.config().admin_listener().unwrap().address).unwrap();

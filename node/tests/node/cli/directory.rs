@@ -148,6 +148,7 @@ pub(super) fn request_token() -> String {
 }
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn users_of_the_directory_log_in_beside_local_accounts() {
     let company = Company::start("");
     let features = company.connect("romeo").1;
@@ -192,6 +193,7 @@ fn users_of_the_directory_log_in_beside_local_accounts() {
 }
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn scram_uses_the_keys_of_the_directory() {
     let mut company = Company::start("scram = [\"SCRAM-SHA-256\"]");
     let answer = company.scram("juliet", &request_token());
@@ -210,6 +212,7 @@ fn scram_uses_the_keys_of_the_directory() {
 }
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn logins_survive_one_server_and_sessions_survive_all() {
     let mut company = Company::start("");
     let (phone, answer) = company.plain("romeo", "rosaline", &(request_token() + BIND));
@@ -247,6 +250,7 @@ fn logins_survive_one_server_and_sessions_survive_all() {
 }
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn clients_with_passwords_resume_and_nothing_else_while_no_server_answers() {
     let mut company = Company::start("scram = [\"SCRAM-SHA-256\"]");
     let (phone, answer) = company.plain("romeo", "rosaline", BIND);

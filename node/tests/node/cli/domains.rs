@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn domains_are_managed_through_a_node_and_known_without_one() {
     let scene = Scene::new("[auth]\niterations = 4096\n");
     let running = scene.run();

@@ -234,6 +234,7 @@ const DAILY_WORK: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs PostgreSQL, slapd, curl and jq: make test-all"]
 fn one_server_grows_to_a_cluster_with_a_directory_and_is_restored() {
     let mut postgres = Postgres::temporary().unwrap();
     postgres.start_empty("fsync = off").unwrap();

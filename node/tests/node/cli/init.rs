@@ -52,6 +52,7 @@ fn https(port: u16, host: &str, request: &str, kind: &str, body: &str) -> String
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
     let scene = Scene::empty();
     let (output, port) = init_with_files(&scene);
@@ -111,6 +112,7 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
     let scene = Scene::empty();
     let (directory, kept) = (scene.folder.path(), scene.file("turn.secret", "kept"));
@@ -129,6 +131,7 @@ fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_second_setup_keeps_the_secret_of_the_data() {
     let scene = Scene::empty();
     let set_up = || {
@@ -144,6 +147,7 @@ fn a_second_setup_keeps_the_secret_of_the_data() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_store_that_does_not_answer_leaves_no_files() {
     let scene = Scene::empty();
     let address = free_address().to_string();

@@ -85,6 +85,7 @@ fn assert_refused(result: Result<String, String>, reason: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_join_token_ends_with_its_api_token() {
     let (a, b) = (Scene::first_node(), Scene::empty());
     let (_running, line) = (a.run(), "ci all 0123456789abcdef");
@@ -102,6 +103,7 @@ fn a_join_token_ends_with_its_api_token() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_token_works_once_and_no_refusal_uses_it_up() {
     let (a, b) = (Scene::first_node(), Scene::empty());
     let _running = a.run();
@@ -138,6 +140,7 @@ fn a_token_works_once_and_no_refusal_uses_it_up() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_impostor_with_the_public_certificates_does_not_get_the_token() {
     let a = Scene::first_node();
     let token = {
@@ -166,6 +169,7 @@ fn an_impostor_with_the_public_certificates_does_not_get_the_token() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
     let (a, b, c) = (Scene::first_node(), Scene::empty(), Scene::empty());
     let first = a.run();
@@ -213,6 +217,7 @@ fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
     let (a, b) = (Scene::first_node(), Scene::empty());
     let first = a.run();

@@ -33,6 +33,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
     let xmpp = free_address();
     let scene = Scene::new(&format!(
@@ -93,6 +94,7 @@ fn start_webhook() -> String {
 }
 
 #[test]
+#[ignore = "needs Redis and slapd: make test-all"]
 fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     let [a, b] = members(["node-a", "node-b"]);
     let mut redis = Redis::temporary("").unwrap();

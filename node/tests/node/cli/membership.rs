@@ -50,6 +50,7 @@ pub(super) fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
     let first = Scene::new("");
     first.says(&["check"], "");
@@ -68,6 +69,7 @@ fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_single_server_keeps_its_secret_over_a_kill_and_a_new_name() {
     let scene = Scene::new("");
     let secret = |scene: &Scene| scene.run().system().unwrap().options().sasl_secret.current();
@@ -82,6 +84,7 @@ fn a_single_server_keeps_its_secret_over_a_kill_and_a_new_name() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_node_on_a_restored_store_names_the_command_that_repairs_it() {
     let [old, new] = members(["old", "new"]);
     let new = new.on_store_of(&old);
@@ -96,6 +99,7 @@ fn a_node_on_a_restored_store_names_the_command_that_repairs_it() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_cluster_refuses_a_stand_alone_node_and_removes_a_stopped_member() {
     let [a, b] = members(["node-a", "node-b"]);
     let b = b.on_store_of(&a);

@@ -95,6 +95,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_check_fails_like_the_start() {
     let (port, store) = (Scene::new(""), Scene::new(""));
     let _other_program = std::net::TcpListener::bind(port.config().listeners[0].address).unwrap();
@@ -123,6 +124,7 @@ fn the_check_fails_like_the_start() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_bad_configuration_ends_with_64_and_names_line_and_fix() {
     let scene = Scene::new("[nodes]\n");
     for command in ["check", "serve"] {
@@ -136,6 +138,7 @@ fn a_bad_configuration_ends_with_64_and_names_line_and_fix() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_port_that_is_taken_is_named_and_ends_with_69() {
     let scene = Scene::new("");
     let address = scene.config().admin_listener().unwrap().address;
@@ -149,6 +152,7 @@ fn a_port_that_is_taken_is_named_and_ends_with_69() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn accounts_are_kept_without_a_node_and_with_one() {
     let scene = Scene::new("");
     let import = scene.file("import", "nurse@capulet.lit well a day\ntybalt@capulet.lit king-of-cats\n");
@@ -174,6 +178,7 @@ fn accounts_are_kept_without_a_node_and_with_one() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_command_line_speaks_to_a_node_by_its_unix_socket_alone() {
     let scene = Scene::new("serves = [\"metrics\"]\n[admin]\nsocket = \"admin\"\n");
     assert!(scene.config().admin_listener().is_none());
@@ -188,6 +193,7 @@ fn the_command_line_speaks_to_a_node_by_its_unix_socket_alone() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn health_is_for_everybody_and_administration_for_those_with_the_token() {
     let scene = Scene::new("");
     let running = start_node(scene.config());
@@ -209,6 +215,7 @@ fn health_is_for_everybody_and_administration_for_those_with_the_token() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_cluster_whose_ports_are_in_use_is_told_free_ones() {
     let folder = tempfile::tempdir().unwrap();
     let up = |port: u16| {
@@ -228,6 +235,7 @@ fn a_cluster_whose_ports_are_in_use_is_told_free_ones() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_command_of_root_does_not_follow_links_of_the_service_user() {
     use std::os::unix::fs::{PermissionsExt, chown, symlink};
     // Only root has rights to give up.
@@ -251,6 +259,7 @@ fn a_command_of_root_does_not_follow_links_of_the_service_user() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_change_names_the_user_of_the_command_line() {
     let scene = Scene::new("");
     scene.says(&["config", "set", "limits.resources_max=3"], "");

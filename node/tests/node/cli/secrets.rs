@@ -38,6 +38,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn sealed_records_and_an_older_backup_outlast_the_server_secret() {
     let (scene, other) = (Scene::with_secret(""), Scene::with_secret(""));
     let (running, backup) = (scene.run(), scene.file("backup", ""));
@@ -60,6 +61,7 @@ fn sealed_records_and_an_older_backup_outlast_the_server_secret() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_node_follows_the_files_of_its_secrets() {
     let scene = Scene::with_secret(
         "[[component]]\nname = \"irc.capulet.lit\"\nsecret_file = \"shared\"\n\
@@ -95,6 +97,7 @@ fn a_node_follows_the_files_of_its_secrets() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_primary_site_rotates_the_secrets_of_all_sites() {
     let addresses = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
     let [a, b] = addresses.each_ref().map(|it| Scene::with_secret(&format!("[sites]\nlisten = \"{it}\"\n")));
@@ -131,6 +134,7 @@ fn the_primary_site_rotates_the_secrets_of_all_sites() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_store_has_no_token_of_an_invitation() {
     let scene = Scene::new("");
     let links = scene.says(&["invitation", "add", "--name", "benvolio"], "");

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn pipelined_requests_with_all_kinds_of_bodies_are_answered_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
@@ -22,6 +23,7 @@ fn pipelined_requests_with_all_kinds_of_bodies_are_answered_in_order() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_listener_limits_heads_and_sends_protective_headers() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, encrypted) = node(folder.path());
@@ -40,6 +42,7 @@ fn each_listener_limits_heads_and_sends_protective_headers() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn bosh_reads_a_large_body_only_after_the_login() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
@@ -58,6 +61,7 @@ fn bosh_reads_a_large_body_only_after_the_login() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn unfinished_bodies_of_one_address_hold_only_its_share_of_the_memory() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());

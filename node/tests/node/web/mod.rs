@@ -117,6 +117,7 @@ fn log_in(mut stream: impl Read + Write) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn browsers_log_in_by_websocket_if_their_page_may() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, encrypted) = node(folder.path());
@@ -148,6 +149,7 @@ fn browsers_log_in_by_websocket_if_their_page_may() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn http_2_is_not_served() {
     let folder = tempfile::tempdir().unwrap();
     let (running, _, encrypted) = node(folder.path());
@@ -217,6 +219,7 @@ impl BoshClient {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn bosh_loses_nothing_when_a_held_request_is_closed() {
     let folder = tempfile::tempdir().unwrap();
     // A thread closes the socket just before it drops the request. A second thread could answer that request in between.
@@ -246,6 +249,7 @@ fn bosh_loses_nothing_when_a_held_request_is_closed() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_bosh_session_ends_with_a_wrong_request_id() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
@@ -264,6 +268,7 @@ fn a_bosh_session_ends_with_a_wrong_request_id() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_bosh_session_carries_a_conversation_and_ends_with_a_stream_error() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
@@ -280,6 +285,7 @@ fn a_bosh_session_carries_a_conversation_and_ends_with_a_stream_error() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_body_without_end_ends_the_connection() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
@@ -301,6 +307,7 @@ fn head(mut stream: impl Read + Write, request: &str, headers: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn only_built_in_pages_run_scripts() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
@@ -322,6 +329,7 @@ fn only_built_in_pages_run_scripts() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn only_a_development_cluster_offers_logins_without_a_password() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("accounts"), "romeo@capulet.lit rosaline\n").unwrap();
@@ -335,6 +343,7 @@ fn only_a_development_cluster_offers_logins_without_a_password() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn one_address_has_only_a_share_of_the_listener_for_files() {
     let folder = tempfile::tempdir().unwrap();
     let (running, ..) = node(folder.path());

@@ -50,6 +50,7 @@ fn status(stream: &mut (impl Read + Write), path: &str, more: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_proxy_protocol_names_the_clients_of_all_listeners() {
     let folder = tempfile::tempdir().unwrap();
     let trusting = "proxies = [\"127.0.0.1\"]\nproxy_protocol = true";
@@ -94,6 +95,7 @@ fn the_proxy_protocol_names_the_clients_of_all_listeners() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_network_with_slow_requests_cannot_take_all_connections_of_a_listener() {
     let folder = tempfile::tempdir().unwrap();
     let listener = "proxies = [\"127.0.0.1\"]\nproxy_protocol = true\ntls = \"direct\"\nconnections_max = 16";
@@ -118,6 +120,7 @@ fn a_network_with_slow_requests_cannot_take_all_connections_of_a_listener() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn unfinished_bodies_of_many_networks_leave_memory_for_another_one() {
     let folder = tempfile::tempdir().unwrap();
     let running = node_with(folder.path(), &[("http", "proxies = [\"127.0.0.0/8\"]")]);
@@ -145,6 +148,7 @@ fn unfinished_bodies_of_many_networks_leave_memory_for_another_one() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn tls_on_a_listener_for_files_waits_in_the_admission_queue() {
     let folder = tempfile::tempdir().unwrap();
     let listener =
@@ -164,6 +168,7 @@ fn tls_on_a_listener_for_files_waits_in_the_admission_queue() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_http_proxy_names_the_clients_of_websockets_and_bosh() {
     let folder = tempfile::tempdir().unwrap();
     let running = node_with(folder.path(), &[("http", "proxies = [\"127.0.0.0/8\"]")]);
@@ -194,6 +199,7 @@ fn an_http_proxy_names_the_clients_of_websockets_and_bosh() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn settings_that_would_trust_outside_clients_are_refused() {
     for (listener, expected) in [
         ("kind = \"client\"\ntls = \"none\"\nproxies = [\"::1\"]\nproxy_protocol = true", "in the clear"),

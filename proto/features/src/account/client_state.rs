@@ -177,6 +177,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn held_stanzas_keep_their_meaning_and_order_beyond_the_limit() {
         let mut world = crate::testing::new_world();
         let phone = world.enter("juliet@capulet.lit/phone");

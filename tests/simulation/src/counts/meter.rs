@@ -103,13 +103,13 @@ pub(super) fn subtract(counts: &Counts, other: &Counts) -> Counts {
     counts.iter().map(|(name, count)| (name.clone(), count.saturating_sub(other[name]))).collect()
 }
 
-/// callgrind counts only within this function. The Makefile names it.
+/// callgrind counts only within this function. `make bench-counts` names it.
 #[inline(never)]
 fn poll_nodes(nodes: &Nodes, cx: &mut Context<'_>) {
     nodes.poll(cx);
 }
 
-/// callgrind writes a numbered profile when this function is called. The Makefile names it. Returns the path of the profile.
+/// callgrind writes a numbered profile when this function is called. `make bench-counts` names it. Returns the path of the profile.
 #[inline(never)]
 fn dump_profile(output: &Path) -> PathBuf {
     static DUMPS: AtomicUsize = AtomicUsize::new(1);

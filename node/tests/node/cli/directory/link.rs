@@ -8,6 +8,7 @@ const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'/>";
 const NURSE: &str = "nurse@capulet.lit";
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn a_linked_account_keeps_its_data_and_loses_its_old_access() {
     let company = Company::start("");
     let says = |command: &str| company.scene.says(&Vec::from_iter(command.split(' ')), "");

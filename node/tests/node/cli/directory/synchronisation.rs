@@ -11,6 +11,7 @@ fn deletion(name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn a_colleague_appears_and_a_user_who_leaves_is_out() {
     let company = Company::start("");
     let sync = || company.scene.says(&["directory", "sync"], "");
@@ -48,6 +49,7 @@ fn a_colleague_appears_and_a_user_who_leaves_is_out() {
 }
 
 #[test]
+#[ignore = "needs slapd: make test-all"]
 fn a_mass_removal_waits_for_a_confirmation() {
     let company = Company::start("sync_seconds = 86400");
     let names = ["abram", "balthasar", "gregory", "peter", "sampson"];

@@ -57,6 +57,7 @@ fn a_full_offline_store_refuses_only_messages_that_the_archive_does_not_take() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_without_archive_queries_gets_ten_thousand_messages_of_a_stranger() {
     let mut world = new_world();
     let juliet = world.bind("juliet@capulet.lit/old");

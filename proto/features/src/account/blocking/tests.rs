@@ -150,6 +150,7 @@ fn requests_without_sense_are_refused_and_own_devices_are_never_blocked() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_list_of_very_long_addresses_stays_small() {
     let (mut world, juliet, _) = verona();
     let long = |number: usize| format!("{number:0>1000}@{}.lit", "a".repeat(60));

@@ -291,6 +291,7 @@ fn a_room_counts_from_the_read_position_up_to_its_limit() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_list_and_the_read_positions_cover_more_than_1000_rooms() {
     let mut it = Fixture::new();
     it.world.options.limits.work_per_minute_max = 1_000_000;

@@ -150,6 +150,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn rooms_notify_of_each_message_except_public_rooms_while_the_phone_sleeps() {
     type Rest = fn(&mut World, Client);
     let states: [(&str, Rest); 4] = [

@@ -166,6 +166,7 @@ fn a_probe_waits_until_the_node_of_its_receiver_knows_the_group() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_disconnected_client_gets_the_changes_after_its_resumption() {
     let mut world = house(&numbered(250));
     world.options.limits.resume_queue_max = 100;

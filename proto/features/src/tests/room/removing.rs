@@ -36,6 +36,7 @@ fn room_with_versions(persistent: &str, history: &str, gap: usize) -> (Scene, [S
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn each_way_of_removal_takes_all_versions_by_the_id_of_any() {
     // The versions are in memory, partly in the store and far apart, or only in the store.
     for (persistent, history, gap) in [("0", "50", 0), ("1", "50", 0), ("1", "2", 130), ("1", "0", 0)] {

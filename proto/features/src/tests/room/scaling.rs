@@ -180,6 +180,7 @@ fn configuration(name: &str, value: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_change_of_everybody_is_told_in_steps() {
     let hidden = configuration("presencebroadcast", "moderator");
     // All others are told of each. A new role is also shown to its owner; a new configuration is a message to all.
@@ -224,6 +225,7 @@ fn fill(room: &mut Room, count: usize, padding: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn fifty_thousand_occupants_enter_at_once_and_each_gets_a_message() {
     let mut room = crowd();
     fill(&mut room, 49_999 - CROWD, "");
@@ -248,6 +250,7 @@ fn fifty_thousand_occupants_enter_at_once_and_each_gets_a_message() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn long_addresses_fill_a_room_before_its_snapshot_is_too_large() {
     let mut room = crowd();
     fill(&mut room, 2_200, &"x".repeat(1_000));

@@ -61,6 +61,7 @@ fn an_exempt_account_has_no_budgets_and_more_directed_presence() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_is_disconnected_after_thousands_of_refusals() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 60;
@@ -240,6 +241,7 @@ fn a_client_cannot_resume_a_large_session_all_the_time() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_that_comes_and_goes_pays_for_what_it_is_told_each_time() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 6_000;

@@ -185,6 +185,7 @@ fn floods(world: &mut World, link: Client, receiver: Client, messages: usize) ->
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_domain_that_sends_too_much_is_slowed_down_then_refused_and_at_last_disconnected() {
     let mut world = world();
     let rule = Rule { stanzas_per_minute_max: 600, ..Rule::default() };
@@ -252,6 +253,7 @@ fn a_sender_that_fills_the_queue_for_a_server_stops_no_other_sender() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_room_removes_the_occupants_of_an_unreachable_server_but_not_of_an_overloaded_one() {
     const ROOM: &str = "hall@conference.capulet.lit";
     for (is_connected, is_flooded) in [(false, false), (false, true), (true, true)] {
@@ -324,6 +326,7 @@ fn a_page_of_items_fits_into_a_stanza_of_another_server() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn our_requests_permit_small_answers_beyond_the_rate_limit() {
     // Returns how many answers to 400 requests pass one connection.
     let delivered = |partitions: u8, answers: usize, bytes: usize| {

@@ -62,6 +62,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn only_the_user_reads_bookmarks_whatever_a_client_configures() {
     for model in MODELS.map(Some).into_iter().chain([None]) {
         for write in writes(model) {
@@ -170,6 +171,7 @@ fn a_write_keeps_what_only_the_other_format_can_express() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn five_hundred_bookmarks_work_in_every_format() {
     let all = |set: usize, count| {
         (0..count).map(|room| old(&format!("r{set}-{room}@{}", &HALL[5..]))).collect::<String>()

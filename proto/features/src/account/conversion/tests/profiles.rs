@@ -119,6 +119,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn no_format_shows_more_than_the_access_model_allows() {
     for part in parts() {
         for model in MODELS {

@@ -171,6 +171,7 @@ fn instant_nodes_get_different_names_and_are_listed_in_pages() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn accounts_at_their_quota_do_not_fill_the_service_for_others() {
     let mut world = new_world();
     world.options.limits.work_per_minute_max = 10_000_000;

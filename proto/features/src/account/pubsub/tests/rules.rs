@@ -67,6 +67,7 @@ fn items_expire() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_user_has_a_bounded_number_of_nodes() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");

@@ -56,6 +56,7 @@ fn an_unconfirmed_stanza_causes_one_notification_whatever_happens_to_the_connect
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_confirmed_stanza_causes_no_notification() {
     for (name, change) in CHANGES {
         for is_managed in [true, false] {
