@@ -1,4 +1,11 @@
-# The tests and benchmarks that `make test` leaves out. `make test-long T=NAME` runs the target long-NAME.
+# The tests that `make test-all` leaves out. `make test-long T=NAME` runs the target long-NAME.
+
+.PHONY: test-long
+test-long: $(if $(filter test-long,$(MAKECMDGOALS)),$(addprefix long-,$(T))) ## Run the separate test or benchmark T, or list them without T; MUSTER= names another binary
+	@$(if $(T),true,sed -nE 's/^long-([a-z-]+):.*## /\1\t/p' $(MAKEFILE_LIST) | sort | expand -t 18)
+
+# The build for tests of upgrades. It compiles for longer than it runs, so it is not optimised.
+NEXT_VERSION := --config profile.dev.incremental=false --features muster/next-version,muster-simulation/next-version
 
 .PHONY: next-version
 next-version: needs web
@@ -16,7 +23,7 @@ long-package: $(if $(BUILT),,deb archive) ## Run lintian, follow docs/install.md
 	lintian --fail-on error,warning $(DEB)
 	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
 	  && command -v jq && command -v python3 && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl jq python3 chromium lua-unbound)
-	$(call need,command -v prosody,prosody,prosody)
+	$(call need,command -v prosody,prosody)
 	tests/interop/install browser
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(DIST)/$(ARCHIVE_NAME).tar.gz $(TARGET)/package $(TARGET)/browser/node_modules
 	$(SUDO) tests/package/upgrade $(or $(PREVIOUS),$(DEB)) $(DEB) $(TARGET)/package
@@ -57,7 +64,7 @@ long-site-faults: test-programs next-version $(if $(filter postgres,$(STORE)),ne
 	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/each --fault $(SITE_FAULTS) --other $(TARGET)/debug/muster-next
 	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/outbox-full --fault site-outbox-full
 	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/loss --fault site-loss
-	$(CHAOS) prove --sites --muster $(TARGET)/debug/muster-sabotaged --out var/site-faults/prove
+	$(CHAOS) prove --sites --muster $(QUICK) --out var/site-faults/prove
 
 .PHONY: long-directory-faults
 long-directory-faults: harness needs-ldap ## Kill and suspend the servers of an LDAP directory under load
@@ -71,7 +78,7 @@ long-deployment: $(if $(MUSTER),,quick) ## Break each part of the reference depl
 	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(TARGET)/deployment var/deployment
 
 .PHONY: long-bare
-long-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as root and with sudo; needs root
+long-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as root and as another user; needs root
 	$(call need,command -v debootstrap && command -v unshare,debootstrap debian-archive-keyring util-linux)
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bare "$$(rustc --print sysroot)" $(TARGET)/bare $(or $(DEBIAN),bookworm trixie)
 
@@ -88,7 +95,7 @@ arm64-program: needs web
 	$(call need,command -v aarch64-linux-gnu-gcc && command -v qemu-aarch64 && dpkg -s libssl-dev:arm64,gcc-aarch64-linux-gnu libc6-dev-arm64-cross libssl-dev:arm64 qemu-user)
 	rustup target add $(ARM64)
 	PKG_CONFIG_ALLOW_CROSS=1 PKG_CONFIG_LIBDIR=/usr/lib/aarch64-linux-gnu/pkgconfig \
-	  cargo build --profile $(PROFILE) --locked -p muster --target $(ARM64) --config 'target.$(ARM64).linker="aarch64-linux-gnu-gcc"'
+	  cargo build --profile $(PROFILE) --locked --features jemalloc -p muster --target $(ARM64) --config 'target.$(ARM64).linker="aarch64-linux-gnu-gcc"'
 
 # QEMU's default processor authenticates pointers, which is slow.
 .PHONY: long-arm64
@@ -103,11 +110,11 @@ long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 
 .PHONY: long-real-scenes
 long-real-scenes: needs web ## Play all scenes on real nodes: one node, a cluster and two sites
-	$(TEST) $(OPTIMISED) --test scenes -- --include-ignored ::real_
+	$(TEST) $(OPTIMISED) --test scenes -- --ignored ::real_ ::on_real_
 
 .PHONY: long-scene-faults
 long-scene-faults: needs web ## Play all scenes with a kill and with a drain, for SCENE_SEEDS=20 further seeds
-	for seed in $$(seq $(or $(SCENE_SEEDS),20)); do SEED=$$seed $(TEST) $(OPTIMISED) --test scenes -- ::with_kill ::with_drain || exit; done
+	for seed in $$(seq $(or $(SCENE_SEEDS),20)); do SEED=$$seed $(TEST) $(OPTIMISED) --test scenes -- --include-ignored ::with_kill ::with_drain || exit; done
 
 .PHONY: long-crowds
 long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains
@@ -128,7 +135,7 @@ long-push: $(if $(MUSTER),,quick) ## APNs, FCM and Web Push on three nodes again
 
 .PHONY: long-acme
 long-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn
-	$(call need,command -v turnserver,coturn,coturn)
+	$(call need,command -v turnserver,coturn)
 	tests/system/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-import
@@ -136,11 +143,9 @@ long-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Pr
 	tests/interop/run /dev/null none
 	$(MIGRATION)
 
-.PHONY: long-bench-import
-long-bench-import: $(if $(MUSTER),,build) ## Import ACCOUNTS=100000 with MESSAGES=10000000 from FORMAT=prosody-files, twice
-	@mkdir -p $(TARGET)
-	python3 -B tests/import/benchmark.py $(or $(MUSTER),$(RELEASE)) --directory $(TARGET) \
-	  --format $(or $(FORMAT),prosody-files) --accounts $(or $(ACCOUNTS),100000) --messages $(or $(MESSAGES),10000000)
+.PHONY: long-browser
+long-browser: $(if $(MUSTER),,quick) ## The dashboard, the web chat, single sign-on and the tutorial in Chromium, while nodes are killed
+	tests/interop/browser $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-sites
 long-sites: needs-ldap $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, and two with LDAP, components, push, federation and files
@@ -162,7 +167,7 @@ SOFTWARE_PACKAGES := sendxmpp libio-socket-ssl-perl go-sendxmpp python3-slixmpp 
 
 .PHONY: long-software
 long-software: $(if $(MUSTER),,quick) $(if $(PROGRAMS),,long-odd-stanzas) ## Scripts, libraries, gateways and Tsung with their default settings, and odd-stanzas; PROGRAMS=
-	$(call need,dpkg -s $(SOFTWARE_PACKAGES),$(SOFTWARE_PACKAGES),biboumi ngircd)
+	$(call need,dpkg -s $(SOFTWARE_PACKAGES),$(SOFTWARE_PACKAGES))
 	$(call need,command -v npm,nodejs npm)
 	python3 -m venv $(TARGET)/software/venv && $(TARGET)/software/venv/bin/pip install -q slidge==0.4.2
 	npm --prefix $(TARGET)/software install --loglevel=error --no-audit --no-fund --ignore-scripts stanza@12.22.1 strophe.js@5.0.0 @xmldom/xmldom@0.9.12
@@ -185,22 +190,22 @@ long-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO 
 .PHONY: long-moving
 long-moving: $(if $(MUSTER),,quick) ## Two Gajims with OMEMO move from Prosody to Muster, and from SQLite to three nodes on PostgreSQL
 	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,xvfb xauth dbus gajim gajim-omemo)
-	$(call need,command -v prosody && ls /usr/lib/postgresql/*/bin/initdb,prosody postgresql,prosody postgresql)
+	$(call need,command -v prosody && ls /usr/lib/postgresql/*/bin/initdb,prosody postgresql)
 	xvfb-run --auto-servernum python3 -B tests/interop/moving.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-odd-stanzas
 long-odd-stanzas: $(if $(MUSTER),,quick) ## Send odd stanzas to Prosody and Muster, and list each difference with its reason
-	$(call need,command -v prosody && command -v python3 && command -v openssl,prosody python3 openssl,prosody)
+	$(call need,command -v prosody && command -v python3 && command -v openssl,prosody python3 openssl)
 	python3 -B tests/interop/odd_stanzas.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-block-lists
 long-block-lists: $(if $(MUSTER),,quick) ## Three nodes follow a block list that Prosody publishes, while each node is killed
-	$(call need,command -v prosody && command -v python3 && command -v openssl && dpkg -s dnsmasq-base lua-unbound,prosody python3 openssl dnsmasq-base lua-unbound,prosody)
+	$(call need,command -v prosody && command -v python3 && command -v openssl && dpkg -s dnsmasq-base lua-unbound,prosody python3 openssl dnsmasq-base lua-unbound)
 	python3 -B tests/interop/block_lists.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-export
 long-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the output of `muster export`
-	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd,prosody ejabberd)
+	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd)
 	python3 -B tests/interop/export.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: long-gajim-directory
@@ -227,52 +232,6 @@ IMAGE ?= localhost/muster:$(VERSION)
 long-kubernetes: needs-helm $(if $(BUILT),,chart) ## Install, scale, upgrade and roll back in the cluster of KUBECONFIG while users chat; IMAGE= HELM_OPTIONS=; PREVIOUS= names an older chart
 	$(call need,command -v kubectl && command -v python3,kubernetes-client python3)
 	$(WITH_HELM) python3 -B tests/containers/cluster.py $(CHART) $(IMAGE) $(HELM_OPTIONS)
-
-.PHONY: long-bench-parts
-long-bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log
-	cargo bench --locked -p muster-proto -p muster-cluster -p muster-actors
-
-.PHONY: long-bench-store
-long-bench-store: needs needs-redis ## Measure writes and queries of SQLite and Redis; STORE_DIR= names the disk (/var/tmp)
-	STORE_DIR=$(or $(STORE_DIR),/var/tmp) cargo bench --locked -p muster-storage --bench requests
-
-.PHONY: long-bench-directory
-long-bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0)
-	$(call need,command -v python3 && command -v openssl,python3 openssl)
-	tests/system/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
-
-.PHONY: long-bench-growth
-long-bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions with SIZES (20000 200000 1000000) accounts
-	$(call need,command -v python3,python3)
-	tests/system/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
-
-.PHONY: long-bench-sites
-long-bench-sites: generator needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
-	@$(BENCH) sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
-
-.PHONY: long-bench-resumptions
-long-bench-resumptions: generator needs-postgres $(if $(MUSTER),,build) ## The CPU time of a resumption at another node, with P-256 and RSA-3072, without and with TLS session tickets
-	@$(BENCH) resumptions --muster $(or $(MUSTER),$(RELEASE))
-
-LOAD_RUN = $(BENCH) run --muster $(or $(MUSTER),$(RELEASE)) --minutes $(MINUTES) --out var/bench-results/$(@:long-%=%)
-PHONE_USERS := --phones --postgres --security starttls
-
-.PHONY: long-bench-million
-long-bench-million: $(if $(MUSTER),,build) generator needs-postgres ## N=1000000 bare sessions talk for MINUTES=5 at 60 % of their highest rate; then a node is killed and another is added
-	MUSTER_LIMITS__IDLE_SECONDS_MAX=7200 MUSTER_ADMIN__LOGIN_HISTORY_DAYS=0 MUSTER_ARCHIVE__DEFAULT=never \
-	  $(LOAD_RUN) --postgres --pipelined --sessions $(or $(N),1000000) $(if $(RATE),--rate $(RATE),--rate 500 --capacity-percent 60)
-
-.PHONY: long-bench-phones
-long-bench-phones: $(if $(MUSTER),,build) generator needs-postgres ## N=40000 devices of phone-like users talk beside SLEEPERS=500000; then a node is killed and another is added
-	$(LOAD_RUN) $(PHONE_USERS) --sessions $(or $(N),40000) --sleepers $(or $(SLEEPERS),500000) --rate $(or $(RATE),100)
-
-.PHONY: long-bench-threads
-long-bench-threads: $(if $(MUSTER),,build) generator needs-postgres ## NODES=3 with 16 worker threads each; no thread may use over 15 % of its node's CPU time
-	$(LOAD_RUN) $(PHONE_USERS) --nodes $(NODES) --threads 16 --thread-percent-max 15 --sessions $(or $(N),800) --rate $(or $(RATE),150)
-
-.PHONY: long-drain
-long-drain: $(if $(MUSTER),,build) generator ## Drain a node with N=200000 connections under load; `ulimit -Hn` must be at least N + 1000
-	$(LOAD_RUN) --pipelined --drain --sessions $(or $(N),200000) --rate $(or $(RATE),2000)
 
 .PHONY: long-pictures
 long-pictures: quick ## Make the screenshots of the manual again

@@ -1,4 +1,4 @@
-# One job for each part of `make test` and for upgrades, one for the README on each bare Debian, one for the image and the chart, and one for the oldest supported Rust.
+# One job for each part of `make test-all` and for upgrades, one for the README on each bare Debian, one for the image and the chart, and one for the oldest supported Rust.
 name: CI
 
 on:
@@ -37,8 +37,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [test-programs, test-units, test-integration, test-simulation, test-chaos, test-long T=upgrades SEEDS=100, test-interop, test-browser]
-    # The tests install Chromium, Prosody and other programs from Debian 12.
+        part: [test, test-units, test-integration, test-simulation, test-chaos, test-long T=upgrades SEEDS=100, test-interop]
+    # The tests install Prosody and other programs from Debian 12.
     container:
       image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
       # The init process reaps killed nodes. Nodes raise the priority of their membership thread.

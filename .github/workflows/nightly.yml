@@ -38,6 +38,7 @@ jobs:
           - acme
           - arm64
           - block-lists
+          - browser
           - crowds
           - deployment
           - directory-faults
