@@ -192,6 +192,7 @@ mod real {
     }
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn the_removal_of_a_domain_erases_its_tables() {
         let nodes = Nodes::start(1, "");
         call(&nodes, "POST", "domains", &json!({ "name": "padua.example" }));
@@ -204,6 +205,7 @@ mod real {
     }
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn a_backup_restores_the_declared_tables() {
         let nodes = Nodes::prepare(1, "");
         let samples =
