@@ -113,6 +113,7 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 .PHONY: test-interop
 test-interop: quick
 	tests/interop/run $(QUICK)
+	node tests/interop/backoff.mjs
 	$(MIGRATION) prosody-files changes
 
 # The test of the import uses the Python environment of test-interop.
