@@ -192,8 +192,11 @@ impl Session {
             let reason = StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
             step.socket(resource.socket, ToSocket::End(reason));
         }
-        if managed.newly_acked(h).is_err() {
-            step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
+        // No connection has written the stanzas that were queued after the detachment. A client that counts them has seen
+        // newer state than this session has, and its count would remove them undelivered.
+        let written = managed.detached.map_or(managed.sent, |detached| detached.sent);
+        if managed.newly_acked(h).is_err() || sm_queue::is_ahead(h, written) {
+            step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, written)));
             return self.close(sid, step);
         }
         let confirmed = self.offline.confirmed;
