@@ -1,15 +1,19 @@
 //! At an orderly stop, the last nodes of a cluster store a snapshot of each entity, and a record of each stop.
 //!
 //! A snapshot has the encoding of links, so only its version and the next one can read it. Its header is JSON, and repeats the
-//! undelivered messages. So a node that cannot use the snapshot still delivers these.
+//! undelivered messages. So a node that cannot use the snapshot still delivers these. A backup has only the header.
+//!
+//! Each write of a node to these tables carries the epoch of a view in which that node is a member. A node raises the store's
+//! epoch before it reads. So the store refuses a late write of a removed node.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use jid::BareJid;
+use muster_cluster::Slot;
 use muster_proto::machine::{Clocks, ClusterTime, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
-use muster_proto::store::{CLUSTER, Store, StoreError};
+use muster_proto::store::{CLUSTER, Store, StoreError, Write};
 use muster_proto::wire::{self, VersionGuard};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,17 +25,20 @@ use crate::message::body::EntitySnapshot;
 use crate::state::moving_slots::SLOTS;
 use crate::state::registry::KindInfo;
 use crate::state::replicas::slot_of;
-use crate::storage::{Storage, compress_frame, decompress_frame};
+use crate::storage::{Batch, Record, Storage, compress_frame, decompress_frame};
 
 muster_proto::store::table! {
     /// The stops whose snapshots are not all restored, by the incarnation of the node. A snapshot without its stop is not used.
+    /// A node that removes snapshots adds a field with [`RESTORER_PREFIX`].
     pub(crate) STOPS: Map<str, Stop> = "stops", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The snapshots. A record is a [`partition_name`], and a field is a [`SnapshotName`].
     pub(crate) SNAPSHOTS: Map<str, Vec<u8>> = "stop-snapshots", Codec::BYTES,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged];
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
 }
 
+/// Precedes the incarnation of a node that restores snapshots. If that node dies, the remaining snapshots are incomplete.
+pub(crate) const RESTORER_PREFIX: &str = "restorer ";
 /// The destination of an entity that moves to the store. No node has this incarnation.
 pub(crate) const STORE: u64 = u64::MAX;
 /// The number of records in [`SNAPSHOTS`].
@@ -61,8 +68,8 @@ pub(crate) struct StopState {
     pub(crate) unwritten: Mutex<Vec<(SnapshotName, Vec<u8>)>>,
     /// The number of snapshots that have left `unwritten`, and are not in the store yet.
     pub(crate) writing: AtomicUsize,
-    /// A write of the stop has exceeded its time limit, and can still take effect.
-    pub(crate) has_late_write: AtomicBool,
+    /// The epoch to which this node has raised the fence of [`STOPS`].
+    pub(crate) fenced_epoch: AtomicU64,
     /// Whether the store can have snapshots. Meanwhile each new slot of this node waits for its snapshots.
     pub(crate) expects_snapshots: AtomicBool,
     /// Wakes the task that restores snapshots.
@@ -91,7 +98,7 @@ pub(crate) struct Stop {
     pub(crate) date: Timestamp,
     /// The other nodes that have owned slots at the end.
     pub(crate) peers: Vec<u64>,
-    /// The node has stored all its entities.
+    /// The node has stored all its entities, and no slot was moving to it or from it.
     pub(crate) is_complete: bool,
     /// A command has changed the stored data of accounts and rooms since.
     pub(crate) is_outdated: bool,
@@ -111,6 +118,34 @@ impl Stop {
 /// The store has failed.
 pub async fn invalidate_snapshots(store: &dyn Storage) -> Result<(), StoreError> {
     change_stops(store, |stop| stop.is_outdated = true).await
+}
+
+/// Whether a stop has written this record.
+pub fn is_record_of_stop(record: &Record<'_>) -> bool {
+    [STOPS.name, SNAPSHOTS.name].contains(&record.collection)
+}
+
+/// The part of a record that belongs in a backup. A snapshot keeps only its waiting messages, because its clients can have
+/// seen newer state before the backup is restored.
+pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
+    match record.collection == SNAPSHOTS.name {
+        true => Record { value: split(record.value).0, ..record },
+        false => record,
+    }
+}
+
+/// Writes to the record of this owner. The fence is in the record's slot, so every store checks it atomically.
+pub(crate) fn fenced_batch(owner: &str, epoch: u64, writes: Vec<Write>) -> Batch {
+    Batch::fenced(Slot::of(owner.as_bytes()).0, epoch, writes)
+}
+
+/// Makes the store refuse writes of older epochs to the record of this owner.
+pub(crate) async fn raise_fence(store: &dyn Storage, owner: &str, epoch: u64) -> Result<(), StoreError> {
+    match store.write(fenced_batch(owner, epoch, Vec::new())).await {
+        // The fence is higher already.
+        Err(StoreError::Stale) => Ok(()),
+        raised => raised,
+    }
 }
 
 /// A command removes or creates this account. The sessions of a removed account must not continue.
@@ -187,6 +222,16 @@ pub(crate) fn encode<M: EntityKind>(
     value
 }
 
+/// Divides the result of [`encode`] into the header and the entity.
+fn split(value: &[u8]) -> (&[u8], &[u8]) {
+    memchr::memchr(b'\n', value).map_or((value, &[]), |at| (&value[..at], &value[at + 1..]))
+}
+
+/// Whether the result of [`encode`] has more than its header.
+pub(crate) fn has_entity(value: &[u8]) -> bool {
+    !split(value).1.is_empty()
+}
+
 /// Reads the result of [`encode`]. `kind` is `None` if the entity must not continue. `is_valid` gets the node that has stored it.
 ///
 /// # Errors
@@ -196,12 +241,12 @@ pub(crate) fn decode(
     kind: Option<KindInfo>,
     is_valid: impl Fn(u64) -> bool,
 ) -> Result<EntitySnapshot, Vec<Stanza>> {
-    let (header, body) = value.split_at(memchr::memchr(b'\n', value).unwrap_or(value.len()));
+    let (header, body) = split(value);
     let Header { node, version, undelivered } = serde_json::from_slice(header).unwrap_or_default();
     let is_readable = wire::version().checked_sub(version).is_some_and(|age| age <= 1);
-    let snapshot = kind.filter(|_| is_readable && is_valid(node)).and_then(|kind| {
+    let snapshot = kind.filter(|_| is_readable && !body.is_empty() && is_valid(node)).and_then(|kind| {
         let _version = VersionGuard::new(version);
-        (kind.decode_stored)(&decompress_frame(body.get(1..)?).ok()?)
+        (kind.decode_stored)(&decompress_frame(body).ok()?)
     });
     snapshot.ok_or_else(|| undelivered.iter().filter_map(|xml| Stanza::parse(xml.as_bytes()).ok()).collect())
 }

@@ -20,7 +20,7 @@ mod restore;
 pub(crate) mod sites;
 mod sleeping;
 mod status;
-mod stop;
+pub(crate) mod stop;
 mod tasks;
 
 use std::collections::HashMap;

@@ -8,18 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, Role, Slot, State, reached};
+use muster_cluster::{Incarnation, Role, RoutingTable, Slot, State, reached};
 use muster_metrics::Outage;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::stanza::Stanza;
-use muster_proto::store::{CLUSTER, Store, StoreError};
+use muster_proto::store::{CLUSTER, StoreError};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::System;
 use super::close_queue::STEP;
+use super::stop::write_as_member;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::handover::from_store::has_draining_owner;
@@ -27,8 +28,9 @@ use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
 use crate::state::moving_slots::SlotKey;
 use crate::state::replicas::slot_of;
-use crate::state::stops::{self, PARTITIONS, SNAPSHOTS, STOPS, SnapshotName, Stage, Stop, partition_name};
-use crate::storage::{Batch, Retry};
+use crate::state::stops::{
+    self, PARTITIONS, RESTORER_PREFIX, SNAPSHOTS, STOPS, SnapshotName, Stage, Stop, partition_name,
+};
 
 /// The interval at which a node reads the store while it can have snapshots.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -81,12 +83,16 @@ impl System {
         if state.has_reached(Stage::Frozen) || table.member_of(Incarnation(me)).is_none() {
             return Ok(());
         }
+
         let slots = context.handovers.awaiting_snapshots();
-        let stops = STOPS.all(CLUSTER).read(&*context.storage).await?.into_iter();
-        let stops: BTreeMap<u64, Stop> =
-            stops.filter_map(|(node, stop)| Some((node.parse().ok()?, stop))).collect();
-        let have_ended = stops.keys().all(|node| context.membership.is_dead(*node));
-        let restore = Restore { context, me, slots, stops: Arc::new(stops) };
+        let records = read_stops(context, table.epoch()).await?;
+        let stops = records.iter().filter_map(|(field, stop)| Some((field.parse().ok()?, stop.clone())));
+        let restorers =
+            records.iter().filter_map(|(field, _)| field.strip_prefix(RESTORER_PREFIX)?.parse().ok());
+        let restore =
+            Restore { context, me, slots, stops: Arc::new(stops.collect()), restorers: restorers.collect() };
+        let have_ended = restore.stops.keys().all(|node| has_ended(&table, *node));
+
         let mut counts = Counts::default();
         if !restore.stops.is_empty() {
             state.expects_snapshots.store(true, Ordering::Release);
@@ -96,6 +102,7 @@ impl System {
             if restore.slots.is_empty() && !matches!(state, Some(State::Up | State::Draining)) {
                 return Ok(());
             }
+            restore.prepare(&table).await?;
             counts = restore.read_partitions().await?;
         }
         if counts.restored > 0 {
@@ -114,15 +121,35 @@ impl System {
         }
         restore.start(|_| true);
         if counts.remaining == 0 && have_ended {
-            let removals = restore.stops.keys().map(|node| STOPS.remove(CLUSTER, &node.to_string()));
-            if !restore.stops.is_empty() {
-                Store::write(&*context.storage, removals.collect()).await?;
+            if !records.is_empty() {
+                let fields = records.into_iter().map(|(field, _)| field).chain([restore.restorer_field()]);
+                let removals = fields.map(|field| STOPS.remove(CLUSTER, &field)).collect();
+                match context.storage.write(stops::fenced_batch(CLUSTER, table.epoch(), removals)).await {
+                    // A stop can belong to a node of a newer view. The pass for that view decides again.
+                    Err(StoreError::Stale) => return Ok(()),
+                    removed => removed?,
+                }
             }
             let is_needed = !context.membership.is_current_table(&table) || has_draining_owner(&table);
             state.expects_snapshots.store(is_needed, Ordering::Release);
         }
         Ok(())
     }
+}
+
+/// Reads the stops. Afterwards, a node that is no member in this epoch cannot add or complete one.
+async fn read_stops(context: &NodeContext, epoch: u64) -> Result<Vec<(String, Stop)>, StoreError> {
+    let fenced_epoch = &context.lifecycle.stops.fenced_epoch;
+    if fenced_epoch.load(Ordering::Relaxed) < epoch {
+        stops::raise_fence(&*context.storage, CLUSTER, epoch).await?;
+        fenced_epoch.store(epoch, Ordering::Relaxed);
+    }
+
+    STOPS.all(CLUSTER).read(&*context.storage).await
+}
+
+fn has_ended(table: &RoutingTable, node: u64) -> bool {
+    table.member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
 }
 
 /// The snapshots that one pass has found.
@@ -141,9 +168,42 @@ struct Restore<'a> {
     /// The slots that waited before the pass began. Their previous owners have written all snapshots.
     slots: HashSet<SlotKey>,
     stops: Arc<BTreeMap<u64, Stop>>,
+    /// The nodes that have begun to remove the snapshots of these stops.
+    restorers: Vec<u64>,
 }
 
 impl Restore<'_> {
+    fn restorer_field(&self) -> String {
+        format!("{RESTORER_PREFIX}{}", self.me)
+    }
+
+    /// Fences the nodes that have ended during a stop or a restore, and records that this node removes snapshots.
+    async fn prepare(&self, table: &RoutingTable) -> Result<(), StoreError> {
+        let is_stored = |node| self.stops.get(node).is_some_and(|stop| stop.is_complete);
+        let are_complete =
+            self.stops.iter().all(|(node, stop)| stop.peers.iter().chain([node]).all(is_stored));
+        let has_failed_writer =
+            self.stops.keys().chain(&self.restorers).any(|node| has_ended(table, *node) && !is_stored(node));
+        if has_failed_writer || !are_complete {
+            self.slots.iter().for_each(|key| self.mark_incomplete(*key));
+        }
+
+        if has_failed_writer {
+            let raise = async |partition| {
+                stops::raise_fence(&*self.context.storage, &partition_name(partition), table.epoch()).await
+            };
+            try_join_all((0..PARTITIONS).map(raise)).await?;
+        }
+
+        // The snapshots of a node stay in the store until that node has ended.
+        let can_remove = self.stops.keys().any(|node| has_ended(table, *node));
+        if can_remove && !self.restorers.contains(&self.me) {
+            let write = STOPS.set(CLUSTER, &self.restorer_field(), &Stop::default());
+            write_as_member(self.context, self.me, vec![write]).await?;
+        }
+        Ok(())
+    }
+
     /// The deadlines in the snapshots need the cluster time of the stop. The first node adds the downtime by its wall clock.
     fn continue_time(&self) {
         let table = self.context.membership.table();
@@ -171,10 +231,6 @@ impl Restore<'_> {
     }
 
     async fn read_partitions(&self) -> Result<Counts, StoreError> {
-        let is_stored = |node| self.stops.get(node).is_some_and(|stop| stop.is_complete);
-        if !self.stops.iter().all(|(node, stop)| stop.peers.iter().chain([node]).all(is_stored)) {
-            self.slots.iter().for_each(|key| self.mark_incomplete(*key));
-        }
         let mut total = Counts::default();
         for first in (0..PARTITIONS).step_by(PARTITIONS_AT_ONCE.into()) {
             // The next owner of a slot reads its snapshots. So the first node of a cluster need not restore them all.
@@ -207,8 +263,7 @@ impl Restore<'_> {
             }
             let removals = values.iter().map(|(field, _)| SNAPSHOTS.remove(&owner, field)).collect();
             let decoded = self.decode(partition, values).await;
-            let retry = Retry::UntilWritten { held_bytes: 0 };
-            store.write(Batch { retry, ..Batch::unfenced(removals) }).await?;
+            write_as_member(self.context, self.me, removals).await?;
             for (name, snapshot) in decoded {
                 match snapshot.map(|snapshot| self.start_entity(&name, snapshot)) {
                     Ok(()) => counts.restored += 1,
@@ -222,7 +277,7 @@ impl Restore<'_> {
         Ok(counts)
     }
 
-    /// A node lacks its lease for a moment while others join.
+    /// A node that is about to be removed leaves the snapshots to the next owner. A lease also lapses briefly while nodes join.
     async fn wait_for_lease(&self) -> Result<(), StoreError> {
         let until = Instant::now() + LEASE_TIME_MAX;
         while self.context.is_fenced() && Instant::now() < until {

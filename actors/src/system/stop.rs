@@ -2,6 +2,7 @@
 //!
 //! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no input is on its way when the
 //! entities are stored. If a wait ends early, the snapshots are still as good as replicas: senders repeat what is unconfirmed.
+//! Only the entities of a moving slot can be missing then. Such a stop ends with an [`IncompleteStop`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,9 +10,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_cluster::{Incarnation, Member, TransitionError};
+use muster_cluster::{Incarnation, Liveness, Member, TransitionError};
 use muster_proto::site::SiteId;
-use muster_proto::store::{CLUSTER, Write};
+use muster_proto::store::{CLUSTER, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -23,7 +24,9 @@ use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::message::call::Call;
 use crate::requests::Request;
-use crate::state::stops::{SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, partition_name};
+use crate::state::stops::{
+    SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, fenced_batch, has_entity, partition_name,
+};
 use crate::storage::{Batch, Retry};
 
 /// A stop waits so long for a handover or for another node, unless these make progress.
@@ -40,6 +43,26 @@ const QUIET_ROUNDS: usize = 6;
 const BATCH_MAX: (usize, usize) = (256, 1 << 20);
 /// The number of batches that wait for the store.
 const PENDING_BATCHES_MAX: usize = 8;
+
+/// The reason why a stop has not saved all sessions and rooms of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IncompleteStop {
+    /// A write has failed or has exceeded its time limit.
+    #[error("the store has not confirmed all writes")]
+    Store,
+    /// A time limit or a second signal has ended the wait for moving slots.
+    #[error("a handover was not finished")]
+    Handover,
+    /// An entity has not produced its snapshot.
+    #[error("a session or room has no snapshot")]
+    Entity,
+    /// The slots of the node have other owners.
+    #[error("the other nodes have removed this node")]
+    Removed,
+    /// The node still has entities, and could not change the view. The other nodes can be stopping, too.
+    #[error("no other node has confirmed that it takes over")]
+    NoSuccessor,
+}
 
 /// Asks how far the stop of a node has come.
 #[derive(Serialize, Deserialize)]
@@ -72,6 +95,46 @@ fn moving_slots(context: &NodeContext) -> usize {
     context.handovers.arriving_count() + context.handovers.leaving_count() + usize::from(is_behind)
 }
 
+/// The epoch of the newest view, unless this incarnation of the node was removed.
+fn epoch_as_member(context: &NodeContext, me: u64) -> Option<u64> {
+    let cluster = context.cluster()?;
+    let table = cluster.table();
+    let is_member = table.member_of(Incarnation(me)).is_some_and(Member::is_active)
+        && *cluster.liveness().borrow() == Liveness::Member;
+
+    is_member.then(|| table.epoch())
+}
+
+/// Writes to one record of stops or snapshots, as the incarnation `me`.
+///
+/// All nodes share these records, so a node with a newer view can have raised the fence. The write then waits for that view.
+///
+/// # Errors
+/// [`StoreError::Stale`] means that the incarnation was removed.
+pub(super) async fn write_as_member(
+    context: &NodeContext,
+    me: u64,
+    writes: Vec<Write>,
+) -> Result<(), StoreError> {
+    let Some(first) = writes.first() else { return Ok(()) };
+    let newest = || epoch_as_member(context, me).ok_or(StoreError::Stale);
+    // Entities in the record's slot write with the applied epoch. A higher fence would refuse their last writes.
+    let mut epoch = newest()?.min(context.membership.epoch());
+
+    loop {
+        let batch = fenced_batch(&first.key().owner, epoch, writes.clone());
+        match context.storage.write(Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..batch }).await {
+            Err(StoreError::Stale) => {}
+            written => return written,
+        }
+
+        while newest()? <= epoch {
+            sleep(STEP).await;
+        }
+        epoch = newest()?;
+    }
+}
+
 /// Divides snapshots into batches, each for one record.
 fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
     snapshots.sort_by_cached_key(|(name, _)| name.partition());
@@ -95,78 +158,91 @@ fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
 impl System {
     /// Leaves the cluster and ends the threads. If no other node can take its slots, the node first stores its entities.
     /// Each wait has a time limit. When `hurry` completes, the node stores its entities without waiting for their work.
-    pub async fn stop(&self, hurry: impl Future<Output = ()>) {
+    ///
+    /// # Errors
+    /// Sessions or rooms can be lost, as in a crash. The node has ended nevertheless.
+    pub async fn stop(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
         self.tasks().stop();
-        let left = match self.cluster.leave_unless_last().await {
-            Some(left) => left,
-            None => self.store_and_leave(hurry).await,
+        let (saved, left) = match self.cluster.leave_unless_last().await {
+            Some(Err(error)) if entities(&self.context) > 0 => (Err(IncompleteStop::NoSuccessor), Err(error)),
+            Some(left) => (Ok(()), left),
+            None => (self.store_entities(hurry).await, self.cluster.leave().await),
         };
+
+        if let Err(reason) = saved {
+            tracing::error!(
+                %reason,
+                "this node could not store all its sessions and rooms; as after a crash, clients log in again and \
+                 read their archives"
+            );
+        }
         if let Err(error) = left {
             tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
         }
+
         if timeout(STALL_TIME_MAX, self.context.storage.close()).await.is_err() {
             tracing::warn!("the store was not closed in time; its last writes can be missing");
         }
         self.context.quarantine.close();
         self.kill();
+        saved
     }
 
-    async fn store_and_leave(&self, hurry: impl Future<Output = ()>) -> Result<(), TransitionError> {
-        match self.store_entities(hurry).await {
-            Some(count) => tracing::info!(count, "this node has stored its sessions and rooms"),
-            None => tracing::error!(
-                "this node could not store all its sessions and rooms; as after a crash, clients log in again and \
-                 read their archives. Check the store before the next start"
-            ),
-        }
-        // The next owners would miss a late snapshot. So the node keeps its slots until it has closed the store.
-        if self.context.lifecycle.stops.has_late_write.load(Ordering::Relaxed) {
-            return Err(TransitionError::Timeout);
-        }
-        self.cluster.leave().await
-    }
+    /// Hands the entities over to the store. Marks the stop as complete only if none is missing.
+    async fn store_entities(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
+        let context = &self.context;
+        let stops = &context.lifecycle.stops;
+        // A removed node discards its entities and joins as a new incarnation, which must not complete this stop.
+        let me = context.membership.me();
 
-    /// Returns the number of stored entities. `None`: some are missing.
-    async fn store_entities(&self, hurry: impl Future<Output = ()>) -> Option<usize> {
-        let (context, stops) = (&self.context, &self.context.lifecycle.stops);
         context.lifecycle.draining.store(true, Ordering::Release);
         context.lifecycle.closing.store(true, Ordering::Release);
         SocketRegistry::of(context).close_all(&super::leaving::shutdown_error(), usize::MAX);
+
         // A view with a draining owner tells the other nodes to look for snapshots.
         let announced = async {
             while self.cluster.drain().await == Err(TransitionError::Timeout) {}
-            self.write_stop(false).await
+            self.write_stop(me, false).await
         };
-        timeout(STORE_TIME_MAX, announced).await.ok()??;
-        tokio::select! {
+        timeout(STORE_TIME_MAX, announced).await.map_err(|_| IncompleteStop::Store)??;
+
+        let is_settled = tokio::select! {
             biased;
-            () = self.settle() => {}
-            () = self.settle_deadline() => {}
-            () = hurry => {}
-        }
+            is_settled = self.settle() => is_settled,
+            () = self.settle_deadline() => false,
+            () = hurry => false,
+        };
+        let has_all_entities = is_settled || moving_slots(context) == 0;
+
         stops.stage.store(Stage::Frozen as u8, Ordering::Release);
         context.kinds.iter().for_each(|registry| registry.freeze());
         context.kinds.iter().for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
-        let count = self.write_snapshots().await?;
-        self.write_stop(true).await?;
+        let count = self.write_snapshots(me).await?;
+        self.write_stop(me, has_all_entities).await?;
         stops.stage.store(Stage::Stored as u8, Ordering::Release);
+
         // Otherwise this node could start again, and take slots whose snapshots are not written yet.
         let storing =
             async || self.work_of_peers(Stage::Closed as u8..Stage::Stored as u8).await.unwrap_or(0);
         Progress::new(STORE_TIME_MAX)
             .wait_for_zero("other nodes that store sessions and rooms", storing)
             .await;
-        Some(count)
+
+        if !has_all_entities {
+            return Err(IncompleteStop::Handover);
+        }
+        tracing::info!(count, "this node has stored its sessions and rooms");
+        Ok(())
     }
 
-    /// Waits until no slot moves and no input is on its way.
-    async fn settle(&self) {
+    /// Waits until no slot moves and no input is on its way. Returns `false` if slots still move.
+    async fn settle(&self) -> bool {
         let slots = || moving_slots(&self.context);
         Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
         let has_peers = self.reach(Stage::Closed, true).await;
         Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", async || self.open_work().await).await;
         self.reach(Stage::Quiet, has_peers).await;
-        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await
     }
 
     /// Completes after [`SETTLE_TIME_MAX`]. An unfinished handover that has made progress gets that time again.
@@ -243,8 +319,12 @@ impl System {
     }
 
     /// Writes snapshots until no entity is left, and returns their number.
-    async fn write_snapshots(&self) -> Option<usize> {
-        let (stops, mut count, mut has_failed) = (&self.context.lifecycle.stops, 0, false);
+    async fn write_snapshots(&self, me: u64) -> Result<usize, IncompleteStop> {
+        let stops = &self.context.lifecycle.stops;
+        let mut count = 0;
+        let mut are_encoded = true;
+        let mut outcome = Ok(());
+
         let write_some = async || {
             // A pass that has removed snapshots from the store still starts their entities.
             let restoring = usize::from(stops.restoring.try_lock().is_err());
@@ -256,40 +336,44 @@ impl System {
                 std::mem::take(&mut *unwritten)
             };
             count += snapshots.len();
+            are_encoded &= snapshots.iter().all(|(_, value)| has_entity(value));
             let mut batches = batches(snapshots).into_iter().peekable();
-            while !has_failed && batches.peek().is_some() {
+            while outcome.is_ok() && batches.peek().is_some() {
                 let some = Vec::from_iter(batches.by_ref().take(PENDING_BATCHES_MAX));
                 let written = some.iter().map(Vec::len).sum();
-                has_failed =
-                    join_all(some.into_iter().map(|it| self.write_in_time(it))).await.contains(&None);
+                outcome = join_all(some.into_iter().map(|it| self.write_in_time(me, it)))
+                    .await
+                    .into_iter()
+                    .collect();
                 stops.writing.fetch_sub(written, Ordering::Relaxed);
             }
-            if has_failed { 0 } else { running }
+            if outcome.is_err() { 0 } else { running }
         };
         let is_empty = Progress::new(STORE_TIME_MAX).wait_for_zero("sessions and rooms", write_some).await;
-        (is_empty && !has_failed).then_some(count)
+
+        outcome?;
+        (is_empty && are_encoded).then_some(count).ok_or(IncompleteStop::Entity)
     }
 
-    async fn write_stop(&self, is_complete: bool) -> Option<()> {
-        let (clocks, peers) = (self.context.clocks(), self.last_owners());
+    async fn write_stop(&self, me: u64, is_complete: bool) -> Result<(), IncompleteStop> {
+        let clocks = self.context.clocks();
+        let peers = self.last_owners();
         let stop = Stop { time: clocks.now, date: clocks.date, peers, is_complete, is_outdated: false };
-        self.write_in_time(vec![STOPS.set(CLUSTER, &self.context.membership.me().to_string(), &stop)]).await
+
+        self.write_in_time(me, vec![STOPS.set(CLUSTER, &me.to_string(), &stop)]).await
     }
 
-    /// Writes while this node has its lease. A removed node must not add snapshots, because their slots can have newer state.
-    async fn write_in_time(&self, writes: Vec<Write>) -> Option<()> {
-        let written = async {
-            while self.context.is_fenced() {
-                sleep(STEP).await;
+    /// A write that exceeds the time limit takes effect before the next owner reads, or never.
+    async fn write_in_time(&self, me: u64, writes: Vec<Write>) -> Result<(), IncompleteStop> {
+        match timeout(STORE_TIME_MAX, write_as_member(&self.context, me, writes)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(StoreError::Stale)) => Err(IncompleteStop::Removed),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "the store has refused a write of the stop");
+                Err(IncompleteStop::Store)
             }
-            let retry = Retry::UntilWritten { held_bytes: 0 };
-            self.context.storage.write(Batch { retry, ..Batch::unfenced(writes) }).await
-        };
-        let Ok(written) = timeout(STORE_TIME_MAX, written).await else {
-            self.context.lifecycle.stops.has_late_write.store(true, Ordering::Relaxed);
-            return None;
-        };
-        written.inspect_err(|error| tracing::warn!(%error, "the store has refused a write of the stop")).ok()
+            Err(_) => Err(IncompleteStop::Store),
+        }
     }
 }
 

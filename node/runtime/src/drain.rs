@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use muster_actors::System;
+use muster_actors::{IncompleteStop, System};
 
 use muster_config::Node;
 
@@ -14,7 +14,14 @@ pub async fn drain(system: &System, node: &Node) -> bool {
 }
 
 /// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the waits short, except those for the store.
-pub async fn leave(system: &System, node: &Node, abort: impl Future<Output = ()>) {
+///
+/// # Errors
+/// The node has ended without saving all its sessions and rooms.
+pub async fn leave(
+    system: &System,
+    node: &Node,
+    abort: impl Future<Output = ()>,
+) -> Result<(), IncompleteStop> {
     let mut abort = std::pin::pin!(async {
         abort.await;
         tracing::warn!("second stop signal: not waiting for the drain");
@@ -28,5 +35,5 @@ pub async fn leave(system: &System, node: &Node, abort: impl Future<Output = ()>
         },
         () = &mut abort => return system.stop(async {}).await,
     }
-    system.stop(abort).await;
+    system.stop(abort).await
 }

@@ -6,7 +6,7 @@ use crate::setup::SetupError;
 use crate::tls::TlsError;
 use muster_config::Kind;
 
-/// Why a node does not start.
+/// Why a node does not start, or has ended with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// An address cannot be listened on.
@@ -65,6 +65,9 @@ pub enum StartError {
     /// The critical task with this name has ended.
     #[error("the critical task {0} has ended, so the node has stopped; the log has the cause")]
     Task(&'static str),
+    /// The node has stopped without saving all its sessions and rooms.
+    #[error("the stop is incomplete, because {0}; sessions and rooms can be lost as in a crash")]
+    IncompleteStop(#[from] muster_actors::IncompleteStop),
     /// The node was stopped before it was ready.
     #[error("stopped while it was starting")]
     Stopped,

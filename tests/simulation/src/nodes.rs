@@ -284,7 +284,8 @@ impl Nodes {
             let local = run.local.borrow();
             local.spawn_local(async move {
                 system.drain(Duration::from_secs(20)).await;
-                system.stop(std::future::pending()).await;
+                // The node logs an incomplete stop, and the invariants judge its effects.
+                _ = system.stop(std::future::pending()).await;
             })
         };
         if task.await.is_ok() {

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{self, Kind, Position, Record, StartError};
+use muster_actors::without_entity_state;
 use muster_proto::accounts::LOCK;
 use muster_proto::accounts::files::UPLOADS;
 use muster_proto::upload::FileLocation;
@@ -103,7 +104,11 @@ impl<W: Write> Backup<W> {
             if record.collection == UPLOADS.name && matches!(record.position, Position::Entry(_)) {
                 uploads.write_all(&[record.value, b"\n"].concat())?;
             }
-            if is_of_processes(&record) { Ok(()) } else { Ok(self.add(&Item::Record(record))?) }
+            if is_of_processes(&record) {
+                Ok(())
+            } else {
+                Ok(self.add(&Item::Record(without_entity_state(record)))?)
+            }
         };
         let mut outcome = Ok(());
         let mut visit = |record: Record<'_>| {

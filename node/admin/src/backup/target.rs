@@ -36,7 +36,7 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
     ];
     let mut visit = |record: Record<'_>| {
         let is = |name: &str| record.collection == name;
-        if !is(CERTIFICATES.name) && is_of_processes(&record) {
+        if muster_actors::is_record_of_stop(&record) || !is(CERTIFICATES.name) && is_of_processes(&record) {
             return ControlFlow::Continue(());
         }
         let is_link =

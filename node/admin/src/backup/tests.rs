@@ -124,9 +124,7 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "list-terms",
             "lock",
             "room-occupants",
-            "sent-events",
-            "stop-snapshots",
-            "stops"
+            "sent-events"
         ]
     );
     assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));

@@ -77,8 +77,7 @@ pub(crate) async fn run(
         let _directories = start_tasks(&system, &config, &shared).await?;
         join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
-        handle_commands(&config, &listeners, certificates, &system, &shared, &mut command_receiver).await;
-        Ok(())
+        handle_commands(&config, &listeners, certificates, &system, &shared, &mut command_receiver).await
     };
     let end = tokio::select! {
         end = serve => end,
@@ -197,7 +196,7 @@ async fn handle_commands(
     system: &System,
     shared: &Shared,
     command_receiver: &mut CommandReceiver,
-) {
+) -> Result<(), StartError> {
     let maintain_credentials = || {
         shared.settings.refresher.request(None);
         shared.admin.credentials.get().inspect(|credentials| credentials.maintain());
@@ -223,9 +222,12 @@ async fn handle_commands(
                 }
                 Some(Command::Stop) => {
                     muster_runtime::audit_log::flush(system).await;
-                    return drain::leave(system, &config.node, until_stop(command_receiver)).await;
+                    return Ok(drain::leave(system, &config.node, until_stop(command_receiver)).await?);
                 }
-                Some(Command::Kill) | None => return system.kill(),
+                Some(Command::Kill) | None => {
+                    system.kill();
+                    return Ok(());
+                }
             },
         }
     }

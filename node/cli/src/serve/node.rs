@@ -134,7 +134,7 @@ impl Running {
     /// Drains the node, and waits until it ends.
     ///
     /// # Errors
-    /// The node failed to start, or another process replaced it.
+    /// The node failed to start, another process replaced it, or its stop is incomplete.
     pub fn stop(self) -> Result<(), StartError> {
         self.send(Command::Stop);
         self.wait()

@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use muster_kit::client::Client;
+
 use super::init::init_with_files;
 use super::*;
 use crate::start_node;
@@ -43,6 +45,53 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
     assert_eq!(new.says(&["user", "list"], ""), "juliet@capulet.lit\n");
     assert!(new.refuses(&["restore", text(&file)], "").1.contains("not empty"));
     assert_eq!(start(&new).system().unwrap().options().sasl_secret.current(), secret);
+}
+
+/// Starts a node that accepts clients.
+fn start_with_clients(scene: &Scene) -> muster_cli::serve::Running {
+    let mut config = scene.config();
+    config.listeners[1].address.set_port(0);
+    start_node(config)
+}
+
+/// Logs in with these inline requests (XEP-0388), and returns the answer.
+fn log_in(node: &muster_cli::serve::Running, user: &str, inline: &str) -> (Client, String) {
+    let mut client = Client::connect(node.addresses(muster_config::Kind::Client)[0]);
+    client.features(&format!("to='capulet.lit' from='{user}@capulet.lit'"));
+    let answer = client.sasl2("PLAIN", format!("\0{user}\0r0m30").as_bytes(), inline);
+    (client, answer)
+}
+
+#[test]
+fn a_backup_after_a_stop_has_the_waiting_messages_and_no_sessions() {
+    const LISTENER: &str = "[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\n";
+    const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
+    let old = Scene::new(LISTENER);
+    let new = Scene::new(LISTENER);
+    let file = old.folder.path().join("backup");
+    old.says(&["user", "import", "-"], "juliet@capulet.lit r0m30\nnurse@capulet.lit r0m30\n");
+
+    let running = start_with_clients(&old);
+    let (mut phone, answer) = log_in(&running, "juliet", BIND);
+    let enabled = answer.split_once("<enabled").unwrap().1;
+    let id = enabled.split_once(" id='").unwrap().1.split_once('\'').unwrap().0;
+    phone.ask("<presence/>", &["<presence"]);
+    drop(phone);
+    let (mut nurse, _) = log_in(&running, "nurse", BIND);
+    nurse.say("<message to='juliet@capulet.lit' type='chat'><body>Madam!</body></message>");
+    nurse.ask("<r xmlns='urn:xmpp:sm:3'/>", &["h='1'"]);
+    drop(nurse);
+    running.stop().unwrap();
+
+    old.says(&["backup", text(&file)], "");
+    new.says(&["restore", text(&file)], "");
+
+    let running = start_with_clients(&new);
+    let resume = format!("<resume xmlns='urn:xmpp:sm:3' previd='{id}' h='0'/>");
+    let (mut phone, answer) = log_in(&running, "juliet", &resume);
+    assert!(answer.contains("<failed"), "{answer}");
+    phone.request("", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>");
+    phone.ask("<presence/>", &["Madam!"]);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use muster_actors::AccountService;
 use muster_actors::storage::Storage;
+use muster_actors::{AccountService, IncompleteStop};
 use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::ns::{MUC, SM};
 
@@ -263,4 +263,151 @@ fn a_stop_waits_for_the_store_for_a_limited_time() {
             }
         });
     }
+}
+
+/// Signals a node twice, with this time between the signals. Returns when its process has ended.
+async fn signal_twice(scene: &FaultTargets, place: usize, interval: Duration) -> Result<(), IncompleteStop> {
+    let (sender, outcome) = tokio::sync::oneshot::channel();
+    scene.nodes.spawn(place, async move |system| {
+        let second_signal = Instant::now() + interval;
+        _ = tokio::time::timeout_at(second_signal, system.drain(Duration::from_secs(20))).await;
+        sender.send(system.stop(tokio::time::sleep_until(second_signal)).await).unwrap();
+    });
+
+    let outcome = outcome.await.unwrap();
+    scene.nodes.kill(place, false);
+    outcome
+}
+
+/// Lets virtual time pass until the condition holds.
+async fn wait_until(condition: impl Fn() -> bool) {
+    let since = Instant::now();
+    while !condition() {
+        assert!(since.elapsed() < Duration::from_secs(60), "the condition does not hold");
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn snapshots(scene: &FaultTargets) -> usize {
+    scene.store.find("undelivered").len()
+}
+
+fn complete_stops(scene: &FaultTargets) -> usize {
+    scene.store.find(r#""is_complete":true"#).len()
+}
+
+#[test]
+fn a_stop_without_the_store_is_an_error() {
+    for (count, reason) in [(1, IncompleteStop::Store), (2, IncompleteStop::NoSuccessor)] {
+        with_waiting_message(0, nodes(count), async move |scene, _| {
+            let place =
+                (0..count).find(|place| scene.nodes.status(*place).unwrap().load.sessions > 0).unwrap();
+            scene.store.set_unavailable(true);
+
+            assert_eq!(signal_twice(&scene, place, Duration::ZERO).await, Err(reason));
+        });
+    }
+}
+
+#[test]
+fn a_stop_during_a_handover_is_not_marked_complete() {
+    with_waiting_message(0, nodes(2), async |scene, _| {
+        scene.nodes.spawn(1, async |system| _ = system.drain(Duration::from_secs(20)).await);
+        wait_until(|| scene.nodes.status(0).unwrap().slots_arriving > 0).await;
+        scene.nodes.pause(1, true);
+
+        let outcome = signal_twice(&scene, 0, Duration::ZERO).await;
+
+        assert_eq!(complete_stops(&scene), 0);
+        assert_eq!(outcome, Err(IncompleteStop::Handover));
+    });
+}
+
+#[test]
+fn the_store_refuses_the_late_snapshots_of_a_removed_node() {
+    for (late, other) in [(0, 1), (1, 0)] {
+        with_waiting_message(0, nodes(2), async move |scene, _| {
+            let delay_writes = async {
+                wait_until(|| scene.store.find("is_complete").len() == 2).await;
+                scene.store.cut(late, true);
+                wait_until(|| complete_stops(&scene) == 1 && scene.store.failed_at().is_some()).await;
+                scene.nodes.pause(late, true);
+
+                wait_until(|| !scene.nodes.exists(other)).await;
+                start_node(&scene, other).await;
+                wait_until(|| !has_records_of_stop(&scene)).await;
+
+                scene.store.heal();
+                scene.nodes.pause(late, false);
+            };
+            let stop = signal_twice(&scene, late, Duration::from_secs(3_600));
+            let (outcome, (), ()) = tokio::join!(stop, scene.nodes.drain(other), delay_writes);
+
+            assert!(!has_records_of_stop(&scene));
+            assert_eq!(outcome, Err(IncompleteStop::Removed));
+        });
+    }
+}
+
+#[test]
+fn two_signals_during_a_start_lose_no_session() {
+    for millis in [0, 5, 20, 60, 120, 250, 500] {
+        with_waiting_message(millis, nodes(1), async move |scene, ids| {
+            assert_eq!(signal_twice(&scene, 0, Duration::from_millis(millis)).await, Ok(()));
+
+            scene.nodes.start(0);
+            sleep(Duration::from_millis(millis)).await;
+            let outcome = signal_twice(&scene, 0, Duration::ZERO).await;
+            assert!(matches!(outcome, Ok(()) | Err(IncompleteStop::Handover)), "{outcome:?}");
+
+            start_node(&scene, 0).await;
+            sessions_continue(&scene, 0, &ids).await;
+        });
+    }
+}
+
+/// A session that continues must learn that its room or another occupant is lost.
+#[test]
+fn a_crash_during_a_restore_is_reported_to_the_remaining_sessions() {
+    with_waiting_message(0, nodes(1), async |scene, ids| {
+        stop_all(&scene).await;
+        let stored = snapshots(&scene);
+        scene.nodes.start(0);
+        wait_until(|| snapshots(&scene) < stored).await;
+        scene.nodes.kill(0, false);
+        start_node(&scene, 0).await;
+
+        let mut notices = 0;
+        for (user, id) in ["u0", "u1"].into_iter().zip(&ids) {
+            let (mut client, _) = resume(&scene, 0, user, id).await;
+            while let Ok(stanza) = client.answer().await {
+                notices += usize::from(stanza.has("type='unavailable'") && !stanza.has(&format!("{ROOM}/2")));
+            }
+        }
+        assert!(notices > 0);
+    });
+}
+
+/// The tools of a database can bring back the snapshots of an earlier stop.
+#[test]
+fn a_client_that_has_seen_newer_state_does_not_resume_and_loses_no_message() {
+    with_waiting_message(0, nodes(1), async |scene, ids| {
+        stop_all(&scene).await;
+        let copy = scene.store.snapshot();
+        start_node(&scene, 0).await;
+        let (mut phone, _) = resume(&scene, 0, "u1", &ids[1]).await;
+        let mut h = 0;
+        while let Ok(element) = phone.answer().await {
+            h += usize::from(["message", "presence", "iq"].contains(&element.name.as_str()));
+        }
+        stop_all(&scene).await;
+
+        scene.store.restore(&copy);
+        start_node(&scene, 0).await;
+        let mut phone = Connection::open(&scene.network, 0, "u1").await.unwrap();
+        phone.send(&format!("<resume xmlns='{SM}' h='{h}' previd='{}'/>", ids[1])).await.unwrap();
+
+        assert!(!phone.answer().await.is_ok_and(|answer| answer.name == "resumed"));
+        message_waits_offline(&scene, &ids).await;
+    });
 }
