@@ -7,6 +7,7 @@ mod cut;
 mod directory;
 mod disk_full;
 mod drain;
+mod drain_crash;
 mod impaired;
 mod injection;
 mod isolate;
@@ -22,6 +23,7 @@ mod rolling;
 mod rotate;
 mod sites;
 mod slow;
+mod stalled_stop;
 mod starve_all;
 mod store_failover;
 mod store_hung;
@@ -118,6 +120,8 @@ const BY_NAME: &[Fault] = &[
     impaired::STARVED,
     starve_all::ALL_STARVED,
     crash_all::CRASH_ALL,
+    stalled_stop::STALLED_STOP,
+    drain_crash::DRAIN_CRASH,
     rotate::ROTATE,
     POISON,
 ];

@@ -9,7 +9,7 @@ use crate::history::{Change, History};
 
 pub(super) const ROSTERS: Invariant = Invariant {
     name: "rosters-are-kept",
-    description: "after a restart of everything each roster has its last acknowledged change, or one that was tried later",
+    description: "after a failover or a restart of everything each roster has its last acknowledged change, or one that was tried later",
     source: "RFC 6121 §2.1.5: a result means that the change is done; docs/storage.md",
     check: rosters,
 };
@@ -37,7 +37,11 @@ pub(super) const ENDS: Invariant = Invariant {
 
 fn rosters(history: &History, _: &RunConditions) -> Vec<String> {
     let rest = &history.final_state;
-    if rest.restarted { last_wins(&history.changes, &rest.rosters, &rest.rosters_read) } else { vec![] }
+    let mut found = recorded_violations(history, ROSTERS.name);
+    if rest.restarted {
+        found.extend(last_wins(&history.changes, &rest.rosters, &rest.rosters_read));
+    }
+    found
 }
 
 fn items(history: &History, _: &RunConditions) -> Vec<String> {

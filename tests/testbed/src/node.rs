@@ -71,7 +71,11 @@ impl Node {
         }
     }
 
-    pub(super) fn stop(&mut self, most: Duration) -> anyhow::Result<()> {
+    /// Asks the process to end (SIGTERM), and waits for that.
+    ///
+    /// # Errors
+    /// It does not end in time.
+    pub fn stop(&mut self, most: Duration) -> anyhow::Result<()> {
         let mut process = self.process.take().with_context(|| format!("{} does not run", self.name))?;
         process.stop(Signal::TERM, most).with_context(|| self.name.clone())
     }

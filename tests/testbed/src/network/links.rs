@@ -1,6 +1,7 @@
 //! Forwards links to one node. It accepts connections at the node's public address, finds the dialling node, and delays
 //! or holds bytes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -88,12 +89,20 @@ async fn pass(
     mut state: watch::Receiver<State>,
 ) {
     let mut chunk = vec![0; CHUNK_BYTES];
+    let stream = state.borrow().add_stream(from, to);
     loop {
-        let Ok(length @ 1..) = input.read(&mut chunk).await else {
+        let read = input.read(&mut chunk).await;
+        if state.wait_for(|state| !state.is_stalled(&stream)).await.is_err() {
+            return;
+        }
+
+        let Ok(length @ 1..) = read else {
             // A held link also delays the end of a connection.
             wait_until_open(&mut state, from, to).await;
             return;
         };
+        stream.bytes.fetch_add(length, Ordering::Relaxed);
+
         let Some(late) = wait_until_open(&mut state, from, to).await else { return };
         if !late.is_zero() {
             tokio::time::sleep(late).await;

@@ -6,7 +6,8 @@ mod gossip;
 mod links;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -39,6 +40,15 @@ pub struct NodeAddresses {
     pub gossip_proxy: SocketAddr,
 }
 
+/// One direction of one connection.
+#[derive(Debug)]
+struct Stream {
+    from: usize,
+    to: usize,
+    /// The number of bytes that the sender has written.
+    bytes: AtomicUsize,
+}
+
 /// The current state of all links.
 #[derive(Clone, Debug)]
 pub(super) struct State {
@@ -46,11 +56,27 @@ pub(super) struct State {
     flows: Vec<Vec<LinkState>>,
     /// Whether there is a process that could accept a link.
     listening: Vec<bool>,
+    /// The streams of all connections.
+    streams: Arc<Mutex<Vec<Weak<Stream>>>>,
+    /// This stream is held, also if its direction is open.
+    stalled: Option<Arc<Stream>>,
 }
 
 impl State {
     fn flow(&self, from: usize, to: usize) -> LinkState {
         self.flows[from][to]
+    }
+
+    fn add_stream(&self, from: usize, to: usize) -> Arc<Stream> {
+        let stream = Arc::new(Stream { from, to, bytes: AtomicUsize::new(0) });
+        let mut streams = self.streams.lock().expect("the lock is not poisoned");
+        streams.retain(|it| it.strong_count() > 0);
+        streams.push(Arc::downgrade(&stream));
+        stream
+    }
+
+    fn is_stalled(&self, stream: &Arc<Stream>) -> bool {
+        self.stalled.as_ref().is_some_and(|it| Arc::ptr_eq(it, stream))
     }
 }
 
@@ -71,7 +97,12 @@ impl Network {
     /// An address cannot be used.
     pub(super) fn start(ends: &[NodeAddresses], pids: Pids) -> anyhow::Result<Self> {
         let count = ends.len();
-        let state = State { flows: vec![vec![LinkState::Open; count]; count], listening: vec![false; count] };
+        let state = State {
+            flows: vec![vec![LinkState::Open; count]; count],
+            listening: vec![false; count],
+            streams: Arc::default(),
+            stalled: None,
+        };
         let (state, _) = watch::channel(state);
         let state = Arc::new(state);
         let thread = ProxyThread::start("wires")?;
@@ -92,9 +123,26 @@ impl Network {
         self.state.send_modify(|state| state.flows[from][to] = link_state);
     }
 
+    /// Holds one direction of the connection that has carried the most bytes. Under load, that connection carries the
+    /// messages. Pings, gossip and new connections still pass.
+    ///
+    /// # Errors
+    /// The nodes have no connection.
+    pub fn stall_messages(&self, from: usize, to: usize) -> anyhow::Result<()> {
+        let streams = self.state.borrow().streams.lock().expect("the lock is not poisoned").clone();
+        let between = streams.iter().filter_map(Weak::upgrade).filter(|it| (it.from, it.to) == (from, to));
+        let busiest = between
+            .max_by_key(|it| it.bytes.load(Ordering::Relaxed))
+            .context("the nodes have no connection")?;
+
+        self.state.send_modify(|state| state.stalled = Some(busiest));
+        Ok(())
+    }
+
     /// Opens all links.
     pub fn heal(&self) {
         self.state.send_modify(|state| {
+            state.stalled = None;
             state.flows.iter_mut().flatten().for_each(|link_state| *link_state = LinkState::Open)
         });
     }
