@@ -83,6 +83,9 @@ pub struct Script {
     pub acts: Option<Vec<ScheduledFault>>,
     /// Without given faults: one fault during a planned operation.
     pub paired: bool,
+    /// Without given faults: a planned operation beside a stalled connection or another fault.
+    /// Further clients check that confirmed changes stay.
+    pub attacks_time: bool,
     /// All invariants must hold, however many faults the script has.
     pub is_strict: bool,
     /// The number of clients, all of which enter one room at once.
@@ -117,8 +120,21 @@ pub struct Script {
     pub tasks: Option<Arc<dyn NodeTasks>>,
 }
 
+impl Script {
+    fn draw_faults(&self, nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
+        if self.attacks_time {
+            fault::overlap(nodes, rng)
+        } else if self.paired {
+            fault::pair(nodes, rng)
+        } else {
+            fault::plan(nodes, rng)
+        }
+    }
+}
+
 /// Runs the history of a seed. One history in four has a fault during a planned operation, and one in six is one of the
-/// [`races`]. One in sixteen has a single node. A verbose history is printed as it happens.
+/// [`races`]. One in eight attacks time limits, and one in sixteen has a single node.
+/// A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
@@ -130,6 +146,10 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
     }
     let probes = if seed % 5 == 1 { 4 } else { 0 };
     let (paired, platform) = (seed % 4 == 3, seed % 11 == 10);
+    if seed % 8 == 5 {
+        let nodes = Some([3, 2, 3, 4, 3, 2, 5][(seed / 8 % 7) as usize]);
+        return play_script(seed, Script { nodes, attacks_time: true, probes, platform, ..Script::default() }, loud);
+    }
     let ends_empty = seed % 25 == 4 && !platform;
     play_script(seed, Script { paired, probes, platform, ends_empty, ..Script::default() }, loud)
 }
@@ -313,10 +333,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         Some(count) => crowd(count),
         None => choose_roles(&mut rng),
     };
-    let drawn = match script.paired {
-        true => fault::pair(nodes.count(), &mut rng),
-        false => fault::plan(nodes.count(), &mut rng),
-    };
+    let drawn = script.draw_faults(nodes.count(), &mut rng);
     let acts = script.acts.unwrap_or(drawn);
     let borne = script.is_strict || fault::are_borne(nodes.count(), &acts);
     let single = borne && acts.len() < 2;
@@ -334,6 +351,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         platform = Some(started.with_tasks(script.tasks));
     }
     crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
+    if script.attacks_time {
+        crate::changes::start(&scene, &oracle, &mut rng).await;
+    }
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
         awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
