@@ -88,7 +88,7 @@ impl System {
         // The new owners may not have replicas yet.
         is_empty &= progress.wait_while("copies", || self.needed_replicas()).await;
         // Otherwise the other nodes would take the end of this one for a death during a handover.
-        if let Some(announcement) = context.announce_handover_end() {
+        if let Some(announcement) = context.handover().announce_handover_end() {
             announcement.await;
         }
         if is_empty {

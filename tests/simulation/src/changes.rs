@@ -55,9 +55,11 @@ impl BlockingClient {
         self.request(&mut connection, "set", &bind).await?;
 
         loop {
-            let list = self.request(&mut connection, "get", &format!("<blocklist xmlns='{BLOCKING}'/>")).await?;
+            let list =
+                self.request(&mut connection, "get", &format!("<blocklist xmlns='{BLOCKING}'/>")).await?;
             for address in self.confirmed.extract_if(.., |address| !list.has(address)) {
-                self.oracle.fault(Invariant::ChangeStays, &format!("{} no longer blocks {address}", self.user));
+                self.oracle
+                    .fault(Invariant::ChangeStays, &format!("{} no longer blocks {address}", self.user));
             }
 
             if self.oracle.phase() != Phase::Talk || self.confirmed.len() >= CHANGES_MAX {

@@ -286,7 +286,7 @@ impl Nodes {
             let (system, _outside) = (run.system.clone(), enter(&run.environment));
             let local = run.local.borrow();
             local.spawn_local(async move {
-                system.drain(DRAIN_STALL_TIME_MAX).await;
+                system.drain(simulation::time_limit(DRAIN_STALL_TIME_MAX)).await;
                 system.stop(std::future::pending()).await;
             })
         };
@@ -499,6 +499,5 @@ fn listen(environment: &NodeEnvironment, system: &System) {
 
 /// The time after a single fault in which nothing is expected of the cluster.
 pub const SETTLE: Duration = Duration::from_secs(8);
-/// The time after several faults. Slots whose old owner died during a handover are released after ten seconds, and
-/// clients of these slots try again afterwards.
+/// The time after several faults. A link that has carried no messages can stay closed for most of it.
 pub const SETTLE_LONG: Duration = Duration::from_secs(30);

@@ -336,7 +336,8 @@ impl OracleState {
                     let Some(delivery) = self.sent.get(&skipped) else { continue };
                     // A client that was told of its removal from the room expects the gap.
                     let entered = self.entered.get(&(*session, message.to));
-                    let is_due = message.kind == Kind::Chat || entered.is_some_and(|at| Some(*at) < delivery.at);
+                    let is_due =
+                        message.kind == Kind::Chat || entered.is_some_and(|at| Some(*at) < delivery.at);
 
                     if is_due && delivery.is_accepted() && !delivery.received.contains_key(&client) {
                         found.push((Invariant::NoGap, format!("u{client} misses {}", skipped.id(*of))));

@@ -63,7 +63,16 @@ pub struct End {
 impl Direction {
     fn new(recording: Option<Recording>) -> Self {
         let (flying, last) = (VecDeque::new(), Instant::now());
-        Self { flying, bytes: 0, last, first_message_at: None, end: None, reader: None, writer: None, recording }
+        Self {
+            flying,
+            bytes: 0,
+            last,
+            first_message_at: None,
+            end: None,
+            reader: None,
+            writer: None,
+            recording,
+        }
     }
 
     fn wake(&mut self) {

@@ -86,6 +86,8 @@ pub struct Script {
     /// Without given faults: a planned operation beside a stalled connection or another fault.
     /// Further clients check that confirmed changes stay.
     pub attacks_time: bool,
+    /// Time limits are up to a thousand times shorter during the faults. That can remove nodes, so it counts as a further fault.
+    pub has_short_limits: bool,
     /// All invariants must hold, however many faults the script has.
     pub is_strict: bool,
     /// The number of clients, all of which enter one room at once.
@@ -148,7 +150,10 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
     let (paired, platform) = (seed % 4 == 3, seed % 11 == 10);
     if seed % 8 == 5 {
         let nodes = Some([3, 2, 3, 4, 3, 2, 5][(seed / 8 % 7) as usize]);
-        return play_script(seed, Script { nodes, attacks_time: true, probes, platform, ..Script::default() }, loud);
+        let has_short_limits = seed % 32 == 29;
+        let script =
+            Script { nodes, attacks_time: true, has_short_limits, probes, platform, ..Script::default() };
+        return play_script(seed, script, loud);
     }
     let ends_empty = seed % 25 == 4 && !platform;
     play_script(seed, Script { paired, probes, platform, ends_empty, ..Script::default() }, loud)
@@ -335,7 +340,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     };
     let drawn = script.draw_faults(nodes.count(), &mut rng);
     let acts = script.acts.unwrap_or(drawn);
-    let borne = script.is_strict || fault::are_borne(nodes.count(), &acts);
+    let borne = script.is_strict || !script.has_short_limits && fault::are_borne(nodes.count(), &acts);
     let single = borne && acts.len() < 2;
     note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
     for role in &mut roles {
@@ -368,6 +373,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
     let mut clients = Vec::from_iter(awake.iter().map(|role| begin(role, &mut rng)));
     sleep(Duration::from_secs(2)).await;
+    environment::shorten_time_limits(script.has_short_limits.then(|| rng.draw()));
     inject_and_time_drains(acts, &script.limits, &scene, &oracle, &mut rng).await;
     sleep(rng.millis(500, 2_000)).await;
 
@@ -438,6 +444,7 @@ pub(crate) async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTarget
 /// Removes all faults.
 pub(crate) fn heal(scene: &FaultTargets) {
     note!(scene.history, "everything is healed");
+    environment::shorten_time_limits(None);
     scene.network.heal();
     scene.store.heal();
     for place in 0..scene.nodes.count() {
