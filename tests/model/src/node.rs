@@ -129,7 +129,8 @@ impl Step<'_> {
 
         if is_moved && new.owner() == me {
             let previous = incarnation(old.owner());
-            let is_settled = self.world.nodes[old.owner()].was_settled || !self.scenario.has(Fence::AllAnswers);
+            let is_settled =
+                self.world.nodes[old.owner()].was_settled || !self.scenario.has(Fence::AllAnswers);
             if !new.is_dead(old.owner()) {
                 self.node().handover.arrive(epoch, Source::Owner(previous), vec![], false);
             } else if is_settled && old.backup() == Some(me) && self.node().handover.is_finished() {
@@ -211,7 +212,8 @@ impl Step<'_> {
 
     fn take_replica(&mut self, holder: usize, dead_owner: usize) -> Option<Changes> {
         let takes_any = !self.scenario.has(Fence::PreviousOwner);
-        let replica = self.world.nodes[holder].replica.take_if(|(owner, _)| *owner == dead_owner || takes_any);
+        let replica =
+            self.world.nodes[holder].replica.take_if(|(owner, _)| *owner == dead_owner || takes_any);
         replica.map(|(_, changes)| changes)
     }
 
@@ -319,7 +321,8 @@ impl Step<'_> {
     }
 
     fn release(&mut self, before: u64, to: Option<Incarnation>) {
-        let mut released = Vec::from_iter(self.node().parked.extract_if(.., |(_, it)| it.first_epoch < before));
+        let mut released =
+            Vec::from_iter(self.node().parked.extract_if(.., |(_, it)| it.first_epoch < before));
         released.sort_by_key(|(_, delivery)| delivery.first_epoch);
 
         let to = to.map_or(self.world.view_of(self.me).owner(), index);

@@ -74,14 +74,21 @@ pub enum Event {
     /// The sender sends its next message.
     Send,
     ApplyView(usize),
-    Receive { from: usize, to: usize },
+    Receive {
+        from: usize,
+        to: usize,
+    },
     /// The entity moves to the next owner.
     Leave(usize),
     /// A node learns which views the others have acknowledged.
     Advance(usize),
     Flushed(usize),
     /// A node answers the request of a new owner.
-    AnswerRequest { from: usize, to: usize, transfer: Transfer },
+    AnswerRequest {
+        from: usize,
+        to: usize,
+        transfer: Transfer,
+    },
 }
 
 /// The state of the model.
@@ -155,7 +162,8 @@ impl World {
 
     /// The newest epoch whose acknowledgement can have reached a node from all members. It follows their older messages.
     pub fn acknowledged_epoch(&self, node: usize) -> u64 {
-        let of = |other: usize| self.link(other, node).front().map_or(self.nodes[other].epoch, |first| first.0);
+        let of =
+            |other: usize| self.link(other, node).front().map_or(self.nodes[other].epoch, |first| first.0);
         self.others(node).map(of).fold(self.nodes[node].epoch, u64::min)
     }
 
@@ -173,7 +181,10 @@ impl World {
                 let state = if view.state(node) == State::Up { State::Draining } else { State::Up };
                 events.push(Event::NewView(node, state));
             }
-            if self.faults_left > 0 && view.is_active(node) && owners().any(|it| it != node && view.is_active(it)) {
+            if self.faults_left > 0
+                && view.is_active(node)
+                && owners().any(|it| it != node && view.is_active(it))
+            {
                 events.push(Event::NewView(node, State::Down));
             }
 
@@ -223,7 +234,10 @@ impl World {
             for (asked, transfer) in node.handover.requests() {
                 let from = asked.0 as usize;
                 let has_view = is_alive(from) && self.nodes[from].epoch == node.epoch;
-                if has_view && self.link(from, me).is_empty() && self.nodes[from].handover.has_handed_over(transfer.epoch) {
+                if has_view
+                    && self.link(from, me).is_empty()
+                    && self.nodes[from].handover.has_handed_over(transfer.epoch)
+                {
                     events.push(Event::AnswerRequest { from, to: me, transfer });
                 }
             }
