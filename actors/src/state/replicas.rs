@@ -238,11 +238,11 @@ impl Replicas {
         }
     }
 
-    /// The number of replicas whose owners are alive.
-    pub fn count_of(&self, is_alive: impl Fn(u64) -> bool) -> usize {
+    /// The number of replicas of the selected owners.
+    pub fn count_of(&self, is_selected: impl Fn(u64) -> bool) -> usize {
         self.shards
             .iter()
-            .map(|shard| shard.machines().values().filter(|replica| is_alive(replica.owner)).count())
+            .map(|shard| shard.machines().values().filter(|replica| is_selected(replica.owner)).count())
             .sum()
     }
 
