@@ -108,3 +108,27 @@ impl Model for Scenario {
         ]
     }
 }
+
+fn main() {
+    let changes = Scenario { nodes: 3, planned: 1, faults: 2, changes: 2, messages: 0, without: None };
+    let messages = Scenario { changes: 0, messages: 2, ..changes };
+    let scenarios = [
+        changes,
+        messages,
+        Scenario { planned: 2, faults: 1, ..changes },
+        Scenario { nodes: 2, planned: 2, faults: 1, ..messages },
+        Scenario { without: Some(Fence::Revocation), ..changes },
+        Scenario { without: Some(Fence::PreviousOwner), ..changes },
+        Scenario { without: Some(Fence::ReturningOwner), planned: 2, ..changes },
+        Scenario { without: Some(Fence::AllAnswers), ..messages },
+        Scenario { without: Some(Fence::ViewAck), ..messages },
+        Scenario { without: Some(Fence::Flush), ..messages },
+        Scenario { without: Some(Fence::FirstEpoch), ..messages },
+    ];
+
+    for scenario in scenarios {
+        let verdict = scenario.check();
+        println!("{scenario:?}: {} states", verdict.states);
+        assert_eq!(verdict.counterexample.is_some(), scenario.without.is_some(), "{verdict:?}");
+    }
+}
