@@ -122,6 +122,28 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("ADD COLUMN", &[], "`StartError::OlderLayout` until the first release"),
 ];
 
+/// The limit of tasks and threads that start without `Tasks` and `critical`, by the beginning of the path. The first match counts.
+const SPAWNS: &[(&str, usize)] = &[
+    // The supervisor.
+    ("actors/src/tasks/", 3),
+    // The driver watches its permanent tasks, and the node watches the driver.
+    ("cluster/", 19),
+    // The command waits for these threads.
+    ("node/cli/src/", 4),
+    // The monitor of a server catches the panics of its probes.
+    ("node/directory/", 1),
+    // Each of the others ends with one request, timer or connection.
+    ("actors/sites/", 9),
+    ("actors/src/", 19),
+    ("actors/storage/", 2),
+    ("node/import/", 1),
+    ("node/admin/src/", 2),
+    ("node/http/src/", 1),
+    ("node/routes/src/", 13),
+    ("node/runtime/src/", 9),
+    ("", 0),
+];
+
 /// The files of the server without their tests: path and text.
 pub fn server_sources() -> Vec<(String, String)> {
     const NOT_SERVER: [&str; 6] = ["test", "bench", "golden", "fuzz", "contract", "chaos/"];
@@ -162,6 +184,28 @@ fn only_clocks_converts_between_dates_and_cluster_times() {
         }
     }
     assert_none(faults);
+}
+
+#[test]
+fn every_permanent_task_is_supervised() {
+    const CALLS: [&str; 6] =
+        ["::spawn(", ".spawn(", "spawn_local(", "spawn_on(", "spawn_fn(", "run_interval("];
+    // A future of an actor ends with that actor.
+    const EXEMPT: [&str; 2] = ["ctx.spawn(", "critical::task("];
+    let is_spawn = |line: &&str| {
+        let has = |word: &&str| line.contains(word);
+        CALLS.iter().any(has) && !EXEMPT.iter().any(has) && !line.trim_start().starts_with("//")
+    };
+    let mut found = vec![vec![]; SPAWNS.len()];
+    for (name, text) in server_sources().into_iter().filter(|(name, _)| !name.starts_with("node/dev/")) {
+        let row = SPAWNS.iter().position(|(place, _)| name.starts_with(place)).unwrap();
+        found[row].extend(text.lines().filter(is_spawn).map(|_| name.clone()));
+    }
+    let advice = "use `Tasks` or `critical` for permanent work, and count other work in `SPAWNS`";
+    let wrong = SPAWNS.iter().zip(found).filter(|((_, count), files)| files.len() > *count);
+    assert_none(
+        wrong.map(|(row, files)| format!("{row:?}: found {} in {files:?}: {advice}", files.len())).collect(),
+    );
 }
 
 #[test]
