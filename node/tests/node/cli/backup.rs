@@ -64,6 +64,7 @@ fn log_in(node: &muster_cli::serve::Running, user: &str, inline: &str) -> (Clien
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_backup_after_a_stop_has_the_waiting_messages_and_no_sessions() {
     const LISTENER: &str = "[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\n";
     const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";

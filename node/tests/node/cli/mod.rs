@@ -235,11 +235,14 @@ fn a_cluster_whose_ports_are_in_use_is_told_free_ones() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
+#[ignore = "needs root: make test-all"]
 fn a_command_of_root_does_not_follow_links_of_the_service_user() {
     use std::os::unix::fs::{PermissionsExt, chown, symlink};
     // Only root has rights to give up.
     if !rustix::process::geteuid().is_root() {
+        // The test runner would hide the output of `eprintln!`.
+        let notice = b"not tested without root: commands of root do not follow links\n";
+        std::io::Write::write_all(&mut std::io::stderr(), notice).unwrap();
         return;
     }
     let scene = Scene::new("");
