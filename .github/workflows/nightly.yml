@@ -49,7 +49,6 @@ jobs:
           - import
           - large-room
           - limits
-          - model
           - monitoring
           - moving
           - odd-stanzas

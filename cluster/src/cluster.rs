@@ -39,12 +39,6 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     fn may_overtake_draft(&self) -> bool {
         false
     }
-
-    /// Whether a full link takes the message all the same, because its receiver waits for it without a time limit.
-    /// The application bounds the number and the size of such messages.
-    fn is_essential(&self) -> bool {
-        false
-    }
 }
 
 /// For tests.
@@ -262,8 +256,7 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// As [`Cluster::send`].
     pub fn send_with(&self, to: Incarnation, message: M, body: &impl Serialize) -> Result<(), SendError<M>> {
-        let push = if message.is_essential() { Outbox::push_essential } else { Outbox::push };
-        self.push(to, message, body, push)
+        self.push(to, message, body, Outbox::push)
     }
 
     /// As [`Cluster::send`], for messages that may be refused. They are refused when the outbox is three quarters full;

@@ -235,7 +235,6 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         ],
         &["actix", "chitchat", "bincode"],
     ),
-    ("tests/model", &["muster-cluster"], &[]),
     ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
     ("tests/kit", &["muster-xml", "muster-dev"], &[]),

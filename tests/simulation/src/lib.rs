@@ -3,7 +3,6 @@
 
 mod archives;
 mod blocking;
-mod changes;
 mod client;
 mod commits;
 #[cfg(test)]
@@ -34,7 +33,7 @@ mod tasks;
 
 pub use blocking::BlockingWorld;
 pub use environment::skip_with_deadlines;
-pub use fault::{Fault, FaultTargets, ScheduledFault, Stall};
+pub use fault::{Fault, FaultTargets, ScheduledFault};
 pub use invariant::{FaultTolerance, Invariant};
 pub use log::aloud;
 pub use parser::Element;
