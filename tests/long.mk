@@ -17,6 +17,11 @@ long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and
 	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades::
 	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
+.PHONY: long-model
+long-model: needs ## Explore all orders of events of replicas and handovers with a model checker
+	$(BUILD) $(OPTIMISED) --features muster-model/check --bin muster-model
+	$(TARGET)/debug/muster-model
+
 .PHONY: long-package
 long-package: $(if $(BUILT),,deb archive) ## Run lintian, follow docs/install.md and docs/cluster.md in a clean Debian, upgrade and roll back, as root; PREVIOUS= names an older package
 	$(call need,command -v lintian,lintian)

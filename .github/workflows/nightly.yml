@@ -49,6 +49,7 @@ jobs:
           - import
           - large-room
           - limits
+          - model
           - monitoring
           - moving
           - odd-stanzas

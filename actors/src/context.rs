@@ -160,7 +160,7 @@ pub struct Lifecycle {
     pub draining: AtomicBool,
     /// Whether the drain closes the connections. Other servers are refused too.
     pub(crate) closing: AtomicBool,
-    /// Whether the node has been able to serve connections, at least once since the start.
+    /// Whether the node has been able to serve connections, at least once in this incarnation.
     pub(crate) started: AtomicBool,
     /// Has one further reference for each connection without a socket.
     connection_guards: Arc<()>,
@@ -359,6 +359,12 @@ impl NodeContext {
             false => cluster.send(Incarnation(to), message),
         };
         sent.map_err(with_condition)
+    }
+
+    /// Sends a message that even a full link takes. It is lost only if one of both nodes is no longer a member.
+    pub fn send_essential(&self, to: u64, message: NodeMessage) {
+        debug_assert!(muster_cluster::Message::is_essential(&message));
+        drop(self.send(to, message));
     }
 
     /// Sends a message with its body.

@@ -6,9 +6,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use muster_cluster::{
-    CommitIndex, Incarnation, Member, NodeId, Role, Roles, RoutingTable, Slot, State, View,
-};
+use muster_cluster::{Incarnation, Member, NodeId, ReplicaSet, Role, Roles, RoutingTable, Slot, State, View};
 
 fn view(nodes: u64) -> View {
     let member = |n: u64| Member {
@@ -44,13 +42,13 @@ fn look_up(c: &mut Criterion) {
 }
 
 fn append(c: &mut Criterion) {
-    let mut log = CommitIndex::default();
+    let mut log = ReplicaSet::default();
     log.append(1);
-    log.add_backup(log.appended());
+    log.set_backup(Incarnation(1));
     c.bench_function("slot: append, and hear from the backup", |b| {
         b.iter(|| {
             let lsn = log.append(black_box(1));
-            log.confirm(lsn)
+            log.confirm(Incarnation(1), lsn)
         });
     });
 }

@@ -39,6 +39,12 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     fn may_overtake_draft(&self) -> bool {
         false
     }
+
+    /// Whether a full link takes the message all the same, because its receiver waits for it without a time limit.
+    /// The application bounds the number and the size of such messages.
+    fn is_essential(&self) -> bool {
+        false
+    }
 }
 
 /// For tests.
@@ -256,7 +262,8 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// As [`Cluster::send`].
     pub fn send_with(&self, to: Incarnation, message: M, body: &impl Serialize) -> Result<(), SendError<M>> {
-        self.push(to, message, body, Outbox::push)
+        let push = if message.is_essential() { Outbox::push_essential } else { Outbox::push };
+        self.push(to, message, body, push)
     }
 
     /// As [`Cluster::send`], for messages that may be refused. They are refused when the outbox is three quarters full;

@@ -39,6 +39,11 @@ pub trait Environment: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// The value that replaces a time limit: see [`time_limit`].
+    fn time_limit(&self, limit: Duration) -> Duration {
+        limit
+    }
+
     /// A random number.
     fn random(&self) -> u64;
 
@@ -120,6 +125,11 @@ pub fn now() -> Option<Duration> {
 /// The time that a simulation adds to the cluster time.
 pub(crate) fn skipped_time() -> Duration {
     node(Environment::skipped_time).unwrap_or_default()
+}
+
+/// A time limit on which no safety may rest. A simulation shortens it to check that.
+pub fn time_limit(limit: Duration) -> Duration {
+    node(|node| node.time_limit(limit)).unwrap_or(limit)
 }
 
 /// The time since 1970: the simulated node's, or the system's.

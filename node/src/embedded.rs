@@ -74,6 +74,7 @@ const PAGES: &[Page] = pages![
     Operate "secrets" "Secrets" "docs/secrets.md",
     Operate "security" "Security" "docs/security.md",
     Operate "faults" "Fault tolerance" "docs/faults.md",
+    Operate "protocol" "The protocol between nodes" "docs/protocol.md",
 
     Reference "settings" "Settings" "muster.toml",
     Reference "commands" "Commands" "docs/commands.md",

@@ -235,6 +235,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         ],
         &["actix", "chitchat", "bincode"],
     ),
+    ("tests/model", &["muster-cluster"], &[]),
     ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
     ("tests/kit", &["muster-xml", "muster-dev"], &[]),

@@ -24,7 +24,7 @@ const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Whether this node has withdrawn for slowness, and has handed its slots over.
 fn is_slow_without_slots(context: &NodeContext) -> bool {
     let cause = context.cluster().and_then(|cluster| cluster.withdrawn_for());
-    cause == Some(Fitness::Slow) && context.handovers.leaving_count() == 0
+    cause == Some(Fitness::Slow) && !context.handovers.has_moves()
 }
 
 impl Socket {

@@ -87,8 +87,11 @@ pub struct DeliveryContext {
     pub replies: u32,
     /// The number of earlier effects with each name, shared by concurrent continuations. See [`Self::fork`].
     pub name_uses: Option<Arc<Mutex<BTreeMap<u64, u64>>>>,
-    /// Another node forwarded the input.
-    pub is_forwarded: bool,
+    /// The other node that keeps the input until this node confirms it.
+    pub from_node: Option<u64>,
+    /// The epoch of the view by which the input was first routed, if it has crossed a link or met a moving slot.
+    /// Forwarding and repetition do not change it, so it orders the inputs that wait for a slot.
+    pub first_epoch: Option<u64>,
     /// The input is an IQ request from a connection of the entity. The effects of the input do not inherit this.
     pub is_request: bool,
     /// That request only reads, so it can run again if its response is lost.
@@ -147,8 +150,12 @@ impl DeliveryContext {
     /// The context of a copy for one of many receivers.
     pub fn copy_for(&self, receiver: &Jid) -> Self {
         let name = |key: IdempotencyKey| key.derive(KeySource::at(receiver.as_str()));
-        let (is_forwarded, arrival) = (self.is_forwarded, self.arrival.clone());
-        Self { is_forwarded, arrival, ..Self::new(self.completion.clone(), self.key.map(name)) }
+        Self {
+            from_node: self.from_node,
+            first_epoch: self.first_epoch,
+            arrival: self.arrival.clone(),
+            ..Self::new(self.completion.clone(), self.key.map(name))
+        }
     }
 
     /// Prepares for several continuations of one step. Their effects for one receiver would otherwise have equal keys, and that

@@ -5,19 +5,17 @@ mod unreadable;
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, reached, simulation};
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
 use muster_proto::machine::ToSocket;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
-use crate::handover::HandoverReport;
 use crate::kinds::KindId;
 use crate::message::batch::{Acks, Batch};
 use crate::message::body::{DecodedBody, EntitySnapshot};
 use crate::message::call::Call;
-use crate::message::{Attempt, NodeMessage, ReplicaError};
+use crate::message::{NodeMessage, ReplicaError};
 use crate::runtime::metrics::count_dropped;
-use crate::state::moving_slots::view_acks::MessageOrigin;
 use crate::state::registry::EntityRegistry;
 
 /// With fewer actor threads, the thread of a link applies changes itself. That saves a wake-up.
@@ -86,30 +84,17 @@ fn handle_acks(context: &NodeContext, from: u64, acks: &Acks) {
     }
 }
 
-/// The origin of a message that the node repeats.
-fn repeated(from: u64, attempt: Attempt) -> Option<MessageOrigin> {
-    match attempt {
-        Attempt::First => None,
-        Attempt::Repeated => Some(MessageOrigin::repeated(from, false)),
-        Attempt::ForwardedRepeated => Some(MessageOrigin::repeated(from, true)),
-    }
-}
-
 impl NodeContext {
     /// Handles one message of another node. If this node no longer owns its address, the message goes to the new owner.
     pub fn handle_message(self: &Arc<Self>, from: u64, message: NodeMessage) {
-        let _origin = MessageOrigin::from(from, message.epoch().unwrap_or_default());
-        if message.is_handover() {
-            self.handovers.note_progress(from);
-        }
         match message {
-            NodeMessage::Input { origin, kind, address, input, .. } => {
-                let delivery = DeliveryContext { origin, ..DeliveryContext::default() };
+            NodeMessage::Input { epoch, origin, first_epoch, kind, address, input } => {
+                let first_epoch = first_epoch.or(Some(epoch));
+                let delivery = DeliveryContext { origin, first_epoch, ..DeliveryContext::default() };
                 self.call(kind, &address, Call::Input(input, delivery));
             }
-            NodeMessage::Delivery { number, key, attempt, routed, arrival, .. } => {
-                let _origin = repeated(from, attempt);
-                self.receive(from, number, key, routed, arrival);
+            NodeMessage::Delivery { epoch, number, key, first_epoch, routed, arrival } => {
+                self.receive(from, number, key, first_epoch.unwrap_or(epoch), routed, arrival);
             }
             NodeMessage::Batch(batch) => handle_batch(self, from, batch),
             NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => match message {
@@ -131,12 +116,20 @@ impl NodeContext {
                 self.receive_snapshot(from, (epoch, lsn), kind, body)
             }
             NodeMessage::Changes { lsn, kind, body, .. } => receive_changes(self, from, lsn, kind, body),
-            NodeMessage::Handover { kind, body } => self.receive_handover(from, kind, body),
-            NodeMessage::Orphan { kind, body } => self.receive_orphan(kind, body),
-            NodeMessage::RequestSlots { role, slots, .. } => self.handle_slot_request(from, role, slots),
-            NodeMessage::SlotsMoved { role, slots, is_requested, .. } => {
-                self.handle_slots_moved(role, HandoverReport { from, is_requested }, &slots);
+            NodeMessage::Handover { holders, kind, body, .. } => {
+                self.receive_handover(from, holders, kind, body)
             }
+            NodeMessage::Orphan { kind, body } => self.receive_orphan(kind, body),
+            NodeMessage::RequestSlots { role, slots, transfer, .. } => {
+                self.handover().handle_slot_request(from, role, slots, transfer)
+            }
+            NodeMessage::SlotsMoved { role, slots, transfer, may_lack_state, .. } => {
+                self.handover().handle_slots_moved(from, role, &slots, transfer, may_lack_state)
+            }
+            NodeMessage::Flush { .. } => self.send_essential(from, NodeMessage::Flushed),
+            NodeMessage::Flushed => self.handover().handle_flushed(from),
+            NodeMessage::RevokeReplica { kind, address, .. } => self.handle_revocation(from, kind, &address),
+            NodeMessage::ReplicaRevoked => self.handle_revoked(from),
             NodeMessage::ReplicaNack { kind, address, lsn, why } => {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
             }
@@ -144,8 +137,8 @@ impl NodeContext {
             NodeMessage::Request(message) => self.requests.receive(from, message),
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}
-            NodeMessage::ViewAck { epoch } => self.handle_view_ack(from, epoch),
-            NodeMessage::LostState(lost) => self.handle_lost_state(lost),
+            NodeMessage::ViewAck { epoch } => self.handover().handle_view_ack(from, epoch),
+            NodeMessage::LostState(lost) => self.handover().handle_lost_state(lost),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
             NodeMessage::KeysChanged { account } => self.providers.cache.evict(&account),
             NodeMessage::DropReplica { kind, address } => self.drop_replica(from, kind, &address),
@@ -161,27 +154,33 @@ impl NodeContext {
     }
 
     /// Receives a machine, with its tracker, from its previous owner.
-    fn receive_handover(&self, from: u64, kind: KindId, body: DecodedBody) {
+    fn receive_handover(self: &Arc<Self>, from: u64, mut holders: Vec<u64>, kind: KindId, body: DecodedBody) {
         let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
-        snapshot.old_holders = std::iter::once(from).chain(registry.replicas.remove(address)).collect();
+        // A slot starts after all its entities have arrived, unless the store has lost views. The slot has newer state then.
+        if !self.handovers.awaits(registry.kind.role, slot) {
+            tracing::warn!(
+                slot,
+                "a session or room has arrived for a slot that does not move here; it is not used"
+            );
+            return self.send_drop_replica(vec![from], kind, address);
+        }
+
+        registry.replicas.remove(address);
+        holders.retain(|node| *node != self.membership.me() && *node != from);
+        holders.push(from);
+        snapshot.old_holders = holders;
+
         simulation::adopts(registry.kind.name, address.as_str());
         registry.adopt(slot, address, snapshot);
-        self.forward_entity(registry, slot, address);
+        self.handover().forward_entity(registry, slot, address);
         registry.call_if_running(slot, address, Call::Resume);
     }
 
-    /// Receives the replica of a dead owner from the previous backup.
-    fn receive_orphan(&self, kind: KindId, body: DecodedBody) {
-        let Some((registry, (ref address, snapshot))) = self.unpack(kind, body) else { return };
-        let slot = Slot::of(address.as_str().as_bytes()).0;
-        if self.handovers.has_left((registry.kind.role, slot), &(registry.kind.id, address.clone())) {
-            reached!("replica-arrives-after-entity-left");
-            return;
-        }
-        registry.inherit(slot, address, snapshot);
-        self.forward_entity(registry, slot, address);
-        registry.call_if_running(slot, address, Call::Resume);
+    /// Receives the replica of a dead owner from another node.
+    fn receive_orphan(self: &Arc<Self>, kind: KindId, body: DecodedBody) {
+        let Some((registry, (address, snapshot))) = self.unpack(kind, body) else { return };
+        self.handover().keep_orphan(registry.kind.role, (kind, address), snapshot);
     }
 
     /// Receives a snapshot from the owner `of`, and keeps it as a replica.
@@ -191,12 +190,10 @@ impl NodeContext {
         if self.membership.is_dead(owner) {
             return;
         }
-        match registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
-            Some(old_holders) => {
-                self.send_drop_replica(old_holders, kind, &address);
-                self.link(owner).confirm_replica(kind, address, lsn);
-            }
-            None => self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated),
+        if registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
+            self.link(owner).confirm_replica(kind, address, lsn);
+        } else {
+            self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated);
         }
     }
 }

@@ -78,12 +78,10 @@ mod tests {
     use muster_cluster::bench;
     use muster_proto::hooks::Features;
     use muster_proto::stanza::{PresenceType, Stanza};
-    use tokio::time::Instant;
 
     use super::*;
     use crate::message::RoutedMessage;
     use crate::message::batch::Batch;
-    use crate::state::unconfirmed::InFlight;
     use crate::testing;
 
     #[test]
@@ -93,9 +91,8 @@ mod tests {
             let (socket, mut client) = testing::connection(&context);
             context.executors[0].barrier().await;
             let routed = RoutedMessage::Fanout(Stanza::presence(PresenceType::Available), vec![]);
-            let in_flight = InFlight { routed, delivery: Default::default(), since: Instant::now() };
             let mut batch = Batch::default();
-            batch.acks.deliveries.push((context.deliveries.of(8).lock().push(in_flight), 1));
+            batch.acks.deliveries.push((context.deliveries.of(8).lock().push(routed, Default::default()), 1));
             assert!(batch.add(NodeMessage::Socket { socket, message: ToSocket::Ack(1) }).is_none());
             let mut payload = bench::payload(&NodeMessage::Batch(batch)).unwrap();
             payload.pop();

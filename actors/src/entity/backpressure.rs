@@ -234,7 +234,7 @@ mod tests {
             context
                 .membership
                 .set_table(testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into());
-            context.deliveries.of(8).lock().unsent.push_back(0);
+            context.deliveries.of(8).lock().unsent.push_back(crate::state::unconfirmed::Unsent::Delivery(0));
             context.options.load().federation.replace(Rules { dns: true, ..Rules::default() });
             let mut links = UsedLinks::default();
             let cases = [(8, 9, true), (9, 9, false), (9, 8, true)];

@@ -28,6 +28,7 @@ use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
 use crate::runtime::mailbox::later;
+use crate::runtime::sabotage;
 use crate::storage::Retry;
 
 /// The pause before an inherited machine checks again whether its slot has arrived.
@@ -133,6 +134,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Performs the effects of one step.
     pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
+        debug_assert!(
+            self.replica.is_committed(held.lsn) || sabotage::is_on(sabotage::FENCE_OFF),
+            "released effects are committed"
+        );
         let UncommittedEffects { effects, mut delivery, pending, commits, .. } = held;
         if effects.iter().filter(|effect| has_continuation(effect)).nth(1).is_some() {
             delivery.fork();
@@ -357,9 +362,9 @@ impl<M: EntityKind> EntityActor<M> {
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
             self.report_dead_socket_nodes(ctx);
             // The slot has moved on. Otherwise each node on its way would wait for the same effects.
-            if let Some((_, deadline)) = self.leaving.as_deref_mut() {
+            if let Some(departure) = &mut self.leaving {
                 reached!("entity-in-transit-has-pending-effects", if !self.tracker.is_settled());
-                *deadline = Instant::now();
+                departure.deadline = Instant::now();
             }
         }
     }

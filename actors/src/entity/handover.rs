@@ -1,17 +1,78 @@
 //! Moves an entity's machine to the new owner of its slot. Older replicas stay until the new backup has one.
 
-use actix::Context;
-use muster_proto::machine::ToSocket;
+use std::time::Duration;
+
+use actix::{AsyncContext, Context};
+use muster_cluster::{Slot, reached, simulation};
+use muster_proto::machine::{Input, ToSocket};
 use muster_proto::stanza::Condition;
+use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, EntitySnapshot, State};
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::tracker::DeliveryTracker;
 use crate::message::NodeMessage;
 use crate::message::body::DecodedBody;
 use crate::state::stops::{self, STORE, SnapshotName};
 
+/// How long a moving entity waits for its pending effects. The wait only saves work: the next owner and the sockets repeat the rest.
+/// It can be circular: two moving entities have written to each other, and each message waits for its receiver's slot.
+const LEAVE_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The move of an entity that was told to leave.
+pub(super) struct Departure {
+    /// The next owner, or the [`STORE`].
+    to: u64,
+    /// The end of the wait for pending effects.
+    pub(super) deadline: Instant,
+}
+
 impl<M: EntityKind> EntityActor<M> {
+    /// See [`Call::Leave`].
+    pub(super) fn begin_leaving(&mut self, to: u64, ctx: &mut Context<Self>) {
+        if matches!(self.state, State::Gone) {
+            return self.report_left();
+        }
+        if let Some(departure) = &mut self.leaving {
+            departure.to = to;
+            return;
+        }
+
+        let wait = simulation::time_limit(LEAVE_WAIT_MAX);
+        self.leaving = Some(Box::new(Departure { to, deadline: Instant::now() + wait }));
+        self.await_all();
+        ctx.run_later(wait, |owner, ctx| owner.after_step(ctx));
+    }
+
+    /// Leaves, unless the entity must still wait. All its changes are committed, and all its queries are answered.
+    pub(super) fn try_leave(&mut self, ctx: &mut Context<Self>) {
+        let Some(&Departure { to, deadline }) = self.leaving.as_deref() else { return };
+        if to != STORE && self.context.membership.is_dead(to) {
+            // The entity stays if its slot has returned. Otherwise another call names the next owner.
+            if self.context.membership.owns(M::ROLE, Slot(self.slot)) {
+                self.leaving = None;
+                self.report_left();
+                self.end_if_idle(ctx);
+            }
+            return;
+        }
+
+        let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
+        if (!is_safe || self.questions.is_some()) && Instant::now() < deadline {
+            return;
+        }
+
+        self.report_all_safe(ctx);
+        if self.awaits_writes() || self.holds_local_input() {
+            self.release_later(ctx);
+        } else if self.held.is_empty() && (to == STORE || self.replica.is_quiet()) {
+            reached!("entity-leaves-with-unsafe-work", if !is_safe);
+            self.leave(to, ctx);
+        }
+    }
+
     /// Sends the machine to the new owner of its slot, or to the [`STORE`].
-    pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
+    fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         // Each attempt encodes the machine. So only the timer repeats it while the link is full.
         if self.is_blocked && self.context.is_full(to) {
             return;
@@ -21,6 +82,8 @@ impl<M: EntityKind> EntityActor<M> {
         // The machine contains all deferred changes.
         tracker.copies = None;
         let is_nothing = machine.is_idle() && tracker.is_empty();
+
+        // The flush of the slot follows the removal of the replicas, so the next owner starts after it.
         if is_nothing || to == STORE {
             if !is_nothing && M::SURVIVES_STOP {
                 let value =
@@ -31,36 +94,57 @@ impl<M: EntityKind> EntityActor<M> {
             self.replica.end::<M>(&self.context, &self.address);
             return self.finish_leaving(ctx);
         }
-        // This node keeps a replica, too, because the new owner could die before it has a backup. The replica must exist before
-        // the new owner can confirm.
-        let replicas = &self.context.kinds.of::<M>().replicas;
-        let snapshot = EntitySnapshot {
-            machine: machine.clone(),
-            tracker: tracker.clone(),
-            old_holders: self.replica.replica_holders(),
-        };
-        let is_kept = replicas
-            .insert(to, (self.context.membership.epoch(), 0), self.address.clone(), snapshot)
-            .is_some();
-        let message = NodeMessage::Handover { kind: M::ID, body: DecodedBody::default() };
-        let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &tracker)) else {
-            if !is_kept {
+
+        match self.send_machine(to, &machine, &tracker) {
+            Ok(()) => {
+                // The new owner lacks the unsafe stanzas. Its first report would make their sockets discard them.
+                for (socket, number) in self.unacked.newest_stanzas().filter(|_| M::IS_ACCOUNT) {
+                    self.context.send_to_socket(socket, ToSocket::Repeat(number));
+                }
+                self.finish_leaving(ctx);
+            }
+            // The link is full, or the next table names another owner.
+            Err(Condition::ResourceConstraint | Condition::RecipientUnavailable) => {
+                self.state = State::Ready(machine);
+                self.release_later(ctx);
+            }
+            Err(condition) => {
+                let jid = self.context.redacted(&self.address);
+                tracing::error!(%jid, cause = condition.name(), "a session or room cannot be sent to its next owner; its clients must log in or join again");
+                self.context
+                    .handovers
+                    .with_slot((M::ROLE, self.slot), |moving| moving.handover.suspect_loss());
                 self.replica.end::<M>(&self.context, &self.address);
+                self.finish_leaving(ctx);
             }
-            // The new owner lacks the unsafe stanzas. Its first report would make their sockets discard them.
-            for (socket, number) in self.unacked.newest_stanzas().filter(|_| M::IS_ACCOUNT) {
-                self.context.send_to_socket(socket, ToSocket::Repeat(number));
-            }
-            return self.finish_leaving(ctx);
-        };
-        replicas.forget(to, &self.address);
-        self.state = State::Ready(machine);
-        if condition == Condition::ResourceConstraint {
-            self.release_later(ctx);
-        } else {
-            // The new owner is gone. The next table names another one.
-            self.leaving = None;
         }
+    }
+
+    /// This node keeps a replica, because the new owner could die before it has a backup node.
+    /// The replica must exist before the new owner can revoke it.
+    fn send_machine(&self, to: u64, machine: &M, tracker: &DeliveryTracker) -> Result<(), Condition> {
+        let replicas = &self.context.kinds.of::<M>().replicas;
+        let epoch = self.context.membership.epoch();
+        let holders = self.replica.replica_holders();
+        let snapshot = EntitySnapshot {
+            machine: Box::new(machine.clone()),
+            tracker: tracker.clone(),
+            old_holders: holders.clone(),
+        };
+        replicas.insert(to, (epoch, 0), self.address.clone(), snapshot);
+
+        let message = NodeMessage::Handover { epoch, holders, kind: M::ID, body: DecodedBody::default() };
+        let sent = self.context.send_with(to, message, &(&self.address, machine, tracker));
+        if sent.is_err() {
+            replicas.forget(to, &self.address);
+        }
+        sent
+    }
+
+    /// Routes an input that this entity has received, and will not handle. It precedes all inputs that are still on their way.
+    pub(super) fn forward_input(&self, input: Input, delivery: DeliveryContext) {
+        let delivery = DeliveryContext { first_epoch: Some(0), ..delivery };
+        self.context.call(M::ID, &self.address, Call::Input(input, delivery));
     }
 
     fn finish_leaving(&mut self, ctx: &mut Context<Self>) {
@@ -68,7 +152,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.retire(ctx);
         self.take_postponed(ctx);
         for (input, delivery) in std::mem::take(&mut self.resuming) {
-            self.context.call(M::ID, &self.address, Call::Input(input, delivery));
+            self.forward_input(input, delivery);
         }
         self.forward_held(ctx);
         self.report_left();
@@ -76,7 +160,6 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Tells the handover of the slot that it need not wait for this entity.
     pub(super) fn report_left(&self) {
-        let entity = (M::ID, self.address.clone());
-        self.context.handovers.leaving.left((M::ROLE, self.slot), &entity, self.context.on_departure());
+        self.context.handover().entity_left((M::ROLE, self.slot), (M::ID, self.address.clone()));
     }
 }

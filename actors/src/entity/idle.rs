@@ -35,13 +35,32 @@ impl<M: EntityKind> EntityActor<M> {
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
     pub(super) fn try_end(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_busy = self.open_requests > 0 || !self.held.is_empty() || self.leaving.is_some();
-        if is_busy || !self.is_idle() || self.expects_repetitions() || !self.retire_if_quiet() {
+        // While the slot arrives, the absence of the entity would let a replica take its place.
+        if is_busy
+            || !self.is_idle()
+            || self.expects_repetitions()
+            || self.context.handovers.awaits(M::ROLE, self.slot)
+        {
             return false;
         }
-        self.replica.end::<M>(&self.context, &self.address);
+
+        // The next entity at this address knows of no replica, and would commit without revoking it.
+        self.replica.revoke_all::<M>(&self.context, &self.address);
+        self.is_ending = !self.replica.is_quiet();
+        if self.is_ending || !self.retire_if_quiet() {
+            return false;
+        }
+
         self.state = State::Gone;
         ctx.stop();
         true
+    }
+
+    /// Tries again to end the entity, if it has waited for the revocation of its replicas.
+    pub(super) fn continue_ending(&mut self, ctx: &mut Context<Self>) {
+        if std::mem::take(&mut self.is_ending) {
+            self.try_end(ctx);
+        }
     }
 
     /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only its ended sessions took.

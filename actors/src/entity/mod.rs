@@ -59,10 +59,6 @@ use backpressure::PostponedInputs;
 
 // queue: Effects and handovers that wait for a lease or a link | {BLOCKED_STEPS_MAX} steps for each entity | FIFO | {RELEASE_RETRY} | Inputs get `resource-constraint`.
 
-/// How long a moving entity waits for its pending effects. After that its clients repeat what is not safe.
-/// The wait can be circular: two moving entities have written to each other, and each message waits for its receiver's slot.
-const LEAVE_WAIT_MAX: Duration = Duration::from_secs(2);
-
 /// The pauses between checks for a lease or for room on a link.
 const RELEASE_RETRY: Backoff = Backoff::millis(50, 400);
 /// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with `resource-constraint`.
@@ -107,9 +103,10 @@ pub struct EntityActor<M: EntityKind> {
     postponed: Option<Box<PostponedInputs>>,
     /// Inputs that wait for a filter.
     questions: Option<Box<questions::HeldInputs>>,
-    /// The new owner of the slot, and the end of the wait for pending effects.
-    leaving: Option<Box<(u64, Instant)>>,
+    leaving: Option<Box<handover::Departure>>,
     lingering: bool,
+    /// The entity is idle, and ends when its replicas are revoked.
+    is_ending: bool,
     quiet_timer: passivation::QuietTimer,
     /// Whether the tracker may have the key of an input that [outlasts sessions](input::outlasts_sessions).
     needs_keys: bool,
@@ -205,6 +202,7 @@ impl<M: EntityKind> EntityActor<M> {
             questions: None,
             leaving: None,
             lingering: false,
+            is_ending: false,
             quiet_timer: passivation::QuietTimer::Off,
             needs_keys: false,
             is_report_timer_set: false,
@@ -274,6 +272,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume | Call::SocketCopy(..) => {}
                 Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
                 Call::Inspect(_)
+                | Call::ReplicaRevoked(_)
                 | Call::Discard(_)
                 | Call::ReportRest(_)
                 | Call::ReportWork(_)
@@ -286,7 +285,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn dispatch(&mut self, call: Call, ctx: &mut Context<Self>) {
         match call {
             Call::Input(input, delivery) => match self.state {
-                State::Gone => self.context.clone().call(M::ID, &self.address, Call::Input(input, delivery)),
+                State::Gone => self.forward_input(input, delivery),
                 State::Loading(_) | State::Inherited(..) | State::Ready(_) => {
                     self.handle_input(input, delivery, ctx)
                 }
@@ -295,13 +294,11 @@ impl<M: EntityKind> EntityActor<M> {
             Call::EffectsSafe(number) => self.on_effects_safe(number, ctx),
             Call::Resume => self.take_over(Instant::now(), ctx),
             Call::SocketCopy(..) => {}
-            Call::Leave(_) if matches!(self.state, State::Gone) => {
-                self.report_left();
-            }
-            Call::Leave(to) => {
-                self.leaving = Some(Box::new((to, Instant::now() + LEAVE_WAIT_MAX)));
-                self.await_all();
-                ctx.run_later(LEAVE_WAIT_MAX, |owner, ctx| owner.after_step(ctx));
+            Call::Leave(to) => self.begin_leaving(to, ctx),
+            Call::ReplicaRevoked(holder) => {
+                self.replica.on_revoked(holder);
+                self.release(ctx);
+                self.continue_ending(ctx);
             }
             Call::ReplicaAck(by, lsn) => {
                 self.replica.on_ack::<M>(&self.context, &self.address, by, lsn);
@@ -433,7 +430,8 @@ impl<M: EntityKind> EntityActor<M> {
         let Step { env: Env { now, date, random, .. }, mut out } = step;
         if !stepped {
             self.send_batch();
-            self.replica.require_snapshot(&context);
+            // The step may have changed the machine without recording the changes.
+            self.replica.fail::<M>(&context, self.slot, &self.address);
             delivery.completion.settle();
             return false;
         }
@@ -488,20 +486,11 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.held.is_empty() {
             return;
         }
-        if let Some(&(to, deadline)) = self.leaving.as_deref() {
-            let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
-            if is_safe && self.questions.is_none() || Instant::now() >= deadline {
-                self.report_all_safe(ctx);
-                if self.awaits_writes() || self.holds_local_input() {
-                    self.release_later(ctx);
-                } else if self.held.is_empty() {
-                    reached!("entity-leaves-with-unsafe-work", if !is_safe);
-                    self.leave(to, ctx);
-                }
-            }
-            return;
+        if self.leaving.is_some() {
+            self.try_leave(ctx);
+        } else {
+            self.end_if_idle(ctx);
         }
-        self.end_if_idle(ctx);
     }
 }
 
@@ -535,6 +524,7 @@ impl<M: EntityKind> Drop for EntityActor<M> {
         self.count_sessions();
         if std::thread::panicking() {
             self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
+            self.report_left();
         }
     }
 }

@@ -128,18 +128,15 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn replicate(&mut self) {
         let State::Ready(machine) = &self.state else { return };
         let nobody_waits = self.held.is_empty();
-        if machine.is_idle() && self.tracker.is_empty() {
+        if nobody_waits && machine.is_idle() && self.tracker.is_empty() {
             // Nothing needs a replica, and the node that keeps one may be about to leave.
-            if nobody_waits {
-                self.replica.end::<M>(&self.context, &self.address);
-            }
-            return;
+            return self.replica.revoke_all::<M>(&self.context, &self.address);
         }
+
         let state = (&self.address, machine.as_ref(), &self.tracker);
-        if self.leaving.is_some() {
-            return self.replica.handle_deaths(&self.context, self.slot, state);
-        }
-        let may_wait = nobody_waits && self.replica.is_behind(&self.context, M::ROLE, self.slot);
+        let may_wait = nobody_waits
+            && self.leaving.is_none()
+            && self.replica.is_behind(&self.context, M::ROLE, self.slot);
         if may_wait && !self.context.repair.has_room() {
             self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);
             return self.context.queue_snapshot(M::ID, self.address.clone());

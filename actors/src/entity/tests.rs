@@ -225,7 +225,10 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
 fn a_call_for_an_unknown_kind_is_refused_on_every_way() {
     actix::System::new().block_on(async {
         let context = clumsy_world(Arc::default()).await;
-        for call in [NodeContext::call, NodeContext::call_local, NodeContext::call_after_waiting] {
+        let after_waiting = |context: &std::sync::Arc<NodeContext>, kind, address: &jid::BareJid, call| {
+            context.call_after_waiting(kind, address, call, None)
+        };
+        for call in [NodeContext::call, NodeContext::call_local, after_waiting] {
             let (completion, state) = CompletionState::new();
             let input = Input::Stanza(Stanza::presence(PresenceType::Available));
             let input = Call::Input(input, DeliveryContext::new(completion, None));

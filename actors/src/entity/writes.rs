@@ -11,14 +11,14 @@ use actix::{AsyncContext, Context};
 use muster_backoff::Backoff;
 use muster_cluster::reached;
 use muster_cluster::simulation;
-use muster_proto::machine::{Effect, OnPersisted, OnReply};
+use muster_proto::machine::{Effect, OnPersisted, OnReply, Order};
 use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
-use super::{EntityActor, EntityKind, Input, input};
-use crate::delivery::completion::{Completion, DeliveryContext};
+use super::{Call, EntityActor, EntityKind, Input, input};
+use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::tracker::DeliveryTracker;
 use crate::overload::RefusalCause;
 use crate::runtime::executor::PollFn;
@@ -37,6 +37,8 @@ pub(super) struct AcceptedWrites<M: EntityKind> {
     /// The store has rejected the first write for another reason than its fencing token.
     is_rejected: bool,
     pause: Option<Pin<Box<Sleep>>>,
+    /// A key that the next owner has got together with these writes: see [`EntityActor::detach_writes`].
+    handover_key: Option<IdempotencyKey>,
 }
 
 struct AcceptedWrite<M: EntityKind> {
@@ -71,7 +73,13 @@ impl<M: EntityKind> EntityActor<M> {
         };
         let accepted = self.writes.get_or_insert_with(|| {
             ctx.spawn(PollFn(Self::poll_writes));
-            Box::new(AcceptedWrites { queue: VecDeque::new(), failures: 0, is_rejected: false, pause: None })
+            Box::new(AcceptedWrites {
+                queue: VecDeque::new(),
+                failures: 0,
+                is_rejected: false,
+                pause: None,
+                handover_key: None,
+            })
         });
         accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
     }
@@ -133,28 +141,55 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// The tracker for a new owner. It has all unconfirmed writes, also those of steps without changes.
-    pub(super) fn tracker_with_writes(&self) -> DeliveryTracker {
+    pub(super) fn tracker_with_writes(&mut self) -> DeliveryTracker {
         let mut tracker = self.tracker.clone();
-        if let Some(accepted) = &self.writes {
+        if let Some(accepted) = &mut self.writes {
             reached!("entity-leaves-with-unconfirmed-writes");
             let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
             tracker.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
+
+            let key = IdempotencyKey::single(simulation::random());
+            tracker.record(
+                key,
+                self.context.store_outage.tracker_time(self.context.now()).with_fanout(M::FANS_OUT),
+            );
+            accepted.handover_key = Some(key);
         }
         tracker
     }
 
-    /// The new owner repeats the unconfirmed writes. Their inputs wait until the store answers this node's attempt.
+    /// The entity has ended here. The inputs of its unconfirmed writes wait until the store answers this node's attempt.
+    ///
+    /// A refused attempt does not show that the next owner has repeated the write. So that owner gets an order with a key that
+    /// it knows already. It confirms such a duplicate only after its writes.
     pub(super) fn detach_writes(&mut self) {
         let Some(accepted) = self.writes.take() else { return };
+        let context = self.context.clone();
+        let address = self.address.clone();
+
         actix_rt::spawn(async move {
             for AcceptedWrite { answer, done, next, .. } in accepted.queue {
-                // This node is stopping. The senders repeat their inputs.
-                if let Err(StoreError::Unavailable(_)) = answer.await {
-                    return;
-                }
-                done.settle();
-                if let AfterWrite::Input(delivery, _) = next {
-                    delivery.completion.settle();
+                let input = match next {
+                    AfterWrite::Input(delivery, _) => delivery.completion,
+                    AfterWrite::Takeover => Completion::default(),
+                };
+                let written = Completion::new(move || {
+                    done.settle();
+                    input.settle();
+                });
+
+                match answer.await {
+                    // This node is stopping. The senders repeat their inputs.
+                    Err(StoreError::Unavailable(_)) => return,
+                    Err(_) if accepted.handover_key.is_some() => {
+                        let delivery = DeliveryContext::new(written, accepted.handover_key);
+                        context.call(
+                            M::ID,
+                            &address,
+                            Call::Input(Input::Order(Order::CheckSessions), delivery),
+                        );
+                    }
+                    _ => written.settle(),
                 }
             }
         });

@@ -7,15 +7,14 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Member, Slot, State, View, hash64, reached};
+use muster_cluster::{Incarnation, Member, Slot, State, View, hash64, reached};
 use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::session::Session;
 
-use crate::context::NodeContext;
+use super::HandoverDriver;
 use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
-use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::SlotKey;
 use crate::state::moving_slots::table_diff::TableDiff;
 
@@ -37,81 +36,55 @@ fn last_death(view: &View) -> Option<u64> {
     })
 }
 
-impl NodeContext {
-    /// Whether an owner has died before it had reported complete replicas after an earlier death. `old` precedes its removal.
-    pub(super) fn may_lack_replicas(&self, old: &View, diff: &TableDiff) -> bool {
-        if diff.owner_died.is_empty() {
-            return false;
-        }
-        let (Some(epoch), Some(cluster)) = (last_death(old), self.cluster()) else { return false };
-        let reports = cluster.status().members.into_iter().filter_map(|member| member.gossip);
-        let replicated: HashSet<u64> =
-            reports.filter(|it| it.load.is_replicated(epoch)).map(|it| it.incarnation.0).collect();
-        !diff.dead.is_subset(&replicated)
-    }
-
-    /// Returns the report for the slots of dead nodes that this node starts now. Those that still arrive are reported later.
+impl HandoverDriver<'_> {
+    /// Whether a view can have removed both copies of an entity. `old` precedes that view.
     ///
-    /// The call must precede the change of the table. Afterwards a stanza can load an entity, which would count as a survivor.
-    pub(super) fn inspect_inherited_slots(&self, diff: &TableDiff, epoch: u64) -> Option<LostState> {
-        let mut slots: HashSet<SlotKey> = diff.taken.difference(&diff.state_lost).copied().collect();
-        for (slot_key, arrival) in self.handovers.arriving.lock().iter_mut() {
-            let is_of_dead_node = diff.owner_died.contains(slot_key) || diff.dead.contains(&arrival.from());
-            arrival.may_lack_state |= is_of_dead_node && !diff.state_lost.contains(slot_key);
-            slots.remove(slot_key);
-        }
-        self.lost_state_of(&slots, epoch)
-    }
-
-    /// Reports those of these slots that may lack state. All their entities have arrived, and their parked calls still wait.
-    pub(crate) fn report_arrived_slots(self: &Arc<Self>, arrived: impl IntoIterator<Item = SlotKey>) {
-        let mut slots: HashSet<SlotKey> = arrived.into_iter().collect();
-        let mut arriving = self.handovers.arriving.lock();
-        slots.retain(|slot_key| {
-            arriving
-                .get_mut(slot_key)
-                .is_some_and(|it| !it.needs_snapshots && std::mem::take(&mut it.may_lack_state))
+    /// That needs two deaths. They are in this view, or a node has died before it had replaced the replicas of an earlier one.
+    pub(super) fn may_lack_replicas(&self, old: &View, diff: &TableDiff) -> bool {
+        let was_up = |node: u64| old.member_of(Incarnation(node)).is_some_and(|it| it.state == State::Up);
+        let mut owners = diff.dead.clone();
+        let last_failover = self.handovers.with(|moves| {
+            owners.retain(|node| was_up(*node) || moves.old_owners.contains_key(node));
+            moves.last_failover
         });
-        drop(arriving);
-        // The entities of a slot that has moved on are no longer here.
-        slots.retain(|(role, slot)| self.membership.owns(*role, Slot(*slot)));
-        if let Some(lost) = self.lost_state_of(&slots, self.membership.epoch()) {
-            self.announce_lost_state(lost);
-        }
+
+        let other_death = match owners.len() {
+            0 => None,
+            1 => last_death(old).max(last_failover),
+            _ => Some(old.epoch),
+        };
+        other_death.is_some_and(|epoch| self.settled_nodes(&owners, epoch) != owners)
     }
 
-    fn lost_state_of(&self, slots: &HashSet<SlotKey>, epoch: u64) -> Option<LostState> {
-        if slots.is_empty() {
-            return None;
-        }
+    /// Tells all nodes which entities these slots have. All have arrived, and no parked call has loaded another one.
+    ///
+    /// Links keep the order, so the report precedes the stanzas of a client that logs in again.
+    pub(super) fn report_lost_state(&self, slots: &[SlotKey]) {
+        let slots: HashSet<SlotKey> = slots.iter().copied().collect();
         reached!("owner-dies-before-repair");
         let mut survivors = vec![];
-        for registry in self.kinds.iter() {
+        for registry in self.context.kinds.iter() {
             registry.call_each(|address| {
                 let slot_key = (registry.kind.role, Slot::of(address.as_str().as_bytes()).0);
                 survivors.extend(slots.contains(&slot_key).then(|| hash_of(address)));
                 None
             });
         }
-        Some(LostState { epoch, slots: slots.iter().copied().collect(), survivors })
-    }
 
-    /// Tells all nodes. Links keep the order, so the report precedes the stanzas of a client that logs in again.
-    pub(super) fn announce_lost_state(self: &Arc<Self>, lost: LostState) {
+        let lost =
+            LostState { epoch: self.membership.epoch(), slots: slots.into_iter().collect(), survivors };
         for node in self.membership.others() {
-            if self.send(node, NodeMessage::LostState(lost.clone())).is_err() {
-                count_dropped("lost_state");
-            }
+            self.context.send_essential(node, NodeMessage::LostState(lost.clone()));
         }
         self.handle_lost_state(lost);
     }
 
     /// Tells the entities of this node which sessions and rooms are lost.
-    pub fn handle_lost_state(self: &Arc<Self>, lost: LostState) {
+    pub fn handle_lost_state(&self, lost: LostState) {
         let slots: HashSet<SlotKey> = lost.slots.into_iter().collect();
-        self.kinds.of::<Session>().request_check();
+        self.context.kinds.of::<Session>().request_check();
         let survivors: HashSet<u64> = lost.survivors.into_iter().collect();
-        let context = self.clone();
+        let context = self.context.clone();
         let is_lost: LostAddresses = Arc::new(move |address| {
             // Addresses of a remote domain or of another site are not affected.
             if context.options.host(address.domain().as_str()).is_none()
@@ -124,7 +97,7 @@ impl NodeContext {
         });
         let call =
             |_: &_| Some(Call::Input(Input::AddressesLost(is_lost.clone()), DeliveryContext::default()));
-        self.kinds.iter().for_each(|registry| registry.call_each(call));
+        self.context.kinds.iter().for_each(|registry| registry.call_each(call));
     }
 }
 

@@ -1,56 +1,60 @@
-//! Moves slots between nodes without losing or reordering messages.
+//! Moves slots between nodes without losing or reordering messages. `docs/protocol.md` explains the protocol.
 //!
-//! The old owner applies the new table first, so no new message reaches its entities. It sends each machine to the new owner
-//! and forwards messages. When all nodes have applied the new table, the old owner reports the slot as moved. The new owner
-//! parks messages until then, and handles the forwarded ones first, because they were sent earlier.
-//!
-//! If the old owner dies meanwhile, senders repeat their unconfirmed messages to the new owner, in order. The new owner therefore
-//! drops the unhandled messages of the dead node. If the new owner dies, the remaining entities go to the next one.
+//! Each moving slot has a state machine, a [`muster_cluster::handover::Handover`], which makes all decisions.
+//! This module turns views into its events, and [`actions`] performs its actions.
 
+mod actions;
+mod barriers;
 pub(crate) mod from_store;
 mod lost_state;
 pub(crate) mod old_owners;
 mod recovery;
-mod view_acks;
+mod stalls;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use jid::BareJid;
+use muster_cluster::handover::Source;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View, reached};
-use tokio::time::Instant;
+use muster_cluster::{Incarnation, RoutingTable, Slot, View, reached};
 
 use crate::context::NodeContext;
 use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
 use crate::other_sites::NodeEvent;
-use crate::state::moving_slots::SlotKey;
-use crate::state::moving_slots::arrival::{Arrival, ReceivedPart};
-use crate::state::moving_slots::departure::EntityId;
-use crate::state::moving_slots::table_diff::TableDiff;
-use crate::state::stops::Stage;
+use crate::runtime::membership::{Membership, active_others};
+use crate::state::moving_slots::table_diff::{GainedSlot, TableDiff};
+use crate::state::moving_slots::{Handovers, SlotKey};
+use crate::state::registry::EntityRegistry;
+use crate::state::replicas::EntityName;
+use crate::state::stops::{STORE, Stage};
 
 /// Handles a message of that node which has waited for a table.
 type Handler = fn(&Arc<NodeContext>, u64, NodeMessage);
 
-/// A report of handed-over slots.
-#[derive(Clone, Copy)]
-pub struct HandoverReport {
-    /// The sender.
-    pub from: u64,
-    /// Whether this node requested the slots. Then the sender may have had nothing, and may no longer be the expected
-    /// source.
-    pub is_requested: bool,
+/// Runs the state machines of the moving slots of a node.
+pub struct HandoverDriver<'a> {
+    context: &'a Arc<NodeContext>,
+    handovers: &'a Handovers,
+    membership: &'a Membership,
 }
 
 impl NodeContext {
+    /// The driver of this node's handovers.
+    pub fn handover(self: &Arc<Self>) -> HandoverDriver<'_> {
+        HandoverDriver { context: self, handovers: &self.handovers, membership: &self.membership }
+    }
+}
+
+impl HandoverDriver<'_> {
     /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
     /// tables.
-    pub fn apply_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
+    pub fn apply_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
         // The next owners wait for the end of a node that stores its entities.
-        if new.epoch() <= acted || self.lifecycle.stops.has_reached(Stage::Frozen) {
+        if new.epoch() <= acted || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             return;
         }
         let is_mine = |view: &View| view.member_of(Incarnation(self.membership.me())).is_some();
@@ -65,132 +69,197 @@ impl NodeContext {
         self.apply_next_table(new, handle);
     }
 
-    /// Applies the next table: releases slots, expects slots, and reports losses.
-    fn apply_next_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
+    /// Applies the next table. Other threads route messages meanwhile, so the order of the phases matters.
+    fn apply_next_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let old = self.membership.table();
-        let mut diff = TableDiff::between(&old, &new, self.membership.me());
+        debug_assert!(new.epoch() > old.epoch(), "epochs rise");
+        let diff = TableDiff::between(&old, &new, self.membership.me());
+        let may_lack_replicas = self.may_lack_replicas(old.view(), &diff);
+
+        // Sockets hold back new events, which would overtake those that they must repeat.
         let lost_sessions = self.track_old_owners(&diff, new.epoch());
         let is_failover = lost_sessions.is_some();
-        lost_sessions.into_iter().for_each(|lost| self.sockets.begin_failover(lost));
-        self.expect_slots(&diff, new.epoch());
-        from_store::expect(self, [&old, &new], &mut diff);
-        let promoted = self.fail_over(&diff);
-        let may_be_lost = self.may_lack_replicas(old.view(), &diff);
-        let lost = if may_be_lost { self.inspect_inherited_slots(&diff, new.epoch()) } else { None };
-        self.change_table(&new, &diff.dead);
-        for registry in self.kinds.iter() {
-            registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
+        if let Some(lost) = lost_sessions {
+            self.context.sockets.begin_failover(lost);
         }
-        self.resume_pending(&promoted);
-        if let Some(lost) = lost {
-            self.announce_lost_state(lost);
-        }
-        self.release_slots(&diff.leaving);
-        self.redirect_departures(&diff.dead);
+
+        // Each new slot waits or has its entities before the table routes a message to it.
+        self.context.drop_replicas_of_returning_owners(&old, &new);
+        let taken = self.expect_slots([&old, &new], &diff, may_lack_replicas);
+        let promoted = self.promote(&taken);
+
+        self.context.change_table(&new, &diff.dead);
+        self.resume_promoted(&promoted);
+
+        // No new message reaches the entities of a lost slot now, so they can leave.
+        self.redirect_moves(&new, &diff, may_lack_replicas);
+        self.release_slots([&old, &new], &diff);
         self.handle_deaths(&diff, is_failover);
-        // A repair with other sites does no harm if nothing was lost.
-        if diff.starts_empty || may_be_lost || !diff.state_lost.is_empty() {
-            self.sites.notify(NodeEvent::StateLost);
-        }
         self.update_replicas(&old, &new);
+
+        // A repair with other sites does no harm if nothing was lost.
+        let starts_empty = diff.gained.iter().any(|slot| slot.previous_owner.is_none());
+        if starts_empty || may_lack_replicas || diff.has_unreplicated_death || !diff.state_lost.is_empty() {
+            self.context.sites.notify(NodeEvent::StateLost);
+        }
+
+        // Only now do the state machines know all effects of the view.
         self.handovers.applied_epoch.store(new.epoch(), Ordering::Release);
-        self.request_orphans();
+        if !diff.dead.is_empty() {
+            self.request_slots();
+        }
         self.catch_up(handle);
         self.send_view_ack(new.epoch());
-        self.report_departed_slots();
-    }
-
-    /// Turns replicas of dead owners into entities if this node now owns their slots.
-    fn fail_over(self: &Arc<Self>, diff: &TableDiff) -> Vec<EntityId> {
-        let promoted = self.promote(|role, of, slot| diff.inherits(role, of, slot));
-        if !promoted.is_empty() {
-            tracing::info!(
-                count = promoted.len(),
-                "this node has taken over sessions and rooms from their replicas"
-            );
-        }
-        promoted
+        self.advance_all_slots();
     }
 
     /// Sends replicas to new backups, and marks replicas that this node no longer needs to keep.
-    fn update_replicas(self: &Arc<Self>, old: &RoutingTable, new: &RoutingTable) {
+    fn update_replicas(&self, old: &RoutingTable, new: &RoutingTable) {
         let me = self.membership.me();
         let pair = |table: &RoutingTable, role, slot| {
             let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
             (of(table.owner(role, Slot(slot))), of(table.backup(role, Slot(slot))))
         };
-        self.replicate_to_new_backups(|role, slot| {
+        self.context.replicate_to_new_backups(|role, slot| {
             let (owner, backup) = pair(new, role, slot);
             // A machine that is about to leave may wait for a dead node.
             owner != Some(me) || (owner, backup) != pair(old, role, slot)
         });
-        self.mark_stale_replicas();
+        self.context.mark_stale_replicas();
     }
 
-    /// Expects slots that move to this node.
-    fn expect_slots(self: &Arc<Self>, diff: &TableDiff, epoch: u64) {
-        let mut arriving = self.handovers.arriving.lock();
-        for (slot_key, source) in &diff.arriving {
-            if let Some(arrival) = arriving.get_mut(slot_key) {
-                if arrival.arrive_again(*source, epoch) {
-                    self.handovers.leaving.arrived(*slot_key, self.on_departure());
+    /// Begins the arrivals of the new slots. Returns the slots that need none, each with its dead owner.
+    ///
+    /// A dead owner may have reported that it had all its entities, and that its backup nodes had all replicas.
+    /// That is the usual failover, and it waits for no other node.
+    fn expect_slots(
+        &self,
+        [old, new]: [&RoutingTable; 2],
+        diff: &TableDiff,
+        may_lack_replicas: bool,
+    ) -> HashMap<SlotKey, u64> {
+        let me = self.membership.me();
+        let others = active_others(new, me);
+        let needs_snapshots = from_store::expect(self.context, new);
+        let settled = self.settled_nodes(&diff.dead, old.epoch());
+        let mut taken = HashMap::default();
+
+        self.handovers.with(|moves| {
+            for &GainedSlot { slot_key, previous_owner, previous_backup } in &diff.gained {
+                let can_start = !needs_snapshots && !moves.slots.contains_key(&slot_key);
+                let (source, asked) = match previous_owner {
+                    None if can_start => continue,
+                    None => (Source::Nobody, vec![]),
+                    Some(owner) if diff.is_alive(owner) => (Source::Owner(Incarnation(owner)), vec![]),
+                    Some(owner) if can_start && previous_backup == Some(me) && settled.contains(&owner) => {
+                        taken.insert(slot_key, owner);
+                        continue;
+                    }
+                    Some(_) if diff.state_lost.contains(&slot_key) => (Source::Nobody, others.clone()),
+                    Some(owner) => (Source::ReplicasOf(Incarnation(owner)), others.clone()),
+                };
+
+                let handover = &mut moves.slots.entry(slot_key).or_default().handover;
+                handover.arrive(new.epoch(), source, asked, needs_snapshots);
+                if matches!(source, Source::ReplicasOf(_)) && (may_lack_replicas || previous_backup.is_none())
+                {
+                    handover.suspect_loss();
                 }
-            } else {
-                arriving.insert(*slot_key, Arrival::new(*source, epoch));
             }
-        }
-        self.expect_replicas(diff, &mut arriving, epoch);
-        self.handovers.arriving_count.store(arriving.len(), Ordering::Release);
+        });
+        taken
     }
 
-    fn release_slots(self: &Arc<Self>, leaving: &HashMap<SlotKey, u64>) {
-        if leaving.is_empty() {
+    /// Tells the unfinished moves which members a view has removed.
+    fn redirect_moves(&self, new: &RoutingTable, diff: &TableDiff, may_lack_replicas: bool) {
+        if diff.dead.is_empty() {
             return;
         }
-        leaving.iter().for_each(|(slot_key, to)| self.handovers.leaving.begin(*slot_key, *to));
-        self.tell_to_leave(leaving);
-        let arriving = self.handovers.arriving.lock();
-        let is_awaited = |slot_key: &SlotKey| arriving.contains_key(slot_key);
-        self.handovers.leaving.all_are_notified(leaving.keys().copied(), is_awaited, self.on_departure());
-    }
+        let me = self.membership.me();
+        let others = active_others(new, me);
 
-    /// Entities whose new owner died go to the next one, or stay. Their slot does not count as moved before that;
-    /// otherwise the next owner would start without them.
-    fn redirect_departures(self: &Arc<Self>, dead: &HashSet<u64>) {
-        let table = self.membership.table();
-        let owner = |(role, slot): &SlotKey| {
-            let owner = table.owner(*role, Slot(*slot)).map(|owner| owner.incarnation.0);
-            owner.filter(|owner| *owner != self.membership.me())
-        };
-        if self.handovers.leaving.redirect(dead, owner, self.on_departure()) {
-            reached!("new-owner-dies-during-handover");
-            for registry in self.kinds.iter() {
-                registry.call_in_slots(|it| owner(&it).is_some(), |it, _| owner(&it).map(Call::Leave));
+        self.handovers.with(|moves| {
+            for node in &diff.dead {
+                moves.barriers.remove_member(*node);
             }
-        }
+
+            for ((role, slot), moving) in &mut moves.slots {
+                let handover = &mut moving.handover;
+                let loses_source = handover.requests().any(|(node, _)| diff.dead.contains(&node.0));
+                reached!("old-owner-dies-during-handover", if loses_source);
+                reached!("new-owner-dies-during-handover", if handover.destination().is_some_and(|to| diff.dead.contains(&to.0)));
+                // If only this node is left, the source may have had no backup node.
+                if may_lack_replicas || loses_source && others.is_empty() {
+                    handover.suspect_loss();
+                }
+
+                let owner = new.owner(*role, Slot(*slot)).map(|owner| owner.incarnation);
+                handover.remove_members(new.epoch(), &others, owner.filter(|owner| owner.0 != me));
+                moving.parked.discard_from(|node| diff.dead.contains(&node));
+            }
+        });
     }
 
-    fn tell_to_leave(&self, leaving: &HashMap<SlotKey, u64>) {
-        for registry in self.kinds.iter() {
+    /// Begins the departures of the lost slots. Tells the entities of all leaving slots where they go now.
+    fn release_slots(&self, [old, new]: [&RoutingTable; 2], diff: &TableDiff) {
+        self.handovers.with(|moves| {
+            for (slot_key, to) in &diff.leaving {
+                let moving = moves.slots.entry(*slot_key).or_default();
+                moving.handover.depart(old.epoch(), new.epoch(), Incarnation(*to));
+            }
+        });
+
+        let leaving: HashSet<SlotKey> = self.handovers.select(|handover| handover.destination().is_some());
+        for registry in self.context.kinds.iter() {
+            registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
+            if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
+                continue;
+            }
             registry.call_in_slots(
-                |slot_key| leaving.contains_key(&slot_key),
+                |slot_key| leaving.contains(&slot_key),
                 |slot_key, address| {
-                    let entity = (registry.kind.id, address.clone());
-                    self.handovers.leaving.add_entity(slot_key, &entity).map(Call::Leave)
+                    self.handovers.add_leaving(slot_key, (registry.kind.id, address.clone())).map(Call::Leave)
                 },
             );
         }
     }
 
-    fn handle_deaths(self: &Arc<Self>, diff: &TableDiff, is_failover: bool) {
-        self.recover_orphans(&diff.dead);
+    /// Tells a received entity to leave again if its slot is leaving.
+    pub fn forward_entity(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+        let to = self.handovers.add_leaving((registry.kind.role, slot), (registry.kind.id, address.clone()));
+        if self.context.lifecycle.stops.has_reached(Stage::Frozen) {
+            registry.call_if_running(slot, address, Call::Leave(STORE));
+        } else if let Some(to) = to {
+            reached!("received-entity-moves-on");
+            registry.call_if_running(slot, address, Call::Leave(to));
+        }
+    }
+
+    /// The departure of a slot need no longer wait for this entity.
+    pub(crate) fn entity_left(&self, slot_key: SlotKey, entity: EntityName) {
+        let is_last = self.handovers.with(|moves| {
+            moves.stalled_since = None;
+            let Some(moving) = moves.slots.get_mut(&slot_key) else { return false };
+            moving.leaving.retain(|it| *it != entity);
+            moving.passed.push(entity);
+            moving.leaving.is_empty()
+        });
+
+        if is_last {
+            self.advance_slots(vec![slot_key]);
+        }
+    }
+
+    fn handle_deaths(&self, diff: &TableDiff, is_failover: bool) {
+        reached!("slots-moved-before-view-of-death", if !diff.dead.is_empty() && self.handovers.early.lock().waiting.iter().any(|it| matches!(it.1, NodeMessage::SlotsMoved { .. })));
         for node in &diff.dead {
             tracing::debug!(incarnation = node, "a node is gone; the sessions of its connections were told");
-            self.kinds.iter().for_each(|registry| registry.report_death(*node));
-            self.requests.report_death(*node);
+            self.context.kinds.iter().for_each(|registry| registry.report_death(*node));
+            self.context.requests.report_death(*node);
+            self.context.end_revocations(*node);
         }
         if is_failover {
-            self.sockets.finish_failover();
+            self.context.sockets.finish_failover();
         }
         if !diff.state_lost.is_empty() {
             let slots = diff.state_lost.iter().copied().collect();
@@ -198,34 +267,9 @@ impl NodeContext {
         }
     }
 
-    /// Starts slots whose previous owner died during the move, with the available state.
-    fn recover_orphans(self: &Arc<Self>, dead: &HashSet<u64>) {
-        if dead.is_empty() {
-            return;
-        }
-        let mut orphans: HashSet<SlotKey> = self
-            .handovers
-            .arriving
-            .lock()
-            .iter()
-            .filter(|(_, arrival)| dead.contains(&arrival.from()))
-            .map(|(slot_key, _)| *slot_key)
-            .collect();
-        let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.membership.is_dead(of);
-        let promoted = self.promote(is_orphan);
-        self.resume_pending(&promoted);
-        reached!("slots-moved-before-view-of-death", if self.handovers.early.lock().waiting.iter().any(|it| matches!(it.1, NodeMessage::SlotsMoved { .. })));
-        self.discard_messages_of_dead_nodes(dead);
-        reached!("old-owner-dies-during-handover", if !orphans.is_empty());
-        self.note_orphans(&orphans);
-        self.expect_from_backups(&mut orphans);
-        self.report_arrived_slots(orphans.iter().copied());
-        orphans.into_iter().for_each(|slot_key| self.start_slot(slot_key));
-    }
-
     /// Handles the deferred messages that waited for the current view. The lock is not held, because receiving threads wait for
     /// it.
-    fn catch_up(self: &Arc<Self>, handle: Handler) {
+    fn catch_up(&self, handle: Handler) {
         self.handovers.early.lock().is_catching_up = true;
         let mut later = VecDeque::new();
         loop {
@@ -243,100 +287,9 @@ impl NodeContext {
                     Some(epoch) if epoch > self.handovers.handled_epoch_max(&self.membership, &message) => {
                         later.push_back((from, message))
                     }
-                    Some(_) | None => handle(self, from, message),
+                    Some(_) | None => handle(self.context, from, message),
                 }
             }
         }
-    }
-
-    /// A previous owner reports that these slots have moved here.
-    pub fn handle_slots_moved(self: &Arc<Self>, role: Role, report: HandoverReport, slots: &[u16]) {
-        let HandoverReport { from, is_requested } = report;
-        let is_last_part = |slot_key: &SlotKey| {
-            self.handovers.arriving.lock().get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
-        };
-        self.report_arrived_slots(slots.iter().map(|slot| (role, *slot)).filter(is_last_part));
-        let mut misplaced = Vec::new();
-        for slot in slots {
-            let slot_key = (role, *slot);
-            let comes = self
-                .handovers
-                .arriving
-                .lock()
-                .get_mut(&slot_key)
-                .map(|arrival| arrival.is_handed_over_by(from));
-            match comes {
-                Some(ReceivedPart::Earlier) => {
-                    self.handovers.leaving.arrived(slot_key, self.on_departure());
-                }
-                Some(ReceivedPart::Current) => self.start_slot(slot_key),
-                // The slot is expected from another node by now.
-                Some(ReceivedPart::OtherSource) if is_requested => {}
-                Some(ReceivedPart::OtherSource) => self.start_slot(slot_key),
-                None if self.membership.owns(role, Slot(*slot)) => {}
-                None => misplaced.push(slot_key),
-            }
-        }
-        self.forward_slots(misplaced, is_requested);
-    }
-
-    /// Handles the waiting calls of an arrived slot, in order.
-    pub(crate) fn start_slot(self: &Arc<Self>, slot_key: SlotKey) {
-        for round in 0.. {
-            let waiting = {
-                let mut arriving = self.handovers.arriving.lock();
-                let Some(arrival) = arriving.get_mut(&slot_key) else { return };
-                if round == 0 && arrival.is_starting {
-                    return;
-                }
-                arrival.is_starting = false;
-                if arrival.needs_snapshots {
-                    if !std::mem::replace(&mut arrival.is_complete, true) {
-                        self.lifecycle.stops.restore_due.notify_one();
-                    }
-                    return;
-                }
-                if arrival.orphaned.as_ref().is_some_and(|orphaned| {
-                    orphaned.may_receive_more(self.lowest_applied_epoch(), self.grace())
-                }) {
-                    reached!("slot-waits-for-repeated-messages");
-                    arrival.is_complete = true;
-                    return;
-                }
-                if arrival.orphaned.as_ref().is_some_and(|orphaned| orphaned.may_wait_for_earlier_owner())
-                    && self.is_handed_over_by_other(slot_key)
-                {
-                    reached!("slot-waits-for-earlier-owner");
-                    arrival.is_complete = true;
-                    return;
-                }
-                if arrival.count() == 0 {
-                    arriving.remove(&slot_key);
-                    self.handovers.arriving_count.store(arriving.len(), Ordering::Release);
-                    break;
-                }
-                arrival.is_starting = true;
-                arrival.take()
-            };
-            waiting.into_iter().for_each(|parked| self.call_after_waiting(parked.0, &parked.1, parked.2));
-        }
-        // If the slot moves on, it could not do so before it had arrived.
-        while self.handovers.leaving.arrived(slot_key, self.on_departure()) {}
-    }
-
-    /// Stops waiting for slots that exceed their time limit; their entities are loaded from the store. Called periodically.
-    pub fn check_slot_timeouts(self: &Arc<Self>) {
-        let late = self.handovers.late(self.grace(), Instant::now());
-        if !late.is_empty() {
-            tracing::error!(
-                slots = late.len(),
-                "another node did not hand over sessions and rooms in time; their clients must log in or join again"
-            );
-        }
-        self.report_arrived_slots(late.iter().copied());
-        late.into_iter().for_each(|slot_key| self.start_slot(slot_key));
-        self.start_arrived_slots();
-        self.request_late_slots();
-        self.report_departed_slots();
     }
 }

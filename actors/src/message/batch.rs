@@ -9,7 +9,7 @@ use muster_proto::session::{Session, SmEvent};
 use muster_proto::stanza::{PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, NodeMessage, RoutedMessage};
+use super::{NodeMessage, RoutedMessage};
 use crate::delivery::completion::IdempotencyKey;
 use crate::kinds::{EntityKind, KindId};
 
@@ -60,7 +60,7 @@ impl Acks {
     pub(crate) fn take_inputs(&mut self) -> impl Iterator<Item = NodeMessage> {
         self.clients.drain(..).map(|ClientAck { epoch, address, sid, socket, h }| {
             let input = Input::SmEvent { sid, socket, event: SmEvent::Acked(h) };
-            NodeMessage::Input { epoch, origin: None, kind: Session::ID, address, input }
+            NodeMessage::Input { epoch, origin: None, first_epoch: None, kind: Session::ID, address, input }
         })
     }
 
@@ -125,7 +125,7 @@ impl Batch {
             }
             NodeMessage::Socket { message, .. } => stanza_of(message).map(|stanza| stanza.bytes()),
             NodeMessage::Delivery {
-                attempt: Attempt::First,
+                first_epoch: None,
                 routed: RoutedMessage::Input(_, _, Input::Stanza(stanza)),
                 arrival: None,
                 ..
@@ -152,7 +152,7 @@ impl Batch {
                 epoch,
                 number,
                 key,
-                attempt: Attempt::First,
+                first_epoch: None,
                 routed: RoutedMessage::Input(kind, address, Input::Stanza(stanza)),
                 arrival: None,
             } if self.sockets.is_empty() && is_for(epoch, kind, &address) => {
@@ -207,14 +207,7 @@ impl Batch {
         for (index, ((key, stanza), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
             let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
             let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
-            take(NodeMessage::Delivery {
-                epoch,
-                number,
-                key,
-                attempt: Attempt::First,
-                routed,
-                arrival: None,
-            });
+            take(NodeMessage::Delivery { epoch, number, key, first_epoch: None, routed, arrival: None });
         }
         Some(())
     }
@@ -255,7 +248,7 @@ mod tests {
         let routed =
             RoutedMessage::Input(KindId(0), BareJid::new(to).unwrap(), Input::Stanza(stanza(number, "a")));
         let key = Some(IdempotencyKey::single(number));
-        NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival: None }
+        NodeMessage::Delivery { epoch, number, key, first_epoch: None, routed, arrival: None }
     }
 
     /// Merges the messages, and checks that a receiver restores them.

@@ -5,7 +5,7 @@
 use std::any::Any;
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Cluster, Incarnation, Slot};
+use muster_cluster::{Body, BodyError, Cluster, Incarnation, SendError, Slot};
 
 use crate::delivery::tracker::{DeliveryTracker, TrackerDelta};
 use crate::kinds::compressed::{self, Compressed};
@@ -39,7 +39,7 @@ impl DecodedBody {
 
 /// The machine of any kind.
 pub trait AnyMachine: Any + Send {
-    /// Sends the machine as a [`NodeMessage::Orphan`]. Returns whether the link has taken it.
+    /// Sends the machine as a [`NodeMessage::Orphan`]. Returns `false` if a later attempt can succeed.
     fn send_orphan(
         &self,
         cluster: &Cluster<NodeMessage>,
@@ -78,7 +78,8 @@ impl<M: EntityKind> AnyMachine for M {
         tracker: &DeliveryTracker,
     ) -> bool {
         let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
-        cluster.send_with(Incarnation(to), message, &(address, self, tracker)).is_ok()
+        let sent = cluster.send_with(Incarnation(to), message, &(address, self, tracker));
+        !matches!(sent, Err(SendError::Full(_) | SendError::Unreachable(_)))
     }
 
     fn socket_nodes(&self) -> Vec<u64> {
@@ -116,7 +117,7 @@ impl NodeMessage {
         match self {
             Self::Snapshot { kind, body, .. }
             | Self::Changes { kind, body, .. }
-            | Self::Handover { kind, body }
+            | Self::Handover { kind, body, .. }
             | Self::Orphan { kind, body } => Some((*kind, body)),
             _ => None,
         }
@@ -144,6 +145,6 @@ pub struct EntitySnapshot {
     pub machine: Box<dyn AnyMachine>,
     /// The tracker of its previous owner.
     pub tracker: DeliveryTracker,
-    /// Nodes that keep an older replica until the new backup has one.
+    /// The other nodes that keep a replica. The entity revokes these replicas before its next commit.
     pub old_holders: Vec<u64>,
 }

@@ -31,6 +31,8 @@ pub enum Call {
     ReplicaAck(u64, Lsn),
     /// That node has no replica, or could not apply the change of that number.
     ReplicaNack(u64, Lsn, ReplicaError),
+    /// That node has dropped its replica, or a view has removed the node.
+    ReplicaRevoked(u64),
     /// The slot may have another backup: send it a snapshot if it has none.
     Replicate,
     /// The snapshot of that number was encoded, or could not be.

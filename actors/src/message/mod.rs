@@ -6,6 +6,7 @@ pub mod call;
 pub mod draft;
 
 use jid::{BareJid, Jid};
+use muster_cluster::handover::Transfer;
 use muster_cluster::{Message, Role, SendError};
 use muster_proto::machine::{Arrival, Input, SocketCopy, SocketId, ToSocket};
 use muster_proto::options::Options;
@@ -29,6 +30,8 @@ pub enum NodeMessage {
         epoch: u64,
         /// The socket from which the input came, and its number there.
         origin: Option<(SocketId, u64)>,
+        /// See [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch). `None`: it equals `epoch`.
+        first_epoch: Option<u64>,
         /// The kind of the entity.
         kind: KindId,
         /// Its address.
@@ -44,8 +47,8 @@ pub enum NodeMessage {
         number: u64,
         /// Identifies the message if it can be repeated.
         key: Option<IdempotencyKey>,
-        /// Whether the message is repeated.
-        attempt: Attempt,
+        /// See [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch). `None`: it equals `epoch`.
+        first_epoch: Option<u64>,
         /// The content.
         routed: RoutedMessage,
         /// The entry that has brought it from another site.
@@ -62,13 +65,17 @@ pub enum NodeMessage {
     },
     /// An entity moves to the receiver.
     Handover {
+        /// The epoch of the sender's view.
+        epoch: u64,
+        /// The nodes that keep replicas of the entity, besides the sender.
+        holders: Vec<u64>,
         /// The kind of the entity.
         kind: KindId,
         /// A [`MachineBody`](body::MachineBody). Its bytes follow the message.
         #[serde(skip)]
         body: DecodedBody,
     },
-    /// These slots have moved to the receiver completely.
+    /// The sender has sent all that it has of these slots.
     SlotsMoved {
         /// The epoch of the sender's view.
         epoch: u64,
@@ -76,8 +83,10 @@ pub enum NodeMessage {
         role: Role,
         /// The slots.
         slots: Vec<u16>,
-        /// Whether the receiver requested them.
-        is_requested: bool,
+        /// The extent of that statement.
+        transfer: Transfer,
+        /// Some entities may have died with all their replicas.
+        may_lack_state: bool,
     },
     /// A snapshot of an entity. The receiver keeps it as a replica.
     Snapshot {
@@ -103,7 +112,7 @@ pub enum NodeMessage {
         #[serde(skip)]
         body: DecodedBody,
     },
-    /// A replica is no longer needed.
+    /// The entity has ended, and the sender's replica of it is no longer needed.
     DropReplica {
         /// The kind of the entity.
         kind: KindId,
@@ -131,7 +140,8 @@ pub enum NodeMessage {
         /// The account.
         account: String,
     },
-    /// The sender owns these slots in the view of that epoch, and requests the receiver's replicas of them.
+    /// The sender waits for these slots. The receiver sends their replicas, and answers with [`Self::SlotsMoved`].
+    /// Its answer omits the slots that are still leaving.
     RequestSlots {
         /// The epoch.
         epoch: u64,
@@ -139,6 +149,8 @@ pub enum NodeMessage {
         role: Role,
         /// The slots.
         slots: Vec<u16>,
+        /// The extent of the request.
+        transfer: Transfer,
     },
     /// The replica of an entity whose owner is dead. The receiver owns the slot and may lack it.
     Orphan {
@@ -181,20 +193,27 @@ pub enum NodeMessage {
         /// The copy.
         copy: Box<SocketCopy>,
     },
+    /// The sender wants to commit without the receiver's replica of an entity. The receiver drops it, whichever owner has sent it.
+    RevokeReplica {
+        /// The epoch of the sender's view.
+        epoch: u64,
+        /// The kind of the entity.
+        kind: KindId,
+        /// Its address.
+        address: BareJid,
+    },
+    /// The answer to the oldest unanswered [`Self::RevokeReplica`].
+    ReplicaRevoked,
+    /// The receiver answers when it has passed on all earlier messages of the sender.
+    Flush {
+        /// The epoch of the sender's view.
+        epoch: u64,
+    },
+    /// The answer to [`Self::Flush`].
+    Flushed,
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
-}
-
-/// Whether a message is repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Attempt {
-    /// It is sent for the first time.
-    First,
-    /// It was sent to a node that died, before everything that the sender sends now.
-    Repeated,
-    /// The sender had forwarded it to a node that died. It is older than messages that its origin repeats.
-    ForwardedRepeated,
 }
 
 /// Why a node cannot keep a replica.
@@ -220,14 +239,25 @@ impl Message for NodeMessage {
     fn may_overtake_draft(&self) -> bool {
         matches!(self, Self::Changes { .. })
     }
+
+    /// Each of these belongs to one view, slot or replica, which bounds their number.
+    fn is_essential(&self) -> bool {
+        matches!(
+            self,
+            Self::ViewAck { .. }
+                | Self::Flush { .. }
+                | Self::Flushed
+                | Self::SlotsMoved { .. }
+                | Self::LostState(_)
+                | Self::RevokeReplica { .. }
+                | Self::ReplicaRevoked
+                | Self::DropReplica { .. }
+                | Self::ReplicaNack { .. }
+        )
+    }
 }
 
 impl NodeMessage {
-    /// Whether the message is part of a handover.
-    pub fn is_handover(&self) -> bool {
-        matches!(self, Self::Handover { .. } | Self::Orphan { .. } | Self::SlotsMoved { .. })
-    }
-
     /// Whether the message begins new work that can be refused with an answer.
     pub fn is_new_work(&self) -> bool {
         match self {
@@ -235,12 +265,13 @@ impl NodeMessage {
             Self::Delivery {
                 routed: RoutedMessage::Input(_, _, Input::Order(_) | Input::Outbox(_)), ..
             } => false,
-            Self::Delivery { attempt, routed, .. } => {
-                *attempt == Attempt::First && !matches!(routed, RoutedMessage::Fanout(..))
+            Self::Delivery { first_epoch, routed, .. } => {
+                first_epoch.is_none() && !matches!(routed, RoutedMessage::Fanout(..))
             }
             Self::Input { input, .. } => {
                 matches!(input, Input::Login { .. } | Input::Client { .. })
             }
+            Self::RequestSlots { .. } => true,
             _ => false,
         }
     }
@@ -254,14 +285,17 @@ impl NodeMessage {
             | Self::Changes { epoch, .. }
             | Self::RequestSlots { epoch, .. }
             | Self::LostState(LostState { epoch, .. })
+            | Self::Handover { epoch, .. }
+            | Self::Flush { epoch }
+            | Self::RevokeReplica { epoch, .. }
             | Self::ViewAck { epoch } => Some(*epoch),
             // The sender's view may show that a node is dead. The receiver must apply that view first, to discard the dead
             // node's messages.
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
-            Self::Handover { .. } | Self::Orphan { .. } | Self::DropReplica { .. } => Some(0),
+            Self::Orphan { .. } | Self::DropReplica { .. } => Some(0),
             Self::Socket { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => None,
-            Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
+            Self::ReplicaNack { .. } | Self::Unreadable { .. } | Self::ReplicaRevoked | Self::Flushed => None,
             Self::Request(_) | Self::RequestCopy { .. } | Self::SocketCopy { .. } => None,
             // Each message of a batch has its own epoch.
             Self::Batch(_) => None,

@@ -89,7 +89,7 @@ fn juliet() -> BareJid {
 fn inherit(context: &Arc<NodeContext>, tracker: DeliveryTracker) {
     let replica = EntitySnapshot { machine: Box::new(Session::new(juliet())), tracker, old_holders: vec![] };
     context.kinds.of::<Session>().inherit(slot(juliet().as_str()).0, &juliet(), replica);
-    context.resume_pending(&[(Session::ID, juliet())]);
+    context.call_if_running(Session::ID, &juliet(), crate::message::call::Call::Resume);
 }
 
 /// Sends text, and returns what arrives up to the expected text.

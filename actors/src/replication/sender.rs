@@ -2,17 +2,19 @@
 //! them.
 //!
 //! The first change sends a snapshot, and later changes are sent alone. Links keep messages in order and lose none, so
-//! the replica equals the machine. Without a reachable backup a change is committed at once, unless two copies are
-//! required.
+//! the replica equals the machine. A [`ReplicaSet`] decides which changes are committed.
+//!
+//! A full link only delays commits. The owner commits alone if the slot has no backup node, or if that node cannot take
+//! the snapshot at all, unless two copies are required.
 //!
 //! When the slot gets another backup, the previous one keeps its replica until the new one is complete. An entity that
-//! is moving continues with its present backup.
+//! is moving continues with its present backup, or else with its next owner.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{CommitIndex, Encoded, Lsn, Role, Slot, reached};
+use muster_cluster::{Encoded, Incarnation, Lsn, ReplicaSet, Role, Slot, reached};
 use muster_proto::stanza::Condition;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -36,15 +38,7 @@ const PAUSE_FACTOR: u32 = 50;
 
 /// The replication state of one entity. `C` is the change type of its machine.
 pub struct ReplicaSender<C> {
-    log: CommitIndex,
-    /// The incarnation of the node that holds the replica.
-    holder: Option<u64>,
-    /// Whether the replica is complete.
-    is_complete: bool,
-    /// Nodes that keep, or may keep, an older replica until the new one is complete.
-    old_holders: Vec<u64>,
-    /// The number of the last change in the last snapshot.
-    snapshot_lsn: Lsn,
+    log: ReplicaSet,
     /// The replica was lost and not replaced yet.
     missing: Option<Box<MissingReplica>>,
     /// The snapshot for the backup is being encoded.
@@ -61,22 +55,25 @@ struct ReplicaFailure {
     alone_since: Option<Instant>,
     /// The last snapshot could not be sent, and none is made before this time.
     paused_until: Option<Instant>,
+    /// That snapshot was too large, or the backup node could not read it. Waiting would not help.
+    is_permanent: bool,
 }
 
 impl<C: Serialize> ReplicaSender<C> {
     /// No replica yet, except for those of previous owners and their backups.
     pub fn new(old_holders: Vec<u64>) -> Self {
         Self {
-            log: CommitIndex::default(),
-            holder: None,
-            is_complete: false,
-            old_holders,
-            snapshot_lsn: Lsn(0),
+            log: ReplicaSet::new(old_holders.into_iter().map(Incarnation)),
             missing: None,
             encoding: None,
             failure: None,
             unsent: None,
         }
+    }
+
+    /// The node that gets the changes.
+    fn holder(&self) -> Option<u64> {
+        self.log.backup().map(|node| node.0)
     }
 
     /// The node that should hold the replica.
@@ -85,17 +82,20 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.is_unreplicated(context) {
             return None;
         }
-        if context.membership.owns(role, Slot(slot)) {
-            context.membership.backup(role, slot)
-        } else {
-            self.holder
+        let membership = &context.membership;
+        if membership.owns(role, Slot(slot)) {
+            return membership.backup(role, slot);
         }
+
+        let next_owner = || Some(membership.table().owner(role, Slot(slot))?.incarnation.0);
+        let present = self.holder().filter(|node| !membership.is_dead(*node));
+        present.or_else(next_owner).filter(|node| *node != membership.me())
     }
 
     /// Whether no node has a replica or could have one. Then changes need not be recorded. If a node joins before they
     /// are committed, it gets a snapshot.
     pub fn is_unreplicated(&self, context: &NodeContext) -> bool {
-        self.holder.is_none() && context.membership.is_alone()
+        self.holder().is_none() && context.membership.is_alone()
     }
 
     /// The number of the last change.
@@ -105,14 +105,15 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// The place for deferred changes. `None`: it is full, or the backup has not confirmed its snapshot.
     pub(crate) fn room_to_defer(&mut self) -> Option<&mut Unsent<C>> {
-        self.is_complete
+        self.log
+            .is_in_sync()
             .then(|| &mut **self.unsent.get_or_insert_default())
             .filter(|unsent| !unsent.is_full())
     }
 
     /// Notes for the next frame that the pending effects of that number are safe.
     pub fn defer_done(&mut self, number: u32) {
-        if self.holder.is_some() {
+        if self.holder().is_some() {
             self.unsent.get_or_insert_default().done.push(number);
         }
     }
@@ -125,7 +126,7 @@ impl<C: Serialize> ReplicaSender<C> {
     /// Whether no snapshot is due, and no timer must send a frame.
     pub fn is_at_rest(&self) -> bool {
         let has_frame = self.unsent_done() > 0 || self.has_batch() || self.is_stale();
-        self.missing.is_none() && self.encoding.is_none() && !has_frame
+        self.missing.is_none() && self.log.is_quiet() && !has_frame
     }
 
     /// Whether effects wait for changes that were not sent yet.
@@ -147,7 +148,7 @@ impl<C: Serialize> ReplicaSender<C> {
     /// Moves the changes and the pending effects of a step to the batch, if they may wait there.
     fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &mut TrackerDelta) -> bool {
         // A later step of the batch could close an open request, and a replica removes entries before it adds any.
-        if !self.is_complete || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
+        if !self.log.is_in_sync() || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
             return false;
         }
         let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else { return false };
@@ -170,23 +171,21 @@ impl<C: Serialize> ReplicaSender<C> {
         mut delta: TrackerDelta,
         may_wait: bool,
     ) -> Lsn {
-        // Changes that were committed with one copy stay committed. The new changes wait for the second copy.
-        let committed = self.log.committed();
         // Changes that are not recorded count as one.
         let lsn = self.extend_log(changes.len().max(1));
-        match (self.replica_holder(context, M::ROLE, slot), self.holder) {
-            (None, _) => self.drop_backup(context, committed),
+        match (self.replica_holder(context, M::ROLE, slot), self.holder()) {
+            (None, _) => self.drop_backup::<M>(context, state.0),
             (Some(backup), Some(at)) if backup == at => {
                 let is_batched = may_wait && self.batch::<M>(&mut changes, &mut delta);
                 if !is_batched {
-                    self.send_changes(context, slot, backup, state, (lsn, changes, delta), committed);
+                    self.send_changes(context, slot, backup, state, (lsn, changes, delta));
                 }
             }
             (Some(backup), at) => {
                 if at.is_some() {
                     self.mark_missing::<M>(context, slot, state.0);
                 }
-                self.send_snapshot(context, slot, backup, state, committed);
+                self.send_snapshot(context, slot, backup, state);
             }
         }
         lsn
@@ -206,19 +205,12 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.unsent.is_none() {
             return;
         }
-        let Some(at) = self.holder.filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
+        let Some(at) = self.holder().filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
         else {
             return;
         };
         let lsn = self.extend_log(0);
-        self.send_changes(
-            context,
-            slot,
-            at,
-            state,
-            (lsn, vec![], TrackerDelta::default()),
-            self.log.committed(),
-        );
+        self.send_changes(context, slot, at, state, (lsn, vec![], TrackerDelta::default()));
     }
 
     /// Reports safe effects. Deferred changes stay, so the backup need not answer.
@@ -234,7 +226,7 @@ impl<C: Serialize> ReplicaSender<C> {
         self.unsent.get_or_insert_default().done = std::mem::take(&mut deferred.done);
         self.flush(context, slot, state);
         // Otherwise the next snapshot contains the changes.
-        if self.is_complete {
+        if self.log.is_in_sync() {
             deferred.done = self.unsent.take().map(|unsent| unsent.done).unwrap_or_default();
             self.unsent = Some(deferred);
         }
@@ -253,7 +245,6 @@ impl<C: Serialize> ReplicaSender<C> {
         at: u64,
         state: MachineRef<'_, M>,
         (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, TrackerDelta),
-        committed: Lsn,
     ) {
         if let Some(unsent) = self.unsent.take() {
             unsent.prepend_to(&mut changes, &mut delta);
@@ -267,14 +258,14 @@ impl<C: Serialize> ReplicaSender<C> {
         let body = (state.0, changes, delta);
         if let Some(encoding) = &mut self.encoding {
             if !encoding.hold(context.encode(at, message, &body)) {
-                self.fail::<M>(context, slot, state.0, committed);
+                self.fail::<M>(context, slot, state.0);
             }
             return;
         }
         match context.send_with(at, message, &body) {
             Ok(()) => {}
-            Err(Condition::FeatureNotImplemented) => self.send_snapshot(context, slot, at, state, committed),
-            Err(_) => self.fail::<M>(context, slot, state.0, committed),
+            Err(Condition::FeatureNotImplemented) => self.send_snapshot(context, slot, at, state),
+            Err(_) => self.fail::<M>(context, slot, state.0),
         }
     }
 
@@ -285,20 +276,17 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         state: MachineRef<'_, M>,
     ) {
-        match self.replica_holder(context, M::ROLE, slot) {
-            Some(backup) if self.holder == Some(backup) => {}
-            Some(backup) => {
-                self.mark_missing::<M>(context, slot, state.0);
-                self.send_snapshot(context, slot, backup, state, self.log.committed());
-            }
-            None => self.drop_backup(context, self.log.committed()),
+        let wanted = self.replica_holder(context, M::ROLE, slot);
+        if wanted.is_none() || wanted != self.holder() {
+            reached!("backup-dies-during-handover", if self.holder().is_some() && !context.membership.owns(M::ROLE, Slot(slot)));
+            self.replace(context, slot, state);
         }
     }
 
-    /// Whether the slot's backup was not sent a snapshot yet.
+    /// Whether this node owns the slot, and has not sent a snapshot to its backup yet.
     pub fn is_behind(&self, context: &NodeContext, role: Role, slot: u16) -> bool {
         let holder = self.replica_holder(context, role, slot);
-        holder.is_some() && holder != self.holder
+        holder.is_some() && holder != self.holder() && context.membership.owns(role, Slot(slot))
     }
 
     /// Marks the entity as lacking a replica, until it has one or needs none.
@@ -312,9 +300,8 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         backup: u64,
         state: MachineRef<'_, M>,
-        committed: Lsn,
     ) {
-        self.send_snapshot_with(context, slot, backup, state, committed, encoding::is_needed(state.1, slot));
+        self.send_snapshot_with(context, slot, backup, state, encoding::is_needed(state.1, slot));
     }
 
     /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
@@ -324,13 +311,12 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         backup: u64,
         state: MachineRef<'_, M>,
-        committed: Lsn,
         in_background: bool,
     ) {
         let (lsn, began) = (self.log.appended(), Instant::now());
         let paused_until = self.failure.as_ref().and_then(|failure| failure.paused_until);
         if paused_until.is_some_and(|until| until > began) {
-            return self.fail::<M>(context, slot, state.0, committed);
+            return self.fail::<M>(context, slot, state.0);
         }
         let snapshot = NodeMessage::Snapshot {
             epoch: context.membership.epoch(),
@@ -341,16 +327,14 @@ impl<C: Serialize> ReplicaSender<C> {
         let mut begun = None;
         if in_background {
             begun = Some(Box::new(Encoding::begin(context, backup, snapshot, state)));
-        } else if context.send_with(backup, snapshot, &state).is_err() {
-            return self.pause::<M>(context, slot, state.0, began, committed);
+        } else if let Err(condition) = context.send_with(backup, snapshot, &state) {
+            return self.pause::<M>(context, slot, state.0, began, condition);
         }
-        if self.holder.is_none() {
-            self.log.add_backup(committed);
-        }
-        reached!("incomplete-replica-is-replaced", if !self.is_complete && self.holder.is_some_and(|it| it != backup));
+
+        reached!("incomplete-replica-is-replaced", if self.log.unconfirmed_snapshot().is_some() && self.holder() != Some(backup));
         self.retire_holder();
-        self.old_holders.retain(|former| *former != backup);
-        (self.holder, self.snapshot_lsn, self.failure) = (Some(backup), lsn, None);
+        self.log.set_backup(Incarnation(backup));
+        self.failure = None;
         self.encoding = begun;
         self.missing.iter_mut().for_each(|lack| lack.set_in_flight(true));
     }
@@ -365,25 +349,24 @@ impl<C: Serialize> ReplicaSender<C> {
         encoded: Result<Encoded, Condition>,
     ) {
         let encoding = self.encoding.take_if(|encoding| encoding.is(number));
-        let (Some(encoding), Some(at)) = (encoding, self.holder) else { return };
+        let (Some(encoding), Some(at)) = (encoding, self.holder()) else { return };
         // Other nodes assume that everything of former epochs has arrived.
         if encoding.epoch != context.membership.epoch() {
             reached!("view-changes-during-snapshot");
-            let committed = self.log.committed();
             return match self.replica_holder(context, M::ROLE, slot) {
-                Some(backup) => self.send_snapshot(context, slot, backup, state, committed),
-                None => self.drop_backup(context, committed),
+                Some(backup) => self.send_snapshot(context, slot, backup, state),
+                None => self.drop_backup::<M>(context, state.0),
             };
         }
-        let (began, committed) = (encoding.began, self.log.committed());
+        let began = encoding.began;
         match encoded.and_then(|encoded| encoding.send(context, at, encoded)) {
             Ok(()) => {}
             // A node of an older version does not know one of the changes. No further change may be sent before the next
             // snapshot.
             Err(Condition::FeatureNotImplemented) => {
-                self.send_snapshot_with(context, slot, at, state, committed, false);
+                self.send_snapshot_with(context, slot, at, state, false);
             }
-            Err(_) => self.pause::<M>(context, slot, state.0, began, committed),
+            Err(condition) => self.pause::<M>(context, slot, state.0, began, condition),
         }
     }
 
@@ -394,42 +377,65 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         address: &BareJid,
         began: Instant,
-        committed: Lsn,
+        condition: Condition,
     ) {
         crate::runtime::metrics::muster_replicas_failed_total().increment(1);
-        self.failure.get_or_insert_default().paused_until =
-            Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
-        self.fail::<M>(context, slot, address, committed);
+        let failure = self.failure.get_or_insert_default();
+        failure.paused_until = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
+        failure.is_permanent =
+            !matches!(condition, Condition::ResourceConstraint | Condition::RecipientUnavailable);
+        self.fail::<M>(context, slot, address);
     }
 
-    /// The slot's backup cannot be reached.
-    fn fail<M: EntityKind>(
-        &mut self,
-        context: &Arc<NodeContext>,
-        slot: u16,
-        address: &BareJid,
-        committed: Lsn,
-    ) {
-        self.drop_backup(context, committed);
+    /// The backup node lacks a change. The next change or the repair sends a snapshot.
+    pub fn fail<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, address: &BareJid) {
+        if self.is_unreplicated(context) {
+            return self.drop_backup::<M>(context, address);
+        }
+
+        self.retire_holder();
+        self.missing = None;
+        if self.failure.as_ref().is_some_and(|failure| failure.is_permanent) {
+            self.drop_backup::<M>(context, address);
+        }
         self.mark_missing::<M>(context, slot, address);
     }
 
-    /// Only one copy is left. All changes are committed, unless two copies are required.
-    fn drop_backup(&mut self, context: &NodeContext, committed: Lsn) {
+    /// Continues with one copy, unless two copies are required.
+    fn drop_backup<M: EntityKind>(&mut self, context: &NodeContext, address: &BareJid) {
+        if context.repair.copies_min == 1 {
+            return self.revoke_all::<M>(context, address);
+        }
+
         self.retire_holder();
         self.missing = None;
-        if context.repair.copies_min > 1 {
-            self.failure.get_or_insert_default().alone_since.get_or_insert_with(Instant::now);
-            self.log.add_backup(committed);
-        } else {
-            self.log.drop_backup();
+        self.failure.get_or_insert_default().alone_since.get_or_insert_with(Instant::now);
+    }
+
+    /// Revokes all replicas. The changes so far are committed when none is left.
+    pub fn revoke_all<M: EntityKind>(&mut self, context: &NodeContext, address: &BareJid) {
+        self.retire_holder();
+        self.missing = None;
+        let holders = self.log.commit_alone();
+        self.revoke::<M>(context, address, holders);
+    }
+
+    fn revoke<M: EntityKind>(&mut self, context: &NodeContext, address: &BareJid, holders: Vec<Incarnation>) {
+        for holder in holders {
+            if sabotage::is_on(sabotage::REPLICAS_STAY) || !context.revoke_replica(holder.0, M::ID, address) {
+                self.log.revoked(holder);
+            }
         }
     }
 
-    /// The last step panicked and may have changed the machine without sending the changes. The replica needs a new
-    /// snapshot.
-    pub fn require_snapshot(&mut self, context: &NodeContext) {
-        self.drop_backup(context, self.log.committed());
+    /// That node has dropped its replica, or a view has removed the node.
+    pub fn on_revoked(&mut self, holder: u64) {
+        self.log.revoked(Incarnation(holder));
+    }
+
+    /// See [`ReplicaSet::is_quiet`].
+    pub fn is_quiet(&self) -> bool {
+        self.log.is_quiet()
     }
 
     /// Whether changes have waited too long for a replica that cannot be made.
@@ -446,13 +452,11 @@ impl<C: Serialize> ReplicaSender<C> {
         by: u64,
         lsn: Lsn,
     ) {
-        if self.holder == Some(by) {
-            self.log.confirm(lsn);
-            if lsn >= self.snapshot_lsn {
-                self.missing = None;
-                self.is_complete = true;
-                self.release_old_holders::<M>(context, address);
-            }
+        let former_holders = self.log.confirm(Incarnation(by), lsn);
+        self.revoke::<M>(context, address, former_holders);
+
+        if self.missing.is_some() && self.holder() == Some(by) && self.log.unconfirmed_snapshot().is_none() {
+            self.missing = None;
         }
     }
 
@@ -465,15 +469,19 @@ impl<C: Serialize> ReplicaSender<C> {
         by: u64,
         (lsn, why): (Lsn, ReplicaError),
     ) {
-        if self.holder != Some(by) {
+        if self.holder() != Some(by) {
             return;
         }
         match why {
             // The snapshot that was sent since contains that change.
-            ReplicaError::Changes if lsn <= self.snapshot_lsn && !self.is_complete => {}
+            ReplicaError::Changes
+                if self.log.unconfirmed_snapshot().is_some_and(|snapshot| lsn <= snapshot) => {}
             ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, state),
             // The node could not decode another snapshot either. The repair tries again from time to time.
-            ReplicaError::Unreadable => self.fail::<M>(context, slot, state.0, self.log.committed()),
+            ReplicaError::Unreadable => {
+                self.failure.get_or_insert_default().is_permanent = true;
+                self.fail::<M>(context, slot, state.0);
+            }
         }
     }
 
@@ -484,28 +492,17 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: u16,
         state: MachineRef<'_, M>,
     ) {
-        match self
-            .replica_holder(context, M::ROLE, slot)
-            .filter(|_| context.membership.owns(M::ROLE, Slot(slot)))
-        {
+        match self.replica_holder(context, M::ROLE, slot) {
+            // The next owner gets the whole entity soon, and no effect waits.
+            Some(_) if !self.is_in_flight() && !context.membership.owns(M::ROLE, Slot(slot)) => {
+                self.retire_holder();
+                self.missing = None;
+            }
             Some(backup) => {
                 self.mark_missing::<M>(context, slot, state.0);
-                self.send_snapshot(context, slot, backup, state, self.log.committed());
+                self.send_snapshot(context, slot, backup, state);
             }
-            None => self.drop_backup(context, self.log.committed()),
-        }
-    }
-
-    /// The node that holds the replica may be dead. Then no confirmation is expected from it.
-    pub fn handle_deaths<M: EntityKind<Change = C>>(
-        &mut self,
-        context: &Arc<NodeContext>,
-        slot: u16,
-        state: MachineRef<'_, M>,
-    ) {
-        if self.holder.is_some_and(|at| context.membership.is_dead(at)) {
-            reached!("backup-dies-during-handover");
-            self.replace(context, slot, state);
+            None => self.drop_backup::<M>(context, state.0),
         }
     }
 
@@ -516,32 +513,21 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// The nodes that have, or may have, a replica.
     pub fn replica_holders(&self) -> Vec<u64> {
-        self.old_holders.iter().copied().chain(self.holder).collect()
+        self.log.holders().map(|node| node.0).collect()
     }
 
-    /// The entity ends. No node needs its replica.
+    /// The entity ends at once, and does not wait until its replicas are gone.
     pub fn end<M: EntityKind<Change = C>>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
         self.retire_holder();
         self.missing = None;
-        self.release_old_holders::<M>(context, address);
+        context.send_drop_replica(self.replica_holders(), M::ID, address);
     }
 
-    fn release_old_holders<M: EntityKind<Change = C>>(
-        &mut self,
-        context: &Arc<NodeContext>,
-        address: &BareJid,
-    ) {
-        context.send_drop_replica(std::mem::take(&mut self.old_holders), M::ID, address);
-    }
-
-    /// Another node, or none, will hold the replica. The present one keeps it until it is told to drop it.
+    /// Another node, or none, will hold the replica. The present one keeps it until it is revoked.
     fn retire_holder(&mut self) {
-        self.is_complete = false;
+        self.log.retire_backup();
         self.encoding = None;
         // The next snapshot contains these changes.
         self.unsent = None;
-        if let Some(at) = self.holder.take().filter(|at| !self.old_holders.contains(at)) {
-            self.old_holders.push(at);
-        }
     }
 }

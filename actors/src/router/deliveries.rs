@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, RoutingTable, Slot};
+use muster_cluster::{Incarnation, RoutingTable, Slot, reached};
 use muster_proto::machine::{Arrival, Input};
 use muster_proto::session::Session;
 use muster_proto::stanza::Condition;
@@ -14,11 +14,10 @@ use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
-use crate::message::{Attempt, NodeMessage, RoutedMessage};
+use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::metrics::count_dropped;
-use crate::state::moving_slots::view_acks::MessageOrigin;
 use crate::state::registry::Kinds;
-use crate::state::unconfirmed::{InFlight, RESEND_AFTER, UNCONFIRMED_MAX, UnconfirmedMessages};
+use crate::state::unconfirmed::{InFlight, RESEND_AFTER, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent};
 
 /// Why a message was not sent.
 enum DeliveryError {
@@ -45,6 +44,7 @@ impl NodeContext {
             delivery.key = Some(IdempotencyKey::volatile());
         }
         let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());
+        let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
         let number = {
             let messages = self.deliveries.of(to);
             // This check happens under the lock, because a new table collects the messages of dead nodes.
@@ -56,15 +56,15 @@ impl NodeContext {
             if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.must_be_delivered() {
                 return Err(DeliveryError::Refused(routed, delivery, Condition::ResourceConstraint));
             }
-            let number =
-                unconfirmed.push(InFlight { routed: routed.clone(), delivery, since: Instant::now() });
+            delivery.first_epoch.get_or_insert(epoch);
+            let number = unconfirmed.push(routed.clone(), delivery);
             if is_link_full {
-                unconfirmed.unsent.push_back(number);
+                unconfirmed.unsent.push_back(Unsent::Delivery(number));
                 return Ok(());
             }
             number
         };
-        let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival };
+        let message = NodeMessage::Delivery { epoch, number, key, first_epoch, routed, arrival };
         match self.send(to, message) {
             // The node is dead, and its messages go to the new owners with the next table. Or this node was removed
             // from the cluster, and drops them when it joins again.
@@ -73,7 +73,7 @@ impl NodeContext {
                 if routed.must_be_delivered() =>
             {
                 if let Some(unconfirmed) = self.deliveries.unconfirmed.read().get(&to) {
-                    unconfirmed.lock().unsent.push_back(number);
+                    unconfirmed.lock().unsent.push_back(Unsent::Delivery(number));
                 }
                 Ok(())
             }
@@ -88,37 +88,66 @@ impl NodeContext {
 
     /// Sends the messages that wait for a link, until it is full again. After another error the message is repeated later.
     fn send_unsent(&self, to: u64, unconfirmed: &mut UnconfirmedMessages) {
-        while let Some(&number) = unconfirmed.unsent.front() {
-            if let Some(Some(InFlight { routed, delivery, since })) = unconfirmed.entry(number) {
-                let (epoch, key, routed) = (self.membership.epoch(), delivery.key, routed.clone());
-                let arrival = delivery.arrival.clone();
-                let message =
-                    NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival };
-                if matches!(self.send(to, message), Err((_, Condition::ResourceConstraint))) {
-                    return;
+        while let Some(next) = unconfirmed.unsent.pop_front() {
+            match next {
+                Unsent::Barrier(message) => self.send_essential(to, *message),
+                Unsent::Delivery(number) => {
+                    if let Some(Some(in_flight)) = unconfirmed.entry(number)
+                        && !self.try_send(to, number, in_flight)
+                    {
+                        return unconfirmed.unsent.push_front(Unsent::Delivery(number));
+                    }
                 }
-                *since = Instant::now();
             }
-            unconfirmed.unsent.pop_front();
+        }
+    }
+
+    /// Sends a kept message. Returns `false` if the link is full.
+    fn try_send(&self, to: u64, number: u64, in_flight: &mut InFlight) -> bool {
+        let epoch = self.membership.epoch();
+        let message = NodeMessage::Delivery {
+            epoch,
+            number,
+            key: in_flight.delivery.key,
+            first_epoch: in_flight.delivery.first_epoch.filter(|first| *first != epoch),
+            routed: in_flight.routed.clone(),
+            arrival: in_flight.delivery.arrival.clone(),
+        };
+
+        in_flight.since = Instant::now();
+        !matches!(self.send(to, message), Err((_, Condition::ResourceConstraint)))
+    }
+
+    /// Sends an essential message after all deliveries that wait for room on the link.
+    pub(crate) fn send_after_deliveries(&self, to: u64, message: NodeMessage) {
+        let nodes = self.deliveries.unconfirmed.read();
+        let mut unconfirmed = nodes.get(&to).map(|it| it.lock());
+        match unconfirmed.as_mut().filter(|it| !it.unsent.is_empty()) {
+            Some(unconfirmed) => unconfirmed.unsent.push_back(Unsent::Barrier(Box::new(message))),
+            None => self.send_essential(to, message),
         }
     }
 
     /// Sends a message to another node, or answers it with an error. A message that must be delivered waits if the link is
     /// full.
-    pub fn deliver_or_refuse(
+    ///
+    /// # Errors
+    /// Gives the message back if `table` is no longer the current one.
+    pub(super) fn deliver_or_refuse(
         self: &Arc<Self>,
         to: u64,
         table: &Arc<RoutingTable>,
         routed: RoutedMessage,
         delivery: DeliveryContext,
-    ) {
+    ) -> Result<(), (RoutedMessage, DeliveryContext)> {
         match self.deliver(to, table, routed, delivery) {
             Ok(()) => {}
-            Err(DeliveryError::Moved(routed, delivery)) => self.route_message(routed, delivery),
+            Err(DeliveryError::Moved(routed, delivery)) => return Err((routed, delivery)),
             Err(DeliveryError::Refused(routed, delivery, condition)) => {
                 self.refuse_routed(routed, delivery, condition)
             }
         }
+        Ok(())
     }
 
     fn take_back(&self, from: u64, number: u64) -> Option<InFlight> {
@@ -155,6 +184,7 @@ impl NodeContext {
         from: u64,
         number: u64,
         key: Option<IdempotencyKey>,
+        first_epoch: u64,
         routed: RoutedMessage,
         arrival: Option<Box<Arrival>>,
     ) {
@@ -169,12 +199,17 @@ impl NodeContext {
         });
         self.route_message(
             routed,
-            DeliveryContext { is_forwarded: true, arrival, ..DeliveryContext::new(completion, key) },
+            DeliveryContext {
+                from_node: Some(from),
+                first_epoch: Some(first_epoch),
+                arrival,
+                ..DeliveryContext::new(completion, key)
+            },
         );
     }
 
     /// Routes a received message on this node.
-    fn route_message(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
+    pub(super) fn route_message(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
         match routed {
             RoutedMessage::Input(kind, address, input) => {
                 self.call(kind, &address, Call::Input(input, delivery))
@@ -217,14 +252,14 @@ impl NodeContext {
             let orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
-                .flat_map(|unconfirmed| unconfirmed.into_inner().messages.into_iter().flatten())
+                .flat_map(|unconfirmed| unconfirmed.into_inner().into_ordered())
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
+            reached!("forwarded-message-is-repeated", if orphans.iter().any(|it| it.delivery.from_node.is_some()));
             let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {
                 owner_of(&in_flight.routed, &self.kinds, new) == Some(self.membership.me())
             });
             for in_flight in here {
-                let _origin = MessageOrigin::repeated(self.membership.me(), in_flight.delivery.is_forwarded);
                 self.deliver_locally(in_flight);
             }
             self.membership.set_table(new.clone());
@@ -234,18 +269,12 @@ impl NodeContext {
                     refused.push((routed, delivery));
                     continue;
                 };
-                let (key, is_forwarded, kept) = (delivery.key, delivery.is_forwarded, routed.clone());
-                let arrival = delivery.arrival.clone();
-                let number = unconfirmed.entry(owner).or_default().get_mut().push(InFlight {
-                    routed: kept,
-                    delivery,
-                    since: Instant::now(),
-                });
-                let attempt = if is_forwarded { Attempt::ForwardedRepeated } else { Attempt::Repeated };
-                let again =
-                    NodeMessage::Delivery { epoch: new.epoch(), number, key, attempt, routed, arrival };
-                if self.send(owner, again).is_err() {
-                    count_dropped("delivery"); // the message is repeated later
+                // On a full link, the message waits before all newer ones.
+                let messages = unconfirmed.entry(owner).or_default().get_mut();
+                let number = messages.push(routed, delivery);
+                messages.unsent.push_back(Unsent::Delivery(number));
+                if messages.unsent.len() == 1 {
+                    self.send_unsent(owner, messages);
                 }
             }
         }
@@ -275,15 +304,16 @@ impl NodeContext {
         if last_outage.is_some_and(|at| at.elapsed() <= RESEND_AFTER) {
             return;
         }
-        let late: Vec<InFlight> =
-            self.deliveries.unconfirmed.read().values().flat_map(|it| it.lock().take_late()).collect();
-        if !late.is_empty() {
-            tracing::warn!(
-                count = late.len(),
-                "another node has not confirmed messages in time; they are sent again"
-            );
+
+        let mut count = 0;
+        for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
+            let mut unconfirmed = unconfirmed.lock();
+            count += unconfirmed.queue_late();
+            self.send_unsent(*to, &mut unconfirmed);
         }
-        late.into_iter().for_each(|in_flight| self.route_message(in_flight.routed, in_flight.delivery));
+        if count > 0 {
+            tracing::warn!(count, "another node has not confirmed messages in time; they are sent again");
+        }
     }
 }
 

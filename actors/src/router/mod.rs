@@ -31,6 +31,11 @@ use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::ParkResult;
 use crate::state::registry::{EntityRegistry, Undelivered};
 
+/// Whether a view has routed the call before.
+fn was_routed(call: &Call) -> bool {
+    matches!(call, Call::Input(_, delivery) if delivery.first_epoch.is_some())
+}
+
 impl NodeContext {
     /// Routes a stanza to the owner of the address in `to`. An unreachable address is answered with an error.
     pub fn route(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
@@ -120,11 +125,7 @@ impl NodeContext {
         for receiver in to {
             let slot = Slot::of(receiver.as_bare_str().as_bytes());
             match table.owner(Session::ROLE, slot) {
-                Some(owner)
-                    if owner.incarnation.0 != self.membership.me()
-                        && self.is_account(&receiver)
-                        && !self.handovers.awaits(Session::ROLE, slot.0) =>
-                {
+                Some(owner) if owner.incarnation.0 != self.membership.me() && self.is_account(&receiver) => {
                     elsewhere.entry(owner.incarnation.0).or_default().push(receiver);
                 }
                 _ => {
@@ -134,7 +135,10 @@ impl NodeContext {
             }
         }
         for (node, to) in elsewhere {
-            self.deliver_or_refuse(node, &table, RoutedMessage::Fanout(stanza.clone(), to), delivery.clone());
+            let routed = RoutedMessage::Fanout(stanza.clone(), to);
+            if let Err((routed, delivery)) = self.deliver_or_refuse(node, &table, routed, delivery.clone()) {
+                self.route_message(routed, delivery);
+            }
         }
         delivery.completion.settle();
     }
@@ -157,7 +161,7 @@ impl NodeContext {
     ) -> Result<(), RequestError> {
         // An account that waits for its own operation cannot leave, so the order must not wait for it at the next owner.
         let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()).0);
-        if self.handovers.leaving.destination((registry.kind.role, slot)).is_some() {
+        if self.handovers.with_slot((registry.kind.role, slot), |it| it.handover.is_leaving()) == Some(true) {
             let call = |done| Call::Input(Input::Order(order.clone()), DeliveryContext::new(done, None));
             if until_safe(|done| registry.call_if_running(slot, account, call(done))).await.is_ok() {
                 return Ok(());
@@ -199,23 +203,32 @@ impl NodeContext {
         let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
         loop {
             let table = self.membership.table();
-            call = match self.handovers.park(kind, slot.0, address, call) {
-                ParkResult::Waits => return,
-                ParkResult::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
-                ParkResult::Here(call) => call,
-            };
-            let Some(owner) = table.owner(kind.role, slot) else {
+            let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation.0);
+
+            // A new call for another owner is newer than all that wait here, and goes straight to that owner.
+            if self.handovers.has_moves() && (receiver == Some(self.membership.me()) || was_routed(&call)) {
+                call = match self.handovers.park(&self.membership, kind, slot.0, address, table.epoch(), call)
+                {
+                    ParkResult::Waits => return,
+                    ParkResult::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
+                    ParkResult::ToOwner(call) => call,
+                    ParkResult::Forward(next_owner, call) => {
+                        reached!("message-follows-its-slot", if receiver != Some(next_owner));
+                        receiver = Some(next_owner);
+                        call
+                    }
+                };
+            }
+
+            let Some(receiver) = receiver else {
                 return self.refuse_call(call, Condition::ResourceConstraint);
             };
-            let owner = owner.incarnation.0;
-            if owner != self.membership.me() {
-                let goes_to = self
-                    .handovers
-                    .destination((kind.role, slot.0))
-                    .filter(|to| !self.membership.is_dead(*to));
-                reached!("message-follows-its-slot", if goes_to.is_some_and(|to| to != owner));
-                return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
+            if receiver != self.membership.me() {
+                let Err(again) = self.call_remote(receiver, &table, kind.id, address, call) else { return };
+                call = again;
+                continue;
             }
+
             let options = self.options.load();
             let checks = Some((&**options, &self.store_outage));
             match registry.call(slot.0, address, call, checks, || self.membership.is_current_table(&table)) {
@@ -233,23 +246,34 @@ impl NodeContext {
         }
     }
 
-    /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it from owner to owner.
-    /// The last owner would treat a call that arrives directly as newer than the forwarded ones.
-    pub fn call_after_waiting(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
+    /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it to its `next_owner`.
+    pub fn call_after_waiting(
+        self: &Arc<Self>,
+        kind: KindId,
+        address: &BareJid,
+        call: Call,
+        next_owner: Option<u64>,
+    ) {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
-        let (table, slot) = (self.membership.table(), Slot::of(address.as_str().as_bytes()));
-        let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
-        if let Some(other) = owner.filter(|owner| *owner != self.membership.me()) {
-            reached!("parked-message-moves-on");
-            let next = self.handovers.leaving.destination((registry.kind.role, slot.0));
-            let next = next.filter(|next| !self.membership.is_dead(*next));
-            return self.call_remote(next.unwrap_or(other), &table, kind, address, call);
+        let table = self.membership.table();
+        let slot = Slot::of(address.as_str().as_bytes());
+        if next_owner.is_some_and(|node| self.membership.is_dead(node)) {
+            return self.call_in(registry, address, call);
         }
-        match registry.call(slot.0, address, call, None, || self.membership.is_current_table(&table)) {
+
+        let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
+        let delivered = match next_owner.or(owner).filter(|node| *node != self.membership.me()) {
+            Some(other) => {
+                reached!("parked-message-moves-on");
+                self.call_remote(other, &table, kind, address, call).map_err(Undelivered::Moved)
+            }
+            None => registry.call(slot.0, address, call, None, || self.membership.is_current_table(&table)),
+        };
+        match delivered {
             Ok(()) => {}
-            Err(Undelivered::Moved(call)) => self.call_after_waiting(kind, address, call),
+            Err(Undelivered::Moved(call)) => self.call_after_waiting(kind, address, call, next_owner),
             Err(_) => count_dropped("parked_call"),
         }
     }
@@ -260,15 +284,13 @@ impl NodeContext {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
         let slot = Slot::of(address.as_str().as_bytes()).0;
-        let call = match self.handovers.park(&registry.kind, slot, address, call) {
-            ParkResult::Waits => return,
-            ParkResult::Full(call) | ParkResult::Here(call) => call,
-        };
+        let Some(call) = self.handovers.park_repetition(&registry.kind, slot, address, call) else { return };
         if registry.call(slot, address, call, None, || true).is_err() {
             count_dropped("delivery");
         }
     }
 
+    /// Sends a call to another node. Gives the call back if `table` is no longer the current one.
     fn call_remote(
         self: &Arc<Self>,
         owner: u64,
@@ -276,35 +298,50 @@ impl NodeContext {
         kind: KindId,
         address: &BareJid,
         call: Call,
-    ) {
-        let Call::Input(input, delivery) = call else { return };
+    ) -> Result<(), Call> {
+        if !self.membership.is_current_table(table) {
+            return Err(call);
+        }
+        let Call::Input(input, delivery) = call else { return Ok(()) };
         let address = address.clone();
+        let epoch = table.epoch();
+
         let message = match input {
             // Links lack this input. Only a late snapshot in a slot that has just left comes here.
             Input::Undelivered(stanza) => {
-                let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
-                return self.deliver_or_refuse(owner, table, routed, delivery);
+                return self.call_remote(
+                    owner,
+                    table,
+                    kind,
+                    &address,
+                    Call::Input(Input::Stanza(stanza), delivery),
+                );
             }
             // This node keeps these until the owner confirms them.
             Input::Stanza(_) | Input::Order(_) | Input::Outbox(_) | Input::Closed { .. } => {
-                let routed = RoutedMessage::Input(kind, address, input);
-                return self.deliver_or_refuse(owner, table, routed, delivery);
+                return match self.deliver_or_refuse(
+                    owner,
+                    table,
+                    RoutedMessage::Input(kind, address, input),
+                    delivery,
+                ) {
+                    Err((RoutedMessage::Input(_, _, input), delivery)) => Err(Call::Input(input, delivery)),
+                    _ => Ok(()),
+                };
             }
             Input::SmEvent { sid, socket, event: SmEvent::Acked(h) } if delivery.may_wait => {
-                let ack = ClientAck { epoch: self.membership.epoch(), address, sid, socket, h };
-                return self.link(owner).forward_ack(ack);
+                self.link(owner).forward_ack(ClientAck { epoch, address, sid, socket, h });
+                return Ok(());
             }
             // Each node tells its own entities.
-            Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return,
-            Input::GroupsChanged | Input::Repair(_) => return,
-            input => NodeMessage::Input {
-                epoch: self.membership.epoch(),
-                origin: delivery.origin,
-                kind,
-                address,
-                input,
-            },
+            Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return Ok(()),
+            Input::GroupsChanged | Input::Repair(_) => return Ok(()),
+            input => {
+                let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
+                NodeMessage::Input { epoch, origin: delivery.origin, first_epoch, kind, address, input }
+            }
         };
+
         match self.send(owner, message) {
             Ok(()) => {}
             // The socket keeps the input and repeats it to the next owner.
@@ -314,6 +351,7 @@ impl NodeContext {
             }
             Err(_) => unreachable!("the message that was given back"),
         }
+        Ok(())
     }
 
     fn refuse_call(self: &Arc<Self>, call: Call, condition: Condition) {

@@ -25,6 +25,12 @@ pub fn slot_of_name(name: &str) -> (Role, Slot) {
     (Role::Sessions, Slot::of(name.as_bytes()))
 }
 
+/// The members of a table that are up or draining, without the node `me`.
+pub fn active_others(table: &RoutingTable, me: u64) -> Vec<Incarnation> {
+    let active = table.view().members.iter().filter(|member| member.is_active());
+    active.map(|member| member.incarnation).filter(|node| node.0 != me).collect()
+}
+
 impl Membership {
     /// This node's incarnation.
     pub fn me(&self) -> u64 {
@@ -97,7 +103,12 @@ impl Membership {
         nodes.cycle().nth(first + usize::from(partition)).map(|it| it.incarnation.0)
     }
 
-    /// The other members that are up.
+    /// The other members that are up or draining.
+    pub fn active_others(&self) -> Vec<u64> {
+        active_others(&self.table.load(), self.me()).into_iter().map(|node| node.0).collect()
+    }
+
+    /// The other members that are not down.
     pub fn others(&self) -> Vec<u64> {
         let is_there = |member: &&Member| member.state != State::Down && member.incarnation.0 != self.me();
         self.table().view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()

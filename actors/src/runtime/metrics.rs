@@ -24,9 +24,9 @@ muster_metrics::declare! {
     ): "Stanzas refused because their owner could not take them, by condition.";
     Counter muster_dropped_total(
         kind = ["client_input", "client_output", "crash_log", "delivery", "delivery_ack", "diagnostics",
-            "fanout", "held_stanza", "keys_changed", "lost_state", "parked_call", "queue_state",
-            "replica_ack", "replica_nack", "replica_removal", "response", "slot_request", "slots_moved",
-            "unreadable", "view_ack"],
+            "fanout", "held_stanza", "keys_changed", "parked_call", "queue_state",
+            "replica_ack", "response", "slot_request",
+            "unreadable"],
     ): "Items dropped on purpose, by kind.";
     pub Counter muster_poison_refused_total(): "Poison messages that were refused.";
     pub Counter muster_panics_total(): "Steps that panicked: each is a bug; please report it.";

@@ -5,6 +5,8 @@
 pub const ACKS_BEFORE_BACKUP: &str = "acks-before-backup";
 /// An owner without a lease continues, and does not wait for its backup.
 pub const FENCE_OFF: &str = "fence-off";
+/// An owner commits without a replica that it has not revoked.
+pub const REPLICAS_STAY: &str = "replicas-stay";
 /// Tokens that a client revokes stay valid.
 pub const TOKENS_STAY: &str = "tokens-stay";
 /// Repeated messages are handled again.

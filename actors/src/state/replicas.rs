@@ -119,30 +119,29 @@ impl Replicas {
         }
     }
 
-    /// Stores a snapshot, unless a newer one is there. Returns the nodes that can drop older replicas.
+    /// Stores a snapshot, unless a newer one is there. Returns whether it did.
     pub fn insert(
         &self,
         owner: u64,
         (epoch, lsn): (u64, u64),
         address: BareJid,
         snapshot: EntitySnapshot,
-    ) -> Option<Vec<u64>> {
+    ) -> bool {
         let mut machines = self.machines(&address);
         if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
-            return None;
+            return false;
         }
         let slot = slot_of(&address);
         if snapshot.machine.is_candidate() {
             self.shard(slot).compress_later(&address);
         }
-        Some(old_holders(
-            machines.insert(address, Replica { owner, slot, epoch, lsn, snapshot, stale: None }),
-        ))
+        machines.insert(address, Replica { owner, slot, epoch, lsn, snapshot, stale: None });
+        true
     }
 
-    /// The entity itself is on this node now. Returns the nodes that keep older replicas.
-    pub fn remove(&self, address: &BareJid) -> Vec<u64> {
-        old_holders(self.machines(address).remove(address))
+    /// Drops a replica, whichever owner has sent it.
+    pub fn remove(&self, address: &BareJid) {
+        self.machines(address).remove(address);
     }
 
     /// Applies changes; `lsn` is the number of the last one. Returns whether the replica has them now. After a gap it
@@ -186,7 +185,8 @@ impl Replicas {
     pub fn forget(&self, of: u64, address: &BareJid) -> Vec<u64> {
         let mut machines = self.machines(address);
         let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
-        old_holders(is_its.then(|| machines.remove(address)).flatten())
+        let removed = is_its.then(|| machines.remove(address)).flatten();
+        removed.map(|replica| replica.snapshot.old_holders).unwrap_or_default()
     }
 
     /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
@@ -238,11 +238,11 @@ impl Replicas {
         }
     }
 
-    /// The number of replicas whose owners are alive.
-    pub fn count_of(&self, is_alive: impl Fn(u64) -> bool) -> usize {
+    /// The number of replicas of the selected owners.
+    pub fn count_of(&self, is_selected: impl Fn(u64) -> bool) -> usize {
         self.shards
             .iter()
-            .map(|shard| shard.machines().values().filter(|replica| is_alive(replica.owner)).count())
+            .map(|shard| shard.machines().values().filter(|replica| is_selected(replica.owner)).count())
             .sum()
     }
 
@@ -258,10 +258,6 @@ impl Replicas {
     fn machines(&self, address: &BareJid) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
         self.shard(slot_of(address)).machines()
     }
-}
-
-fn old_holders(replica: Option<Replica>) -> Vec<u64> {
-    replica.map(|replica| replica.snapshot.old_holders).unwrap_or_default()
 }
 
 pub(crate) fn slot_of(address: &BareJid) -> u16 {
@@ -281,6 +277,8 @@ pub struct ReplicaRepair {
     pub(crate) missing: Mutex<HashMap<(Role, u16), Vec<EntityName>>>,
     pub(crate) in_flight: AtomicUsize,
     pub(crate) waiting: Mutex<VecDeque<EntityName>>,
+    /// The entities whose revocations each node has not answered, in the order of the requests.
+    pub(crate) revocations: Mutex<HashMap<u64, VecDeque<EntityName>>>,
 }
 
 impl ReplicaRepair {
@@ -291,6 +289,7 @@ impl ReplicaRepair {
             missing: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             waiting: Mutex::default(),
+            revocations: Mutex::default(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jid::Jid;
 use muster_cluster::map::HashMap;
+use muster_cluster::simulation;
 use muster_proto::machine::Input;
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::kinds::EntityKind;
-use crate::message::RoutedMessage;
+use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::membership::Membership;
 
 // queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER}; {SLOW_RESEND_AFTER} while the node confirms late | The sender gets `resource-constraint`.
@@ -43,16 +44,26 @@ pub(crate) struct UnconfirmedMessages {
     pub(crate) first: u64,
     pub(crate) messages: VecDeque<Option<InFlight>>,
     pub(crate) count: usize,
-    /// The numbers of messages that wait for room on the link, in order.
-    pub(crate) unsent: VecDeque<u64>,
+    /// The messages that wait for room on the link, in order.
+    pub(crate) unsent: VecDeque<Unsent>,
     /// When the node last confirmed a message after more than [`RESEND_AFTER`].
     confirmed_late_at: Option<Instant>,
+}
+
+/// A message that waits for room on its link.
+pub(crate) enum Unsent {
+    /// The unconfirmed message of this number.
+    Delivery(u64),
+    /// A message that says that all earlier ones were sent.
+    Barrier(Box<NodeMessage>),
 }
 
 pub(crate) struct InFlight {
     pub(crate) routed: RoutedMessage,
     pub(crate) delivery: DeliveryContext,
     pub(crate) since: Instant,
+    /// The first number of the message on this link. A repetition gets a new number, and keeps this place in the order.
+    place: u64,
 }
 
 impl UnconfirmedMessages {
@@ -60,7 +71,13 @@ impl UnconfirmedMessages {
         self.count >= UNCONFIRMED_MAX / 2 || !self.unsent.is_empty()
     }
 
-    pub(crate) fn push(&mut self, in_flight: InFlight) -> u64 {
+    /// Adds a message, and returns its number.
+    pub(crate) fn push(&mut self, routed: RoutedMessage, delivery: DeliveryContext) -> u64 {
+        let place = self.first + self.messages.len() as u64;
+        self.append(InFlight { routed, delivery, since: Instant::now(), place })
+    }
+
+    fn append(&mut self, in_flight: InFlight) -> u64 {
         self.messages.push_back(Some(in_flight));
         self.count += 1;
         self.first + self.messages.len() as u64 - 1
@@ -89,13 +106,14 @@ impl UnconfirmedMessages {
         in_flight
     }
 
-    /// Removes the messages that must be repeated, the oldest first.
+    /// Queues the messages that must be repeated, the oldest first. Returns their number.
+    /// They go to the same node again. On another way, they could overtake older messages.
     ///
     /// A repetition gets a new number, so the confirmation of the original settles nothing. But it shows that the node is slow, and has lost nothing.
     /// Such a node gets more time. Otherwise it would get each message again and again, and could confirm none.
-    pub(crate) fn take_late(&mut self) -> Vec<InFlight> {
+    pub(crate) fn queue_late(&mut self) -> usize {
         let is_slow = self.confirmed_late_at.is_some_and(|at| at.elapsed() <= SLOW_TIME);
-        let wait = if is_slow { SLOW_RESEND_AFTER } else { RESEND_AFTER };
+        let wait = simulation::time_limit(if is_slow { SLOW_RESEND_AFTER } else { RESEND_AFTER });
         let mut late = Vec::new();
         // A repeated message would wait behind the unsent ones, which are newer.
         while self.unsent.is_empty()
@@ -104,7 +122,20 @@ impl UnconfirmedMessages {
         {
             late.extend(self.take(self.first));
         }
-        late
+
+        let count = late.len();
+        for in_flight in late {
+            let number = self.append(InFlight { since: Instant::now(), ..in_flight });
+            self.unsent.push_back(Unsent::Delivery(number));
+        }
+        count
+    }
+
+    /// All messages, in the order in which they were first sent.
+    pub(crate) fn into_ordered(self) -> Vec<InFlight> {
+        let mut all = Vec::from_iter(self.messages.into_iter().flatten());
+        all.sort_by_key(|in_flight| in_flight.place);
+        all
     }
 
     /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
@@ -140,7 +171,7 @@ impl Deliveries {
         (!membership.is_dead(node)).then(|| {
             let routed = RoutedMessage::Fanout(stanza.clone(), Vec::new());
             let delivery = DeliveryContext::new(completion.clone(), None);
-            messages.lock().push(InFlight { routed, delivery, since: Instant::now() })
+            messages.lock().push(routed, delivery)
         })
     }
 
@@ -181,7 +212,12 @@ impl InFlight {
         let one = |receiver: Jid| {
             let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
             let input = Input::Stanza(stanza.clone().with_to(receiver));
-            Self { routed: RoutedMessage::Input(Session::ID, address, input), delivery, since: self.since }
+            Self {
+                routed: RoutedMessage::Input(Session::ID, address, input),
+                delivery,
+                since: self.since,
+                place: self.place,
+            }
         };
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();
@@ -204,15 +240,13 @@ mod tests {
             while let Some((_, number)) = confirmations.pop_front_if(|(at, _)| *at <= second) {
                 link.confirm(number, Instant::now());
             }
-            let late = link.take_late().len();
-            repeated += late;
-            for _ in 0..late + usize::from(second < 100) {
+            repeated += link.queue_late();
+            if second < 100 {
                 let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
-                let number = link.push(InFlight {
-                    routed,
-                    delivery: DeliveryContext::default(),
-                    since: Instant::now(),
-                });
+                let number = link.push(routed, DeliveryContext::default());
+                link.unsent.push_back(Unsent::Delivery(number));
+            }
+            while let Some(Unsent::Delivery(number)) = link.unsent.pop_front() {
                 confirmations.extend((second > 0).then_some((second + delay, number)));
             }
             tokio::time::advance(Duration::from_secs(1)).await;

@@ -94,6 +94,7 @@ impl System {
         let members = self.cluster.table().view().voters().count();
         let fitness = match probe.result(members).await {
             _ if !storage.is_reachable() => Fitness::NoStore,
+            _ if self.context.handover().blocks_handover() => Fitness::Stalled,
             Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => Fitness::Normal,
             fitness => fitness,
         };

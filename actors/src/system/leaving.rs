@@ -86,9 +86,9 @@ impl System {
         // Unconfirmed messages may be lost when this node has ended.
         is_empty &= progress.wait_while("deliveries", || context.deliveries.count()).await;
         // The new owners may not have replicas yet.
-        is_empty &= progress.wait_while("copies", || self.needed_replicas()).await;
+        is_empty &= progress.wait_while("copies", || self.needed_replicas() + self.needed_orphans()).await;
         // Otherwise the other nodes would take the end of this one for a death during a handover.
-        if let Some(announcement) = context.announce_handover_end() {
+        if let Some(announcement) = context.handover().announce_handover_end() {
             announcement.await;
         }
         if is_empty {
@@ -157,6 +157,20 @@ impl System {
         }
         let is_alive = |of| !context.membership.is_dead(of);
         context.kinds.iter().map(|registry| registry.replicas.count_of(is_alive)).sum()
+    }
+
+    /// The number of replicas of dead owners for which their successors can still ask. Such a replica can be the only copy.
+    fn needed_orphans(&self) -> usize {
+        let membership = &self.context.membership;
+        let has_all_slots = |load: Load| load.epoch >= membership.epoch() && load.arriving == 0;
+        let status = self.cluster.status();
+        let mut owners = status.members.iter().filter(|it| self.is_other_up_member(&it.member));
+        if owners.all(|owner| owner.gossip.as_ref().is_some_and(|gossip| has_all_slots(gossip.load))) {
+            return 0;
+        }
+
+        let is_dead = |owner| membership.is_dead(owner);
+        self.context.kinds.iter().map(|registry| registry.replicas.count_of(is_dead)).sum()
     }
 
     /// Whether the member is another node and up.

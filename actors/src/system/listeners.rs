@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use muster_cluster::{Fitness, Liveness};
+use muster_cluster::{Fitness, Liveness, Member};
 use muster_proto::stream::Profile;
 
 use super::System;
@@ -14,7 +14,15 @@ impl System {
     /// Whether the node can serve a new connection of such a peer.
     pub fn takes_connections(&self, profile: Profile) -> bool {
         let lifecycle = &self.context.lifecycle;
-        if self.cluster.is_ready() && self.context.membership.epoch() > 0 {
+        // Handovers do not wait for a member that is still joining, so such a member must have no connections.
+        let is_active = || {
+            self.context
+                .membership
+                .table()
+                .member_of(self.cluster.incarnation())
+                .is_some_and(Member::is_active)
+        };
+        if self.cluster.is_ready() && is_active() {
             lifecycle.started.store(true, Ordering::Relaxed);
         }
         // Dialback needs incoming connections while this node still opens outgoing ones (XEP-0220 §2.2).

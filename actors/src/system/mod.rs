@@ -466,7 +466,7 @@ impl System {
         self.context.load_groups().await;
         let is_member = |table: &Arc<RoutingTable>| table.member_of(self.cluster.incarnation()).is_some();
         drop(self.cluster.watch().wait_for(is_member).await);
-        self.context.apply_table(self.cluster.table(), NodeContext::handle_message);
+        self.context.handover().apply_table(self.cluster.table(), NodeContext::handle_message);
         // The first node continues the cluster time now. If this fails, the slots wait for the next attempt.
         drop(self.restore().await);
         if self.context.lifecycle.draining.load(Ordering::Acquire) {
@@ -487,7 +487,7 @@ impl System {
                 tokio::time::sleep(pause).await;
             }
             self.context.diagnostics.share_traces(&table);
-            self.context.apply_table(table, NodeContext::handle_message);
+            self.context.handover().apply_table(table, NodeContext::handle_message);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.request(None);
             self.context.group_reloads.refresher.request(None);
@@ -544,7 +544,8 @@ impl System {
         let context = &self.context;
         let barrier =
             || join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier));
-        context.apply_table(self.cluster.table(), NodeContext::handle_message);
+        context.handover().apply_table(self.cluster.table(), NodeContext::handle_message);
+        context.lifecycle.started.store(false, Ordering::Relaxed);
         let why = "this node was cut off; please connect again";
         // A slow node needs many seconds to end all connections. So active users reach the other nodes before idle devices do.
         if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
@@ -558,6 +559,7 @@ impl System {
             barrier().await;
             context.deliveries.clear();
             context.handovers.clear();
+            context.repair.revocations.lock().clear();
             context.kinds.iter().for_each(|registry| registry.replicas.clear());
         }
         context.diagnostics.logins.clear();
@@ -568,14 +570,16 @@ impl System {
     async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
         let (mut before, mut announcing) = (0, None);
+        let handover_stall = muster_metrics::Outage::of("handover", "");
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
             let began = Instant::now();
             self.stop_outdated_site();
-            self.context.check_slot_timeouts();
+            self.context.handover().request_slots();
+            self.context.handover().check_handover_progress(&handover_stall);
             // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
             if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
-                let announcement = self.context.announce_handover_end();
+                let announcement = self.context.handover().announce_handover_end();
                 announcing = announcement
                     .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }

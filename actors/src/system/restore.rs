@@ -332,7 +332,7 @@ impl Restore<'_> {
                 Call::Input(Input::NodeLost(node), DeliveryContext::default()),
             );
         }
-        self.context.forward_entity(registry, slot, address);
+        self.context.handover().forward_entity(registry, slot, address);
     }
 
     /// Delivers the messages of an entity that does not continue.
@@ -353,23 +353,19 @@ impl Restore<'_> {
             }
         }
         if let Some(registry) = registry.filter(|it| it.is_running(key.1, &name.address)) {
-            context.forward_entity(registry, key.1, &name.address);
+            context.handover().forward_entity(registry, key.1, &name.address);
         }
     }
 
     /// Contacts and rooms will learn which entities of the slot are lost.
     fn mark_incomplete(&self, key: SlotKey) {
-        self.context.handovers.arriving.lock().entry(key).and_modify(|it| it.may_lack_state = true);
+        self.context.handovers.with_slot(key, |moving| moving.handover.suspect_loss());
     }
 
     /// Starts the selected slots, unless a later view has made them wait for a node again.
     fn start(&self, is_selected: impl Fn(SlotKey) -> bool) {
         let mut slots = self.context.handovers.awaiting_snapshots();
         slots.retain(|key| self.slots.contains(key) && is_selected(*key));
-        let mut arriving = self.context.handovers.arriving.lock();
-        slots.iter().for_each(|key| _ = arriving.entry(*key).and_modify(|it| it.needs_snapshots = false));
-        drop(arriving);
-        self.context.report_arrived_slots(slots.iter().copied());
-        slots.into_iter().for_each(|key| self.context.start_slot(key));
+        self.context.handover().snapshots_restored(slots.into_iter().collect());
     }
 }

@@ -143,6 +143,10 @@ async fn serve(
         ) => return,
         Err(error) => return context.refused(error.label(), from, &error),
     };
+    if remote.stays_closed() {
+        return;
+    }
+
     // An older link of the same pair is dead, even if this side has not noticed. It must have ended before this side
     // reports the number of received messages. Otherwise messages would arrive twice.
     remote.reset();

@@ -87,6 +87,10 @@ async fn attempt(context: &LinkContext, remote: &Arc<Remote>, dials: bool) -> Re
         let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
         let Some(turn) = turn else { return Err(LinkError::UnexpectedFrame) };
         context.report(Event::Epoch(welcome.epoch));
+        // The attempt has come this far, so that this node still notices the death of the peer.
+        if remote.stays_closed() {
+            return Err(LinkError::Reset);
+        }
         let lane =
             timeout(context.limits.handshake_time_max, open_lane(context, remote, &mut control_stream));
         let lane = lane.await.map_err(|_| LinkError::Timeout)??;

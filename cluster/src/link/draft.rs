@@ -66,10 +66,11 @@ impl DraftLink<'_> {
         self.delayed.notify_one();
     }
 
-    /// Queues a message. False: the message cannot be encoded, or the outbox exceeds its limit by a quarter.
+    /// Queues a message, even if the outbox is full, because its senders can no longer get an error.
+    /// False: the message cannot be encoded.
     pub fn send<M: Message>(&mut self, message: &M) -> bool {
         let encoded = codec::encode_with_body(self.buffer, self.version, (message, &()), usize::MAX);
-        let is_sent = encoded.is_ok_and(|count| self.outbox.push_draft(self.buffer.as_slice(), count));
+        let is_sent = encoded.is_ok_and(|count| self.outbox.push_essential(self.buffer.as_slice(), count));
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
         is_sent

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{LinkContext, Remote};
 use crate::wire::Control;
+use crate::{reached, simulation};
 
 /// Interval between two pings, in microseconds.
 const PING_INTERVAL_MICROS: u64 = 250_000;
@@ -23,6 +24,10 @@ const NO_PROMISE: u64 = 0;
 const STUCK_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same limit with many peers, whose threads may be busy that long.
 const LARGE_CLUSTER_STUCK_TIME_MAX: Duration = Duration::from_secs(60);
+/// If so many lanes in a row were stuck, the link counts as broken.
+const STUCK_LANES_MAX: u32 = 3;
+/// A broken link stays closed for this time, in which a view removes one of its two nodes.
+const BROKEN_TIME: Duration = Duration::from_secs(25);
 
 /// Sends pings until the task ends, at multiples of the interval. Nodes that share a machine ping at the same moments,
 /// so each process is woken once for all of them.
@@ -37,12 +42,27 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
             send_pong(&context, remote);
             ping(&context, remote);
             let answers = remote.is_up() && !ignores_pings(&context, remote);
-            if remote.outbox.is_stuck(answers, context.now(), stuck_time_max) {
-                tracing::warn!(peer = %remote.peer.node, "a node answers pings but accepts no messages; the link is opened again");
-                remote.reset();
+            if remote.outbox.is_stuck(answers, context.now(), simulation::time_limit(stuck_time_max)) {
+                replace_stuck_link(&context, remote);
             }
         }
     }
+}
+
+/// Commits and handovers wait for a member without a time limit. So two nodes that exchange only pings must not both stay members.
+fn replace_stuck_link(context: &LinkContext, remote: &Remote) {
+    let peer = &remote.peer.node;
+    if remote.outbox.count_stuck() < STUCK_LANES_MAX {
+        tracing::warn!(%peer, "a node answers pings but accepts no messages; the link is opened again");
+    } else {
+        reached!("stuck-link-stays-closed");
+        tracing::error!(
+            %peer,
+            "a node accepts no messages on new connections either; the link stays closed, so that one of both nodes leaves the cluster"
+        );
+        *remote.closed_until.lock() = context.now() + BROKEN_TIME;
+    }
+    remote.reset();
 }
 
 /// Resets the state for a peer whose link was just established.

@@ -168,6 +168,8 @@ pub(crate) struct Remote {
     /// Answers to the peer's pings promise nothing.
     withholds_promise: AtomicBool,
     gone: AtomicBool,
+    /// No link is established before this time, because the last ones have carried no messages.
+    closed_until: parking_lot::Mutex<Duration>,
     reset: Notify,
     dial_now: Notify,
     link_lock: Arc<Mutex<()>>,
@@ -193,6 +195,7 @@ impl Remote {
             known_epoch: AtomicU64::new(0),
             withholds_promise: AtomicBool::new(false),
             gone: AtomicBool::new(false),
+            closed_until: parking_lot::Mutex::default(),
             reset: Notify::new(),
             dial_now: Notify::new(),
             link_lock: Arc::default(),
@@ -202,6 +205,10 @@ impl Remote {
     /// Whether the link is established.
     pub(crate) fn is_up(&self) -> bool {
         *self.up.borrow()
+    }
+
+    fn stays_closed(&self) -> bool {
+        clock::now() < *self.closed_until.lock()
     }
 
     /// When the peer, while able to hear this node, was last heard, on the context's clock.

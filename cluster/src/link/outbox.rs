@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use crate::wire::frame;
 use crate::{Limits, simulation};
 
-// queue: Frames for another node | `Limits::outbox_bytes_max` and `outbox_messages_max` | FIFO | sent again on the next connection | Rooms wait from one half on. New work is refused from three quarters on.
+// queue: Frames for another node | `Limits::outbox_bytes_max` and `outbox_messages_max` | FIFO | sent again on the next connection | Rooms wait from one half on. New work is refused from three quarters on. Confirmations and the reports of handovers always pass.
 
 /// A bounded queue of frames to one incarnation of one node.
 #[derive(Debug)]
@@ -42,6 +42,8 @@ struct Inner {
     highest: u64,
     /// The value of `highest` when it last rose or the queue was empty, and the time of that.
     last_progress: Option<(u64, Duration)>,
+    /// The number of times that the queue was stuck since `highest` last rose.
+    times_stuck: u32,
     /// Bytes in `pending` and `sent`.
     bytes: usize,
     /// A connection waits for frames.
@@ -97,9 +99,9 @@ impl Outbox {
         self.push_within(frames, count, 3)
     }
 
-    /// As [`Outbox::push`], with a further quarter. The senders of a draft can no longer be told of a full queue.
-    pub(crate) fn push_draft(&self, frames: &[u8], count: u64) -> bool {
-        self.push_within(frames, count, 5)
+    /// As [`Outbox::push`], even if the queue is full: see [`crate::Message::is_essential`].
+    pub(crate) fn push_essential(&self, frames: &[u8], count: u64) -> bool {
+        self.push_within(frames, count, usize::MAX)
     }
 
     /// Makes [`Outbox::take`] flush the draft.
@@ -215,6 +217,14 @@ impl Outbox {
         }
     }
 
+    /// Counts that the queue [is stuck](Self::is_stuck), and restarts that time. Returns the count since the last confirmation.
+    pub(crate) fn count_stuck(&self) -> u32 {
+        let mut inner = self.inner.lock();
+        inner.last_progress = None;
+        inner.times_stuck += 1;
+        inner.times_stuck
+    }
+
     /// Whether control frames wait to be written.
     pub(crate) fn has_control(&self) -> bool {
         !self.inner.lock().control.is_empty()
@@ -253,7 +263,10 @@ impl Inner {
 
     /// Releases batches that are confirmed as a whole.
     fn confirm(&mut self, number: u64) {
-        self.highest = self.highest.max(number);
+        if number > self.highest {
+            self.highest = number;
+            self.times_stuck = 0;
+        }
         while let Some(batch) = self.sent.front().filter(|b| b.last <= number) {
             self.confirmed = batch.last;
             self.bytes -= batch.bytes.len();

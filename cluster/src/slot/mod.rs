@@ -1,13 +1,14 @@
 //! Slots: the unit of ownership, replication, handover and fencing.
 
-mod commit_index;
+pub mod handover;
+mod replica_set;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use commit_index::{CommitIndex, Lsn};
+pub use replica_set::{Lsn, ReplicaSet};
 
 /// The seed of the hash. It is part of the stored format: another seed moves every key to another slot.
 const SEED: u64 = 0x6d75_7374_6572_2031;

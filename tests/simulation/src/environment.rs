@@ -29,6 +29,8 @@ thread_local! {
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The part of it that the cluster time has skipped, too.
     static SKIPPED_CLUSTER_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// Chooses the values that replace time limits. `None`: the limits have their real values.
+    static LIMITS_SEED: Cell<Option<u64>> = const { Cell::new(None) };
     /// The errors of single wall clocks, in seconds.
     static ERRORS: RefCell<BTreeMap<HostId, i64>> = const { RefCell::new(BTreeMap::new()) };
     /// The messages between nodes, if this history counts them.
@@ -60,11 +62,17 @@ pub fn set_clock_error(place: HostId, seconds: i64) {
     ERRORS.with_borrow_mut(|errors| errors.insert(place, seconds));
 }
 
-/// Resets the wall clocks for a new history on this thread.
+/// Shortens the time limits of all nodes, each by a factor that depends on this seed. `None` restores them.
+pub fn shorten_time_limits(seed: Option<u64>) {
+    LIMITS_SEED.set(seed);
+}
+
+/// Resets the clocks and the time limits for a new history on this thread.
 pub fn begin() {
     SKIPPED.set(Duration::ZERO);
     SKIPPED_CLUSTER_TIME.set(Duration::ZERO);
     ERRORS.with_borrow_mut(BTreeMap::clear);
+    LIMITS_SEED.set(None);
     RECEIVED.set(None);
 }
 
@@ -186,6 +194,11 @@ impl Environment for NodeEnvironment {
 
     fn skipped_time(&self) -> Duration {
         SKIPPED_CLUSTER_TIME.get()
+    }
+
+    fn time_limit(&self, limit: Duration) -> Duration {
+        let Some(seed) = LIMITS_SEED.get() else { return limit };
+        limit / *Rng::new(seed ^ limit.as_millis() as u64).pick(&[1, 4, 20, 1_000])
     }
 
     fn random(&self) -> u64 {

@@ -31,6 +31,8 @@ pub enum Fault {
     CutOneWay(HostId, HostId),
     /// Messages from the first node to the second are delayed.
     Slow(HostId, HostId, Duration),
+    /// The connection for messages between two nodes delivers nothing, while their pings pass.
+    Stall(Stall),
     /// The connection between two nodes breaks repeatedly.
     Drop(HostId, HostId),
     /// The store does not answer.
@@ -49,6 +51,8 @@ pub enum Fault {
     RollBack(usize),
     /// A node is stopped in order.
     Drain(HostId),
+    /// A node hands its slots over and keeps running. Afterwards it takes them back.
+    DrainAndStay(HostId),
     /// All nodes are restarted in order, one after the other.
     Roll,
     /// All nodes are stopped in order, with this interval between the signals, and started again.
@@ -57,6 +61,32 @@ pub enum Fault {
     WrongClock(HostId, i64),
     /// A node joins.
     Join,
+}
+
+/// The extent of a [`Fault::Stall`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stall {
+    /// The node whose messages do not arrive.
+    pub from: HostId,
+    /// Their receiver.
+    pub to: HostId,
+    /// The opposite direction stalls too.
+    pub is_mutual: bool,
+    /// Each connection that replaces the stalled one stalls too.
+    pub is_persistent: bool,
+}
+
+impl Stall {
+    async fn play(self, network: &Network, lasts: Duration) {
+        let opened_before = Instant::now() + if self.is_persistent { lasts } else { Duration::ZERO };
+        let switch = |is_on: bool| {
+            network.stall(self.from, self.to, is_on.then_some(opened_before));
+            if self.is_mutual {
+                network.stall(self.to, self.from, is_on.then_some(opened_before));
+            }
+        };
+        for_a_time(lasts, switch).await;
+    }
 }
 
 /// A fault with its time.
@@ -86,7 +116,7 @@ pub struct FaultTargets {
 impl Fault {
     /// Whether this is a planned operation.
     pub(crate) fn is_wanted(&self) -> bool {
-        matches!(self, Self::Drain(_) | Self::Roll | Self::StopAll(_) | Self::Join)
+        matches!(self, Self::Drain(_) | Self::DrainAndStay(_) | Self::Roll | Self::StopAll(_) | Self::Join)
     }
 }
 
@@ -97,11 +127,13 @@ pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
     // A wrong clock weakens no promise.
     let acts = Vec::from_iter(acts.iter().filter(|act| !matches!(act.fault, Fault::WrongClock(..))));
     let wanted = acts.iter().filter(|act| act.fault.is_wanted()).count();
-    let is_alone = nodes == 2 && acts.iter().any(|act| matches!(act.fault, Fault::Drain(_) | Fault::Roll));
+    let drains = |fault: &Fault| matches!(fault, Fault::Drain(_) | Fault::DrainAndStay(_) | Fault::Roll);
+    let is_alone = nodes == 2 && acts.iter().any(|act| drains(&act.fault));
     // Of two nodes without a link, one leaves the cluster.
     let takes = |fault: &Fault| {
         matches!(fault, Fault::Kill(..) | Fault::Pause(_) | Fault::CutOff(..))
             || matches!(fault, Fault::CutLink(..) | Fault::CutOneWay(..))
+            || matches!(fault, Fault::Stall(Stall { is_persistent: true, .. }))
     };
     let is_gone = acts.iter().any(|act| takes(&act.fault));
     let stops_all = acts.iter().any(|act| matches!(act.fault, Fault::StopAll(_)));
@@ -143,6 +175,38 @@ pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     let about_then = at - Duration::from_millis(1_000) + rng.millis(0, 4_000);
     let mut act = |at, fault| ScheduledFault { at, lasts: rng.millis(500, 8_000), fault };
     vec![act(at, change), act(about_then, fault.expect("there are others"))]
+}
+
+/// A planned operation that overlaps a stalled connection, another fault, or both. Some stalls outlast every time limit
+/// of a handover.
+pub fn overlap(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
+    let at = rng.millis(1_500, 3_000);
+    let planned = match rng.below(6) {
+        0..2 => Fault::Drain(rng.below(nodes)),
+        2..4 => Fault::DrainAndStay(rng.below(nodes)),
+        4 => Fault::Roll,
+        _ => Fault::Join,
+    };
+    let mut acts = vec![ScheduledFault { at, lasts: rng.millis(500, 12_000), fault: planned }];
+
+    let has_stall = !rng.one_in(4);
+    if has_stall {
+        let from = rng.below(nodes);
+        let to = (from + 1 + rng.below(nodes - 1)) % nodes;
+        let stall = Stall { from, to, is_mutual: rng.one_in(3), is_persistent: rng.one_in(3) };
+        let is_long = stall.is_persistent && rng.one_in(2);
+        acts.push(ScheduledFault {
+            at: at - Duration::from_millis(1_000) + rng.millis(0, 1_050),
+            lasts: if is_long { rng.millis(15_000, 140_000) } else { rng.millis(3_000, 12_000) },
+            fault: Fault::Stall(stall),
+        });
+    }
+
+    if !has_stall || rng.one_in(3) {
+        let at = at + rng.millis(0, 4_000);
+        acts.push(ScheduledFault { at, lasts: rng.millis(500, 8_000), fault: fault(nodes, rng) });
+    }
+    acts
 }
 
 /// A random fault. Planned stops are as frequent as crashes.
@@ -204,6 +268,7 @@ impl ScheduledFault {
                 sleep(self.lasts).await;
                 network.slow(one, other, Duration::ZERO);
             }
+            Fault::Stall(stall) => stall.play(network, self.lasts).await,
             Fault::Drop(one, other) => {
                 for _ in 0..1 + rng.below(5) {
                     network.reset(one, other);
@@ -233,6 +298,7 @@ impl ScheduledFault {
                 sleep(self.lasts / 4).await;
                 start(nodes, place);
             }
+            Fault::DrainAndStay(place) => nodes.drain_for(place, self.lasts).await,
             Fault::Roll => {
                 for place in all {
                     nodes.drain(place).await;

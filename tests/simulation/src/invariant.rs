@@ -22,6 +22,10 @@ pub enum Invariant {
     OncePerConnection,
     /// Stanzas from one sender to one receiver arrive in order (RFC 6120 §10.1).
     PairOrder,
+    /// A session that has received two messages of a sender has also received the acknowledged ones between them.
+    NoGap,
+    /// No confirmed change of an account is undone.
+    ChangeStays,
     /// An acknowledged message is in the archives of its sender and its receiver, or of its room (XEP-0313).
     Stored,
     /// A message is in an archive once, in the order of delivery (XEP-0313).
@@ -82,9 +86,9 @@ impl Invariant {
     /// When the invariant must hold. Violations under other faults are only counted.
     pub fn demand(self) -> FaultTolerance {
         match self {
-            Self::OneWriter | Self::Stored => FaultTolerance::Always,
+            Self::OneWriter | Self::Stored | Self::ChangeStays => FaultTolerance::Always,
             Self::NotDoubled | Self::OncePerConnection | Self::OneOwner => FaultTolerance::SingleFault,
-            Self::Kept | Self::NotRefused => FaultTolerance::SingleFault,
+            Self::Kept | Self::NotRefused | Self::NoGap => FaultTolerance::SingleFault,
             Self::SessionSurvives | Self::RoomSurvives => FaultTolerance::SingleFault,
             Self::PairOrder | Self::RoomOrder | Self::Archived => FaultTolerance::SingleFault,
             Self::ExactCount => FaultTolerance::Always,

@@ -3,6 +3,7 @@
 
 mod archives;
 mod blocking;
+mod changes;
 mod client;
 mod commits;
 #[cfg(test)]
@@ -33,7 +34,7 @@ mod tasks;
 
 pub use blocking::BlockingWorld;
 pub use environment::skip_with_deadlines;
-pub use fault::{Fault, FaultTargets, ScheduledFault};
+pub use fault::{Fault, FaultTargets, ScheduledFault, Stall};
 pub use invariant::{FaultTolerance, Invariant};
 pub use log::aloud;
 pub use parser::Element;

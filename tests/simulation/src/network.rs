@@ -49,6 +49,8 @@ struct State {
     jitter_max: u64,
     cut: BTreeSet<(HostId, HostId)>,
     slow: BTreeMap<(HostId, HostId), Duration>,
+    /// The directions in which connections between nodes carry no messages, if they were opened before that time.
+    stalls: BTreeMap<(HostId, HostId), Instant>,
     /// Delays that are no faults.
     distances: BTreeMap<(HostId, HostId), Duration>,
     /// Each direction of each connection, with its writer and its reader. `None`: nothing is recorded.
@@ -68,10 +70,18 @@ struct Listener {
 impl Network {
     /// A network without faults.
     pub fn new(rng: Rng) -> Self {
-        let (cut, slow) = (BTreeSet::new(), BTreeMap::new());
-        let (listeners, dark, wires) = (BTreeMap::new(), BTreeSet::new(), vec![]);
-        let (distances, recordings) = (BTreeMap::new(), None);
-        let state = State { rng, jitter_max: 2, cut, slow, distances, recordings, listeners, dark, wires };
+        let state = State {
+            rng,
+            jitter_max: 2,
+            cut: BTreeSet::new(),
+            slow: BTreeMap::new(),
+            stalls: BTreeMap::new(),
+            distances: BTreeMap::new(),
+            recordings: None,
+            listeners: BTreeMap::new(),
+            dark: BTreeSet::new(),
+            wires: vec![],
+        };
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
@@ -188,6 +198,24 @@ impl Network {
             self.0.changed.notify_waiters();
             self.wires().iter().for_each(|wire| wire.wake());
         }
+    }
+
+    /// Holds back the messages from one node to another on connections that were opened before that time.
+    /// Pings have their own connection, and still pass. `None` ends the stall.
+    pub fn stall(&self, from: HostId, to: HostId, opened_before: Option<Instant>) {
+        match opened_before {
+            Some(time) => self.0.state.lock().stalls.insert((from, to), time),
+            None => self.0.state.lock().stalls.remove(&(from, to)),
+        };
+
+        for wire in self.wires() {
+            wire.wake();
+        }
+    }
+
+    /// Whether a stall holds back the messages of a connection that was opened at that time.
+    pub fn is_stalled(&self, from: HostId, to: HostId, opened_at: Instant) -> bool {
+        self.0.state.lock().stalls.get(&(from, to)).is_some_and(|before| opened_at <= *before)
     }
 
     /// Delays one direction.

@@ -33,6 +33,9 @@ use crate::sites::links::Uplink;
 use crate::store::Store;
 use crate::tasks::NodeTasks;
 
+/// A drain gives up after this time without progress.
+const DRAIN_STALL_TIME_MAX: Duration = Duration::from_secs(20);
+
 /// All nodes. A handle.
 #[derive(Clone)]
 pub struct Nodes(Rc<RefCell<NodesState>>);
@@ -283,7 +286,7 @@ impl Nodes {
             let (system, _outside) = (run.system.clone(), enter(&run.environment));
             let local = run.local.borrow();
             local.spawn_local(async move {
-                system.drain(Duration::from_secs(20)).await;
+                system.drain(simulation::time_limit(DRAIN_STALL_TIME_MAX)).await;
                 // The node logs an incomplete stop, and the invariants judge its effects.
                 _ = system.stop(std::future::pending()).await;
             })
@@ -297,6 +300,21 @@ impl Nodes {
             drop(all);
             end(run);
         }
+    }
+
+    /// Drains a node without stopping it, and cancels the drain after this time.
+    pub async fn drain_for(&self, place: HostId, time: Duration) {
+        self.spawn(place, async |system| _ = system.drain(DRAIN_STALL_TIME_MAX).await);
+        tokio::time::sleep(time).await;
+
+        let stopping = self.0.borrow().nodes[place].run.as_ref().map(|run| run.is_stopping.subscribe());
+        let Some(is_stopping) = stopping else { return };
+        self.spawn(place, async move |system| {
+            // The call fails if the node is removed meanwhile. Then an operator repeats it.
+            while !*is_stopping.borrow() && system.cancel_drain().await.is_err() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
     }
 
     /// Whether the process exists and is not paused.
@@ -482,6 +500,5 @@ fn listen(environment: &NodeEnvironment, system: &System) {
 
 /// The time after a single fault in which nothing is expected of the cluster.
 pub const SETTLE: Duration = Duration::from_secs(8);
-/// The time after several faults. Slots whose old owner died during a handover are released after ten seconds, and
-/// clients of these slots try again afterwards.
+/// The time after several faults. A link that has carried no messages can stay closed for most of it.
 pub const SETTLE_LONG: Duration = Duration::from_secs(30);

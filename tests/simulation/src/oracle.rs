@@ -269,6 +269,7 @@ impl Oracle {
         {
             let known = self.known.borrow();
             known.judge_kept(roles, &mut found);
+            known.judge_gaps(&mut found);
             known.judge_rooms(roles, &mut found);
             for message in &known.must {
                 let missing = known.missing(message, roles);
@@ -316,6 +317,32 @@ impl OracleState {
                     Invariant::Kept,
                     format!("{} was acknowledged, and not received by {missing:?}", message.id(0)),
                 ));
+            }
+        }
+    }
+
+    /// Finds acknowledged messages that a session has missed between two others of the same sender.
+    fn judge_gaps(&self, found: &mut Vec<(Invariant, String)>) {
+        for (session, received) in &self.received {
+            let client = session.0;
+            let mut previous = BTreeMap::new();
+
+            for (message, of) in received {
+                let conversation = (&message.kind, message.from, message.to, of);
+                let Some(before) = previous.insert(conversation, message.number) else { continue };
+
+                for number in before + 1..message.number {
+                    let skipped = Message { number, ..message.clone() };
+                    let Some(delivery) = self.sent.get(&skipped) else { continue };
+                    // A client that was told of its removal from the room expects the gap.
+                    let entered = self.entered.get(&(*session, message.to));
+                    let is_due =
+                        message.kind == Kind::Chat || entered.is_some_and(|at| Some(*at) < delivery.at);
+
+                    if is_due && delivery.is_accepted() && !delivery.received.contains_key(&client) {
+                        found.push((Invariant::NoGap, format!("u{client} misses {}", skipped.id(*of))));
+                    }
+                }
             }
         }
     }

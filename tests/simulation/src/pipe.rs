@@ -25,6 +25,7 @@ pub struct PipeState {
     /// The location that opened it, and the other one.
     places: [HostId; 2],
     lanes: [Mutex<Direction>; 2],
+    opened_at: Instant,
 }
 
 /// One direction: from `places[i]` to the other location.
@@ -32,6 +33,8 @@ struct Direction {
     flying: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     last: Instant,
+    /// The arrival time of the first write that is no control frame. A stall holds back all data from there on.
+    first_message_at: Option<Instant>,
     /// The end of the direction: after the data in transit, or at once.
     end: Option<(Instant, Closing)>,
     reader: Option<Waker>,
@@ -60,7 +63,16 @@ pub struct End {
 impl Direction {
     fn new(recording: Option<Recording>) -> Self {
         let (flying, last) = (VecDeque::new(), Instant::now());
-        Self { flying, bytes: 0, last, end: None, reader: None, writer: None, recording }
+        Self {
+            flying,
+            bytes: 0,
+            last,
+            first_message_at: None,
+            end: None,
+            reader: None,
+            writer: None,
+            recording,
+        }
     }
 
     fn wake(&mut self) {
@@ -115,7 +127,7 @@ impl End {
     pub fn pair(network: Network, from: HostId, to: HostId) -> (End, End, Arc<PipeState>) {
         let lanes = [(from, to), (to, from)]
             .map(|(from, to)| Mutex::new(Direction::new(network.new_recording(from, to))));
-        let wire = Arc::new(PipeState { places: [from, to], lanes });
+        let wire = Arc::new(PipeState { places: [from, to], lanes, opened_at: Instant::now() });
         let end = |side| End { wire: wire.clone(), side, network: network.clone(), alarm: None };
         (end(0), end(1), wire)
     }
@@ -137,6 +149,11 @@ impl End {
         };
         alarm.as_mut().poll(cx)
     }
+}
+
+/// Whether a write between two nodes is a handshake, a ping or another control frame. The fifth byte of a frame is its kind.
+fn is_control_frame(bytes: &[u8]) -> bool {
+    bytes.get(4) == Some(&1)
 }
 
 impl Pipe for End {
@@ -161,10 +178,14 @@ impl AsyncRead for End {
         if !this.network.passes(peer, me) {
             return Poll::Pending;
         }
+        let is_stalled = this.network.is_stalled(peer, me, wire.opened_at);
+        let first_message = lane.first_message_at.filter(|_| is_stalled);
+        let is_held = |at: Instant| first_message.is_some_and(|first| first <= at);
         let (now, mut read) = (Instant::now(), false);
         while buf.remaining() > 0
             && let Some((at, bytes)) = lane.flying.front_mut()
             && *at <= now
+            && !is_held(*at)
         {
             let part = bytes.split_to(bytes.len().min(buf.remaining()));
             buf.put_slice(&part);
@@ -179,6 +200,7 @@ impl AsyncRead for End {
             return Poll::Ready(Ok(()));
         }
         let next = match (lane.flying.front(), lane.end) {
+            (Some((at, _)), _) if is_held(*at) => return Poll::Pending,
             (Some((at, _)), _) => *at,
             (None, Some((at, Closing::End))) if at <= now => return Poll::Ready(Ok(())),
             (None, Some((at, Closing::End))) => at,
@@ -220,6 +242,9 @@ impl AsyncWrite for End {
         }
         let at = this.network.arrival(me, peer, lane.last);
         lane.last = at;
+        if !is_control_frame(bytes) {
+            lane.first_message_at.get_or_insert(at);
+        }
         lane.bytes += bytes.len();
         lane.recording.iter().for_each(|recording| recording.lock().extend_from_slice(bytes));
         lane.flying.push_back((at, Bytes::copy_from_slice(bytes)));

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use crate::fault::Fault::{self, CutLink, CutOneWay, Drain, Join, Kill, Slow, StoreCut};
-use crate::fault::ScheduledFault;
+use crate::fault::{ScheduledFault, Stall};
 use crate::runner::Script;
 
 /// The scripts of the random histories.
-pub(crate) const ALL: [fn() -> Script; 11] = [
+pub(crate) const ALL: [fn() -> Script; 12] = [
     slot_moves_twice,
     late_messages_to_first_owner,
     sender_dies,
@@ -21,6 +21,7 @@ pub(crate) const ALL: [fn() -> Script; 11] = [
     drain_beside_failing_node,
     drain_without_store,
     two_nodes_die,
+    link_carries_only_pings,
 ];
 
 /// A script with these faults. Each has its start and its duration in milliseconds.
@@ -123,4 +124,22 @@ fn drain_without_store() -> Script {
 /// The second node dies before it has replaced the replicas that were lost with the first.
 fn two_nodes_die() -> Script {
     script(5, &[(1_000, 4_000, Kill(1, false)), (1_030, 4_000, Kill(2, false))])
+}
+
+/// No connection from the room's node to another node carries messages, for longer than every limit. A node joins meanwhile.
+pub fn link_carries_only_pings() -> Script {
+    let stall = Stall { from: 0, to: 1, is_mutual: false, is_persistent: true };
+    crowded(3, 4, 2_000, &[(700, 40_000, Fault::Stall(stall)), (1_000, 1_000, Join)])
+}
+
+/// Over 64 messages of the room go to the new owners, while older ones are stalled on their way to the node that stops.
+pub fn stop_beside_stalled_link() -> Script {
+    let stall = Stall { from: 0, to: 1, is_mutual: false, is_persistent: false };
+    crowded(3, 6, 150, &[(500, 8_000, Fault::Stall(stall)), (1_000, 2_000, Drain(1))])
+}
+
+/// One of two nodes is drained and still runs. The other confirms changes, and dies.
+pub fn last_owner_dies() -> Script {
+    let faults = [(1_000, 8_000, Fault::DrainAndStay(0)), (5_000, 2_000, Kill(1, false))];
+    Script { attacks_time: true, platform: true, ..script(2, &faults) }
 }

@@ -83,6 +83,11 @@ pub struct Script {
     pub acts: Option<Vec<ScheduledFault>>,
     /// Without given faults: one fault during a planned operation.
     pub paired: bool,
+    /// Without given faults: a planned operation beside a stalled connection or another fault.
+    /// Further clients check that confirmed changes stay.
+    pub attacks_time: bool,
+    /// Time limits are up to a thousand times shorter during the faults. That can remove nodes, so it counts as a further fault.
+    pub has_short_limits: bool,
     /// All invariants must hold, however many faults the script has.
     pub is_strict: bool,
     /// The number of clients, all of which enter one room at once.
@@ -117,8 +122,21 @@ pub struct Script {
     pub tasks: Option<Arc<dyn NodeTasks>>,
 }
 
+impl Script {
+    fn draw_faults(&self, nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
+        if self.attacks_time {
+            fault::overlap(nodes, rng)
+        } else if self.paired {
+            fault::pair(nodes, rng)
+        } else {
+            fault::plan(nodes, rng)
+        }
+    }
+}
+
 /// Runs the history of a seed. One history in four has a fault during a planned operation, and one in six is one of the
-/// [`races`]. One in sixteen has a single node. A verbose history is printed as it happens.
+/// [`races`]. One in eight attacks time limits, and one in sixteen has a single node.
+/// A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
@@ -130,6 +148,13 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
     }
     let probes = if seed % 5 == 1 { 4 } else { 0 };
     let (paired, platform) = (seed % 4 == 3, seed % 11 == 10);
+    if seed % 8 == 5 {
+        let nodes = Some([3, 2, 3, 4, 3, 2, 5][(seed / 8 % 7) as usize]);
+        let has_short_limits = seed % 32 == 29;
+        let script =
+            Script { nodes, attacks_time: true, has_short_limits, probes, platform, ..Script::default() };
+        return play_script(seed, script, loud);
+    }
     let ends_empty = seed % 25 == 4 && !platform;
     play_script(seed, Script { paired, probes, platform, ends_empty, ..Script::default() }, loud)
 }
@@ -313,12 +338,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         Some(count) => crowd(count),
         None => choose_roles(&mut rng),
     };
-    let drawn = match script.paired {
-        true => fault::pair(nodes.count(), &mut rng),
-        false => fault::plan(nodes.count(), &mut rng),
-    };
+    let drawn = script.draw_faults(nodes.count(), &mut rng);
     let acts = script.acts.unwrap_or(drawn);
-    let borne = script.is_strict || fault::are_borne(nodes.count(), &acts);
+    let borne = script.is_strict || !script.has_short_limits && fault::are_borne(nodes.count(), &acts);
     let single = borne && acts.len() < 2;
     note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
     for role in &mut roles {
@@ -334,6 +356,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         platform = Some(started.with_tasks(script.tasks));
     }
     crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
+    if script.attacks_time {
+        crate::changes::start(&scene, &oracle, &mut rng).await;
+    }
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
         awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
@@ -348,6 +373,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
     let mut clients = Vec::from_iter(awake.iter().map(|role| begin(role, &mut rng)));
     sleep(Duration::from_secs(2)).await;
+    environment::shorten_time_limits(script.has_short_limits.then(|| rng.draw()));
     inject_and_time_drains(acts, &script.limits, &scene, &oracle, &mut rng).await;
     sleep(rng.millis(500, 2_000)).await;
 
@@ -418,6 +444,7 @@ pub(crate) async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTarget
 /// Removes all faults.
 pub(crate) fn heal(scene: &FaultTargets) {
     note!(scene.history, "everything is healed");
+    environment::shorten_time_limits(None);
     scene.network.heal();
     scene.store.heal();
     for place in 0..scene.nodes.count() {

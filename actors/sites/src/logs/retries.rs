@@ -53,7 +53,7 @@ impl RetryQueue {
 
     /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A delivery tracker can have recorded its key.
     fn can_leave_to_sender(&self, delivery: &DeliveryContext) -> bool {
-        delivery.is_forwarded && delivery.key.is_none_or(|key| self.keys.contains(&key))
+        delivery.from_node.is_some() && delivery.key.is_none_or(|key| self.keys.contains(&key))
     }
 }
 
@@ -201,8 +201,11 @@ mod tests {
     #[test]
     fn a_full_queue_keeps_each_entry_that_no_other_node_repeats() {
         let queues = RetryQueues::default();
-        let push = |content: &str, is_forwarded, key| {
-            queues.push(entry(content.into()), DeliveryContext { is_forwarded, key, ..Default::default() })
+        let push = |content: &str, is_forwarded: bool, key| {
+            queues.push(
+                entry(content.into()),
+                DeliveryContext { from_node: is_forwarded.then_some(1), key, ..Default::default() },
+            )
         };
         let key = Some(IdempotencyKey::single(1));
         assert_eq!(push(&"x".repeat(BYTES_MAX), true, None), Queued::First);

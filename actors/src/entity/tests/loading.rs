@@ -26,7 +26,6 @@ use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::delivery::key_source::KeySource;
 use crate::delivery::tracker::DeliveryTracker;
-use crate::handover::HandoverReport;
 use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
 use crate::storage::{
@@ -313,14 +312,16 @@ fn presence_waits_for_an_account_that_is_handed_over() {
         let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
         let table = |epoch, me, other| Arc::new(testing::table(epoch, &[("me", 7, me), ("other", 8, other)]));
         node.context.membership.set_table(table(2, State::Joining, State::Up));
-        node.context.apply_table(table(3, State::Up, State::Draining), NodeContext::handle_message);
+        node.context
+            .handover()
+            .apply_table(table(3, State::Up, State::Draining), NodeContext::handle_message);
         says(&node.context, PRESENCE);
         assert_eq!(node.accounts_in_memory(), 0);
         let sessions = node.context.kinds.of::<Session>();
         sessions.adopt(slot, &bare(JULIET), snapshot);
         sessions.call_if_running(slot, &bare(JULIET), Call::Resume);
-        let report = HandoverReport { from: 8, is_requested: false };
-        node.context.handle_slots_moved(Role::Sessions, report, &[slot]);
+        let transfer = muster_cluster::handover::Transfer { epoch: 3, replicas_of: None };
+        node.context.handover().handle_slots_moved(8, Role::Sessions, &[slot], transfer, false);
         node.until_presence_arrives().await;
     });
 }

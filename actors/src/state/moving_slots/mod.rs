@@ -1,37 +1,34 @@
 //! The state of the slots that move to or from this node. The router reads it, and [`crate::handover`] advances it.
 
-pub mod arrival;
-pub mod departure;
+pub mod barriers;
+pub mod parked;
 pub mod table_diff;
-pub mod view_acks;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use jid::BareJid;
 use muster_cluster::Role;
+use muster_cluster::handover::{Action, Conditions, Handover, Route};
 use muster_cluster::map::{HashMap, HashSet};
 use muster_proto::machine::Input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::barriers::Barriers;
+use self::parked::{ParkedCall, ParkedCalls};
 use crate::delivery::input;
-use crate::kinds::KindId;
 use crate::message::NodeMessage;
+use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
 use crate::runtime::membership::Membership;
-use crate::state::moving_slots::arrival::Arrival;
-use crate::state::moving_slots::departure::{Departures, EntityId};
 use crate::state::registry::{KindInfo, MUST_DELIVER_MAX};
+use crate::state::replicas::EntityName;
 
-// queue: Inputs for a slot that moves | {PARKED_MAX} | FIFO | – | The input is refused.
+// queue: Inputs for a slot that moves | {PARKED_MAX}, and those that other nodes forward or repeat | oldest view first | – | The input is refused.
 
-/// Calls that may wait for one moving slot.
+/// New calls that may wait for one moving slot.
 const PARKED_MAX: usize = 10_000;
-
-/// How long after a new view nodes keep data that others may still need.
-pub const SLOT_MOVE_MAX: Duration = Duration::from_secs(120);
 
 /// The number of slots of a role.
 pub(crate) const SLOTS: u16 = 16_384;
@@ -39,29 +36,77 @@ pub(crate) const SLOTS: u16 = 16_384;
 /// A slot of a role.
 pub(crate) type SlotKey = (Role, u16);
 
-type ParkedCall = Box<(KindId, BareJid, Call)>;
-
 /// The slots that move to or from this node.
 #[derive(Default)]
 pub struct Handovers {
-    pub(crate) arriving: Mutex<HashMap<SlotKey, Arrival>>,
-    /// The number of arriving slots. The lock is not needed if it is zero.
-    pub(crate) arriving_count: AtomicUsize,
-    /// The time of the last handover message from each node.
-    last_received: Mutex<HashMap<u64, Instant>>,
-    pub(crate) leaving: Departures,
-    /// The members that have not announced the end of their handovers.
-    pub(crate) old_owners: Mutex<HashMap<u64, GivenSlots>>,
-    /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
-    pub(crate) replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
+    /// No other lock is taken while this one is held.
+    moves: Mutex<Moves>,
+    /// Whether any slot moves. Otherwise the router needs no lock.
+    has_moves: AtomicBool,
     /// Messages whose senders had a newer view than this node, in order.
     pub(crate) early: Mutex<EarlyMessages>,
     /// Whether early messages wait or are being handled. It changes under their lock, which is not needed otherwise.
     pub(crate) has_early: AtomicBool,
-    /// The views that other nodes have applied.
-    pub(crate) view_acks: view_acks::ViewAcks,
     /// The last view that this node has applied completely.
     pub(crate) applied_epoch: AtomicU64,
+}
+
+/// All that this node knows of unfinished handovers.
+#[derive(Default)]
+pub(crate) struct Moves {
+    pub(crate) slots: HashMap<SlotKey, MovingSlot>,
+    pub(crate) barriers: Barriers,
+    /// The members that have not announced the end of their handovers.
+    pub(crate) old_owners: HashMap<u64, GivenSlots>,
+    /// The epoch of the last view that has removed an owner, or one of these members.
+    pub(crate) last_failover: Option<u64>,
+    /// When a periodic check first found that no slot and no entity had advanced since the previous one.
+    pub(crate) stalled_since: Option<Instant>,
+}
+
+impl Moves {
+    /// This node has performed an action for these slots.
+    pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
+        for slot_key in slots {
+            if let Some(moving) = self.slots.get_mut(slot_key) {
+                moving.handover.finish(action);
+                if action == Action::Flush {
+                    // The next owner may die with these entities, and then a later arrival needs their replicas.
+                    moving.passed.clear();
+                }
+            }
+        }
+    }
+}
+
+/// A moving slot: its state machine, and the data that the actions of the machine need.
+#[derive(Default)]
+pub(crate) struct MovingSlot {
+    pub(crate) handover: Handover,
+    pub(crate) parked: ParkedCalls,
+    /// The entities that were told to leave, and are still here.
+    pub(crate) leaving: Vec<EntityName>,
+    /// The entities that have left since the last departure finished. The first arrival must not promote their replicas.
+    pub(crate) passed: Vec<EntityName>,
+    /// The replicas of a dead owner that other nodes have sent.
+    pub(crate) orphans: Vec<(EntityName, EntitySnapshot)>,
+}
+
+impl MovingSlot {
+    /// Begins the next action: see [`Conditions`] for both epochs.
+    pub(crate) fn next(&mut self, applied_epoch: u64, acknowledged_epoch: u64) -> Option<Action> {
+        let action = self.handover.next(Conditions {
+            applied_epoch,
+            acknowledged_epoch,
+            has_leaving_entities: !self.leaving.is_empty(),
+            oldest_parked: self.parked.oldest_epoch(),
+        });
+        debug_assert!(
+            self.handover.is_arriving() || self.parked.count() == 0,
+            "a started slot has no parked calls"
+        );
+        action
+    }
 }
 
 /// The slots that one node hands over.
@@ -81,8 +126,10 @@ pub(crate) struct EarlyMessages {
 
 /// The result of parking a call.
 pub enum ParkResult {
-    /// The slot is here; handle the call.
-    Here(Call),
+    /// The call goes to the owner of its slot.
+    ToOwner(Call),
+    /// The call follows its slot to this node.
+    Forward(u64, Call),
     /// The call waits for the slot.
     Waits,
     /// Too many calls are waiting.
@@ -90,65 +137,128 @@ pub enum ParkResult {
 }
 
 impl Handovers {
+    /// Reads or changes the state.
+    pub(crate) fn with<R>(&self, edit: impl FnOnce(&mut Moves) -> R) -> R {
+        let mut moves = self.moves.lock();
+        let result = edit(&mut moves);
+        self.has_moves.store(!moves.slots.is_empty(), Ordering::Release);
+        result
+    }
+
+    /// Reads or changes one slot. `None`: the slot does not move.
+    pub(crate) fn with_slot<R>(
+        &self,
+        slot_key: SlotKey,
+        edit: impl FnOnce(&mut MovingSlot) -> R,
+    ) -> Option<R> {
+        if !self.has_moves() {
+            return None;
+        }
+        self.moves.lock().slots.get_mut(&slot_key).map(edit)
+    }
+
+    /// Whether any slot moves to or from this node.
+    pub(crate) fn has_moves(&self) -> bool {
+        self.has_moves.load(Ordering::Acquire)
+    }
+
     /// Whether a slot is moving to this node.
     pub fn awaits(&self, role: Role, slot: u16) -> bool {
-        self.arriving_count() > 0 && self.arriving.lock().contains_key(&(role, slot))
+        self.with_slot((role, slot), |it| it.handover.is_arriving()).unwrap_or(false)
     }
 
-    /// Parks a call if its slot is moving to this node.
-    pub fn park(&self, kind: &KindInfo, slot: u16, address: &BareJid, call: Call) -> ParkResult {
-        if self.arriving_count.load(Ordering::Acquire) == 0 {
-            return ParkResult::Here(call);
+    /// Parks a call if it must wait for its slot. A call without a first epoch gets `epoch`.
+    pub fn park(
+        &self,
+        membership: &Membership,
+        kind: &KindInfo,
+        slot: u16,
+        address: &BareJid,
+        epoch: u64,
+        mut call: Call,
+    ) -> ParkResult {
+        let mut moves = self.moves.lock();
+        let (Some(moving), Call::Input(input, delivery)) =
+            (moves.slots.get_mut(&(kind.role, slot)), &mut call)
+        else {
+            return ParkResult::ToOwner(call);
+        };
+        let first_epoch = *delivery.first_epoch.get_or_insert(epoch);
+        match moving.handover.route(first_epoch) {
+            Route::Forward(to) if !membership.is_dead(to.0) => return ParkResult::Forward(to.0, call),
+            // The state machine learns of a death just after the router.
+            Route::Forward(_) if moving.handover.is_arriving() => {}
+            Route::Forward(_) | Route::ToOwner => return ParkResult::ToOwner(call),
+            Route::Park => {}
         }
-        let is_owed =
-            matches!(&call, Call::Input(Input::Stanza(stanza), _) if input::must_be_delivered(stanza));
+
+        // A call of an older view can have had its effect, so it must get no error. The queue of its sender bounds such calls.
+        let is_owed = matches!(input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
         let parked_max = if is_owed { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
-        match self.arriving.lock().get_mut(&(kind.role, slot)) {
-            None => ParkResult::Here(call),
-            Some(arrival) if arrival.count() >= parked_max => ParkResult::Full(call),
-            Some(arrival) => {
-                // The sender of a call with a durable idempotency key repeats it.
-                let is_repeatable = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some_and(|key| !key.is_volatile()));
-                let parked = Box::new((kind.id, address.clone(), call));
-                arrival.park(view_acks::current_source(), is_repeatable, parked);
-                ParkResult::Waits
-            }
+        if first_epoch >= epoch && moving.parked.count() >= parked_max {
+            return ParkResult::Full(call);
         }
+
+        // The call may have waited for the view that has removed its sender: see `ParkedCalls::discard_from`.
+        let parked = ParkedCall { kind: kind.id, address: address.clone(), call };
+        if !parked.replaceable_sender().is_some_and(|node| membership.is_dead(node)) {
+            moving.parked.push(first_epoch, parked);
+        }
+        ParkResult::Waits
     }
 
-    /// Whether an entity has left before its slot. Then this node has no newer state of it.
-    pub fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
-        self.leaving.has_left(slot_key, entity)
+    /// Parks a call that this node had sent to a dead owner. Returns the call if its slot does not wait.
+    pub fn park_repetition(&self, kind: &KindInfo, slot: u16, address: &BareJid, call: Call) -> Option<Call> {
+        let mut moves = self.moves.lock();
+        let arriving = moves.slots.get_mut(&(kind.role, slot)).filter(|it| it.handover.is_arriving());
+        let (Some(moving), Call::Input(_, delivery)) = (arriving, &call) else { return Some(call) };
+
+        let first_epoch = delivery.first_epoch.unwrap_or_default();
+        moving.parked.push(first_epoch, ParkedCall { kind: kind.id, address: address.clone(), call });
+        None
     }
 
-    /// The destination of messages for a leaving slot. They take the same way as its entities, even if the slot moves
-    /// on.
-    pub fn destination(&self, slot_key: SlotKey) -> Option<u64> {
-        view_acks::current_source()?;
-        // The order matters: slots go from the first list to the second.
-        self.leaving.destination(slot_key).or_else(|| self.view_acks.destination(slot_key))
+    /// Records that an entity must leave with its slot. Returns the destination, or `None` if the slot stays.
+    pub(crate) fn add_leaving(&self, slot_key: SlotKey, entity: EntityName) -> Option<u64> {
+        self.with_slot(slot_key, |moving| {
+            let to = moving.handover.destination()?;
+            if !moving.leaving.contains(&entity) {
+                moving.leaving.push(entity);
+            }
+            Some(to.0)
+        })?
+    }
+
+    /// The moving slots whose state machines satisfy the condition.
+    pub(crate) fn select<C: FromIterator<SlotKey>>(&self, condition: impl Fn(&Handover) -> bool) -> C {
+        self.moves
+            .lock()
+            .slots
+            .iter()
+            .filter(|(_, it)| condition(&it.handover))
+            .map(|(key, _)| *key)
+            .collect()
+    }
+
+    /// The slots that wait only for their snapshots in the store.
+    pub(crate) fn awaiting_snapshots(&self) -> HashSet<SlotKey> {
+        self.select(|handover| handover.running() == Some(Action::RestoreSnapshots))
     }
 
     /// The number of slots that are leaving.
     pub fn leaving_count(&self) -> usize {
-        self.leaving.count() + self.view_acks.departed_count()
+        self.moves.lock().slots.values().filter(|it| it.handover.is_leaving()).count()
     }
 
     /// The number of slots that are arriving.
     pub fn arriving_count(&self) -> usize {
-        self.arriving_count.load(Ordering::Acquire)
+        self.moves.lock().slots.values().filter(|it| it.handover.is_arriving()).count()
     }
 
     /// Forgets all moves, because this node is no longer a member.
     pub fn clear(&self) {
-        self.arriving.lock().clear();
-        self.arriving_count.store(0, Ordering::Release);
-        self.last_received.lock().clear();
-        self.leaving.clear();
-        self.old_owners.lock().clear();
+        drop(self.with(std::mem::take));
         *self.early.lock() = EarlyMessages::default();
-        self.replica_sources.lock().clear();
-        self.view_acks.clear();
     }
 
     /// The highest epoch that this message may have to be handled now.

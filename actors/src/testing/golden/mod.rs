@@ -25,7 +25,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::delivery::tracker::Item;
-use crate::message::{Attempt, NodeMessage, ReplicaError, RoutedMessage};
+use crate::message::{NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
 
 /// A message with its body.
@@ -86,7 +86,6 @@ fn enums(text: &mut String) {
     list::<RequestMessage>(text);
     list::<RequestError>(text);
     list::<Input>(text);
-    list::<Attempt>(text);
     list::<ReplicaError>(text);
     list::<RoutedMessage>(text);
     list::<Item>(text);

@@ -1,6 +1,7 @@
 //! One record of each kind, with all of its fields set.
 
 use jid::{BareJid, FullJid, Jid};
+use muster_cluster::handover::Transfer;
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
 use muster_proto::external::partition::{Origin, PartitionMessage};
 use muster_proto::external::{self, Protocol};
@@ -38,7 +39,7 @@ use crate::delivery::tracker::{DeliveryTracker, Difference, Item, PendingEffects
 use crate::kinds::EntityKind;
 use crate::message::batch::{Acks, Batch, ClientAck};
 use crate::message::body::DecodedBody;
-use crate::message::{Attempt, LostState, NodeMessage, ReplicaError, RoutedMessage};
+use crate::message::{LostState, NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
 
 const ROMEO: &str = "romeo@montague.lit/orchard";
@@ -470,7 +471,7 @@ pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> 
     }
     let messages = [
         NodeMessage::Snapshot { epoch, lsn, kind, body: body() },
-        NodeMessage::Handover { kind, body: body() },
+        NodeMessage::Handover { epoch, holders: vec![3], kind, body: body() },
         NodeMessage::Orphan { kind, body: body() },
     ];
     all.extend(messages.map(|message| Record::new(message, (address.clone(), machine.clone(), tracker()))));
@@ -498,18 +499,20 @@ fn without_body() -> Vec<NodeMessage> {
     let mut all = Vec::new();
     let address = || bare(JULIET);
     all.extend(mails().into_iter().map(|input| NodeMessage::Input {
+        first_epoch: Some(2),
         epoch,
         kind: Session::ID,
         origin: Some((SOCKET, 2)),
         address: address(),
         input,
     }));
-    let attempts = [Attempt::First, Attempt::Repeated, Attempt::ForwardedRepeated];
-    all.extend(routed().into_iter().zip(attempts).map(|(routed, attempt)| NodeMessage::Delivery {
+    let transfer = Transfer { epoch: 2, replicas_of: Some(muster_cluster::Incarnation(3)) };
+    let first_epochs = [None, Some(0), Some(2)];
+    all.extend(routed().into_iter().zip(first_epochs).map(|(routed, first_epoch)| NodeMessage::Delivery {
         epoch,
         number: 251,
         key: key(),
-        attempt,
+        first_epoch,
         routed,
         arrival: None,
     }));
@@ -526,11 +529,11 @@ fn without_body() -> Vec<NodeMessage> {
             epoch,
             number,
             key: key(),
-            attempt: Attempt::First,
+            first_epoch: None,
             routed: routed().remove(0),
             arrival: None,
         }),
-        NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], is_requested: true },
+        NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], transfer, may_lack_state: true },
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
         NodeMessage::RequestCopy { kind, address: address(), socket: SOCKET, dead_owner: 3 },
@@ -547,7 +550,11 @@ fn without_body() -> Vec<NodeMessage> {
         },
         NodeMessage::WriteQueue(QueueState::Full),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
-        NodeMessage::RequestSlots { epoch, role, slots: vec![2] },
+        NodeMessage::RequestSlots { epoch, role, slots: vec![2], transfer },
+        NodeMessage::RevokeReplica { epoch, kind, address: address() },
+        NodeMessage::ReplicaRevoked,
+        NodeMessage::Flush { epoch },
+        NodeMessage::Flushed,
         NodeMessage::Unreadable { number: 251 },
         NodeMessage::LostState(LostState { epoch, slots: vec![(role, 2)], survivors: vec![251] }),
     ]);

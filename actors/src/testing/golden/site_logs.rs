@@ -11,7 +11,7 @@ use serde_json::{from_value, json};
 
 use super::{Record, samples};
 use crate::kinds::EntityKind;
-use crate::message::{Attempt, NodeMessage, RoutedMessage};
+use crate::message::{NodeMessage, RoutedMessage};
 
 const SITE: SiteId = SiteId(2);
 const PARTITION: Partition = Partition(3);
@@ -52,9 +52,9 @@ pub(super) fn records() -> Vec<Record> {
     };
     let juliet = BareJid::new("juliet@capulet.lit").unwrap();
     let routed = RoutedMessage::Input(Session::ID, juliet, Input::Order(samples::orders().remove(0)));
-    let (attempt, arrival) = (Attempt::First, Some(Box::new(arrival)));
+    let arrival = Some(Box::new(arrival));
     records.push(Record::new(
-        NodeMessage::Delivery { epoch: 12, number: 251, key: None, attempt, routed, arrival },
+        NodeMessage::Delivery { epoch: 12, number: 251, key: None, first_epoch: None, routed, arrival },
         (),
     ));
     let since_10 = |Record { message, encode, reencode }| Record {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_actors::sabotage;
 use muster_simulation::sites::{self, MANTUA, PADUA, Plan, SiteAct, SiteFault, VERONA};
-use muster_simulation::{Fault, Invariant, ScheduledFault, Script, play_script};
+use muster_simulation::{Fault, Invariant, ScheduledFault, Script, play_script, races};
 
 /// The number of histories among which at least one must show the fault.
 const SEEDS: u64 = 24;
@@ -28,6 +28,13 @@ fn an_acknowledgement_before_replication_is_found() {
 #[test]
 fn an_owner_without_a_lease_is_found() {
     is_caught(sabotage::FENCE_OFF, &[Invariant::OneOwner], 6_000, &Fault::CutOff(0, false));
+}
+
+#[test]
+fn a_replica_that_was_not_revoked_is_found() {
+    sabotage::enable(sabotage::REPLICAS_STAY);
+    let violations = play_script(0, races::last_owner_dies(), false).violations;
+    assert!(violations.iter().any(|(invariant, _)| *invariant == Invariant::ChangeStays), "{violations:?}");
 }
 
 #[test]

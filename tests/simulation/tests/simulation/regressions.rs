@@ -201,7 +201,7 @@ fn an_orderly_stop_ends_without_a_link() {
 /// node that had been isolated.
 #[test]
 fn an_old_replica_does_not_replace_a_newer_state() {
-    reach("replica-arrives-after-entity-left", &races::late_replica());
+    reach("replica-of-surviving-entity", &races::late_replica());
 }
 
 /// Otherwise two replicas would be lost at the same time.
@@ -431,5 +431,27 @@ fn a_node_that_is_impaired_for_a_long_time_withdraws_once_and_loses_nothing() {
         {
             assert_eq!(play(seed, nodes, &[(1_000, 45_000, fault.clone())]) - calm, views, "{fault:?}");
         }
+    }
+}
+
+/// Regression: a moved slot started after four seconds, and its entities took the stalled messages for duplicates.
+#[test]
+fn a_stop_waits_for_the_messages_of_a_stalled_link() {
+    reach("older-message-arrives-late", &races::stop_beside_stalled_link());
+}
+
+#[test]
+fn of_two_nodes_that_exchange_only_pings_one_leaves() {
+    let outcome = hold(0, races::link_carries_only_pings());
+    assert!(outcome.marks["stuck-link-stays-closed"] > 0);
+    // Each of the four starts takes two views.
+    assert!(outcome.epoch > 8, "{}", outcome.history);
+}
+
+/// Regression: the drained node promoted its old replicas, which undid blocks and forked journals.
+#[test]
+fn a_drained_node_brings_back_no_old_state() {
+    for seed in 0..3 {
+        hold(seed, races::last_owner_dies());
     }
 }

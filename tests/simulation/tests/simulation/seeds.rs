@@ -1,9 +1,10 @@
 //! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it, `SEEDS=n` sets their number,
-//! `FIRST=n` the first seed. `SITES=3` chooses the histories with sites.
+//! `FIRST=n` the first seed, and `STEP=n` the distance between two seeds.
+//! `SITES=3` chooses the histories with sites.
 
 use std::backtrace::Backtrace;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -73,7 +74,8 @@ fn attempt(seed: u64, totals: &Mutex<Totals>) -> Option<Failure> {
     outcome.tolerated.iter().for_each(|invariant| *totals.tolerated.entry(*invariant).or_default() += 1);
     outcome.marks.iter().for_each(|(mark, count)| *totals.marks.entry(mark).or_default() += count.min(&1));
     let (invariant, what) = outcome.violations.first()?;
-    Some((seed, format!("{invariant:?}: {what}"), outcome.history))
+    let all = BTreeSet::from_iter(outcome.violations.iter().map(|(invariant, _)| invariant));
+    Some((seed, format!("{all:?}, first {invariant:?}: {what}"), outcome.history))
 }
 
 #[test]
@@ -86,6 +88,7 @@ fn every_history_keeps_the_promise() {
     }
     let default = if has_sites() { SEEDS_WITH_SITES } else { SEEDS };
     let (first, count) = (number("FIRST").unwrap_or(0), number("SEEDS").unwrap_or(default));
+    let step = number("STEP").unwrap_or(1);
     let next = AtomicU64::new(first);
     let (failures, totals) = (Mutex::new(vec![]), Mutex::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -93,8 +96,8 @@ fn every_history_keeps_the_promise() {
         for _ in 0..threads {
             scope.spawn(|| {
                 loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= first + count {
+                    let seed = next.fetch_add(step, Ordering::Relaxed);
+                    if seed >= first + count * step {
                         return;
                     }
                     let failed = attempt(seed, &totals);
@@ -118,7 +121,7 @@ fn every_history_keeps_the_promise() {
     println!("not demanded, and seen: {tolerated:?}\nhistories for each mark: {marks:#?}");
     let list: Vec<String> = failures.iter().map(|(seed, why, _)| format!("seed {seed}: {why}")).collect();
     assert!(list.is_empty(), "{} of {count} histories:\n{}", list.len(), list.join("\n"));
-    if count >= SEEDS_FOR_ALL_MARKS && !has_sites() {
+    if count >= SEEDS_FOR_ALL_MARKS && step == 1 && !has_sites() {
         let missing = Vec::from_iter(marks.keys().filter(|mark| marks[*mark] == 0));
         assert!(!marks.is_empty(), "this build has no marks");
         assert!(missing.is_empty(), "no history reaches {missing:?}: add a script to races.rs");

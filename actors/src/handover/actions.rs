@@ -1,0 +1,150 @@
+//! Performs the actions of the state machines of moving slots. Slots that need the same action share its work.
+
+use std::sync::atomic::Ordering;
+
+use muster_cluster::handover::{Action, Transfer};
+use muster_cluster::map::HashMap;
+use muster_cluster::{Incarnation, Role};
+
+use super::HandoverDriver;
+use crate::message::NodeMessage;
+use crate::state::moving_slots::parked::ParkedCall;
+use crate::state::moving_slots::{Moves, SlotKey};
+
+/// Actions that have begun, each with its slots.
+type Actions = HashMap<Action, Vec<SlotKey>>;
+
+impl HandoverDriver<'_> {
+    /// As [`Self::advance_slots`], after an event that can concern any slot.
+    pub(super) fn advance_all_slots(&self) {
+        self.advance_slots(self.handovers.select(|handover| handover.running().is_none()));
+    }
+
+    /// Performs the actions of these slots until each slot waits or has finished. Any thread may call this at any time.
+    pub(super) fn advance_slots(&self, mut slots: Vec<SlotKey>) {
+        loop {
+            slots.extend(self.advance_flush());
+            if slots.is_empty() {
+                return;
+            }
+
+            let actions = self.handovers.with(|moves| self.begin_actions(moves, std::mem::take(&mut slots)));
+            for (action, acting) in actions {
+                if self.perform_action(action, &acting) {
+                    self.handovers.with(|moves| moves.finish(action, &acting));
+                    slots.extend(acting);
+                }
+            }
+        }
+    }
+
+    /// The store has no further snapshots for these slots.
+    pub(crate) fn snapshots_restored(&self, slots: Vec<SlotKey>) {
+        self.handovers.with(|moves| moves.finish(Action::RestoreSnapshots, &slots));
+        self.advance_slots(slots);
+    }
+
+    /// Asks each state machine for its next action, and removes those that have finished.
+    fn begin_actions(&self, moves: &mut Moves, slots: Vec<SlotKey>) -> Actions {
+        let applied_epoch = self.handovers.applied_epoch.load(Ordering::Acquire);
+        let acknowledged_epoch = self.acknowledged_epoch(moves);
+        let mut actions = Actions::default();
+
+        for slot_key in slots {
+            let Some(moving) = moves.slots.get_mut(&slot_key) else { continue };
+            if let Some(action) = moving.next(applied_epoch, acknowledged_epoch) {
+                actions.entry(action).or_default().push(slot_key);
+            } else if moving.handover.is_finished() {
+                moves.slots.remove(&slot_key);
+                moves.stalled_since = None;
+            }
+        }
+
+        if moves.slots.is_empty() {
+            moves.slots.shrink_to_fit();
+        }
+        actions
+    }
+
+    /// Returns whether the action is complete. Otherwise a later event finishes it.
+    fn perform_action(&self, action: Action, slots: &[SlotKey]) -> bool {
+        match action {
+            Action::Promote(owner) => {
+                let promoted = self.promote(&slots.iter().map(|slot_key| (*slot_key, owner.0)).collect());
+                self.resume_promoted(&promoted);
+            }
+            Action::RestoreSnapshots => {
+                self.context.lifecycle.stops.restore_due.notify_one();
+                return false;
+            }
+            Action::ReportLoss => self.report_lost_state(slots),
+            Action::Release { before, to } => self.release_parked(slots, before, to),
+            Action::Flush => {
+                self.handovers.with(|moves| moves.barriers.queue_flush(slots));
+                return false;
+            }
+            Action::Report { to, epoch, may_lack_state } => {
+                for role in Role::ALL {
+                    let slots = slots.iter().filter(|it| it.0 == role).map(|it| it.1).collect();
+                    self.send_slots_moved(
+                        to.0,
+                        role,
+                        slots,
+                        Transfer { epoch, replicas_of: None },
+                        may_lack_state,
+                    );
+                }
+            }
+        }
+        true
+    }
+
+    fn release_parked(&self, slots: &[SlotKey], before: u64, to: Option<Incarnation>) {
+        for slot_key in slots {
+            let calls = self.handovers.with_slot(*slot_key, |moving| moving.parked.take_before(before));
+            for ParkedCall { kind, address, call } in calls.unwrap_or_default() {
+                self.context.call_after_waiting(kind, &address, call, to.map(|node| node.0));
+            }
+        }
+    }
+
+    /// See [`NodeMessage::SlotsMoved`].
+    pub(super) fn send_slots_moved(
+        &self,
+        to: u64,
+        role: Role,
+        slots: Vec<u16>,
+        transfer: Transfer,
+        may_lack_state: bool,
+    ) {
+        if !slots.is_empty() {
+            let epoch = self.membership.epoch();
+            self.context.send_after_deliveries(
+                to,
+                NodeMessage::SlotsMoved { epoch, role, slots, transfer, may_lack_state },
+            );
+        }
+    }
+
+    /// See [`NodeMessage::SlotsMoved`].
+    pub fn handle_slots_moved(
+        &self,
+        from: u64,
+        role: Role,
+        slots: &[u16],
+        transfer: Transfer,
+        may_lack_state: bool,
+    ) {
+        let slots = Vec::from_iter(slots.iter().map(|slot| (role, *slot)));
+        self.handovers.with(|moves| {
+            for slot_key in &slots {
+                let Some(moving) = moves.slots.get_mut(slot_key) else { continue };
+                moving.handover.receive(Incarnation(from), transfer);
+                if may_lack_state {
+                    moving.handover.suspect_loss();
+                }
+            }
+        });
+        self.advance_slots(slots);
+    }
+}

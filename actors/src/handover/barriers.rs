@@ -1,0 +1,75 @@
+//! The messages of the two [barriers](crate::state::moving_slots::barriers) of a handover.
+//!
+//! A barrier does not wait for a member that is still joining. Such a member has no entities and no connections.
+
+use futures_util::future::join_all;
+use muster_cluster::critical;
+use muster_cluster::handover::Action;
+
+use super::HandoverDriver;
+use crate::message::NodeMessage;
+use crate::runtime::executor::Executor;
+use crate::state::moving_slots::{Moves, SlotKey};
+
+impl HandoverDriver<'_> {
+    /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
+    /// one. The report follows the events that sockets repeat after a failover.
+    pub(super) fn send_view_ack(&self, epoch: u64) {
+        let context = self.context.clone();
+        actix_rt::spawn(critical::task("view-ack", async move {
+            context.sockets.failovers_handled().await;
+            join_all(context.link_executors.iter().map(Executor::barrier)).await;
+            join_all(context.executors.iter().map(Executor::barrier)).await;
+
+            for node in context.membership.others() {
+                #[cfg(feature = "next-version")]
+                drop(context.send(node, NodeMessage::Steps(epoch)));
+                context.send_after_deliveries(node, NodeMessage::ViewAck { epoch });
+            }
+            context.handover().handle_view_ack(context.membership.me(), epoch);
+        }));
+    }
+
+    /// That node has applied the view of this epoch.
+    pub fn handle_view_ack(&self, node: u64, epoch: u64) {
+        let was_last = self.handovers.with(|moves| {
+            let before = moves.barriers.acknowledged_by([node]);
+            moves.barriers.acknowledge(node, epoch);
+            self.acknowledged_epoch(moves) > before
+        });
+
+        if was_last {
+            self.advance_all_slots();
+        }
+    }
+
+    /// The last epoch that this node and all active members have acknowledged.
+    pub(super) fn acknowledged_epoch(&self, moves: &Moves) -> u64 {
+        moves
+            .barriers
+            .acknowledged_by(self.membership.active_others().into_iter().chain([self.membership.me()]))
+    }
+
+    /// That node has answered the running flush.
+    pub fn handle_flushed(&self, node: u64) {
+        self.handovers.with(|moves| moves.barriers.answer_flush(node));
+        self.advance_slots(Vec::new());
+    }
+
+    /// Begins or ends a flush, if that is due. Returns the slots of an ended flush.
+    pub(super) fn advance_flush(&self) -> Vec<SlotKey> {
+        let (asked, flushed) = self.handovers.with(|moves| {
+            // The members are read under the lock, so that the flush does not miss their removal.
+            let members = self.membership.active_others();
+            let asked = if moves.barriers.begin_flush(&members) { members } else { Vec::new() };
+            let flushed = moves.barriers.end_flush();
+            moves.finish(Action::Flush, &flushed);
+            (asked, flushed)
+        });
+
+        for node in asked {
+            self.context.send_after_deliveries(node, NodeMessage::Flush { epoch: self.membership.epoch() });
+        }
+        flushed
+    }
+}
