@@ -25,7 +25,7 @@ bitflags! {
 }
 
 /// A role that owns slots. Each role has its own table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
     /// Accounts in use.
     Sessions,

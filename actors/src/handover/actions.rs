@@ -1,9 +1,9 @@
 //! Performs the actions of the state machines of moving slots. Slots that need the same action share its work.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use muster_cluster::handover::{Action, Transfer};
-use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, Role};
 
 use super::HandoverDriver;
@@ -12,7 +12,7 @@ use crate::state::moving_slots::parked::ParkedCall;
 use crate::state::moving_slots::{Moves, SlotKey};
 
 /// Actions that have begun, each with its slots.
-type Actions = HashMap<Action, Vec<SlotKey>>;
+type Actions = BTreeMap<Action, Vec<SlotKey>>;
 
 impl HandoverDriver<'_> {
     /// As [`Self::advance_slots`], after an event that can concern any slot.
@@ -51,17 +51,13 @@ impl HandoverDriver<'_> {
         let mut actions = Actions::default();
 
         for slot_key in slots {
-            let Some(moving) = moves.slots.get_mut(&slot_key) else { continue };
+            let Some(moving) = moves.slots.get_mut(slot_key) else { continue };
             if let Some(action) = moving.next(applied_epoch, acknowledged_epoch) {
                 actions.entry(action).or_default().push(slot_key);
             } else if moving.handover.is_finished() {
-                moves.slots.remove(&slot_key);
+                moves.slots.remove(slot_key);
                 moves.stalled_since = None;
             }
-        }
-
-        if moves.slots.is_empty() {
-            moves.slots.shrink_to_fit();
         }
         actions
     }
@@ -138,7 +134,7 @@ impl HandoverDriver<'_> {
         let slots = Vec::from_iter(slots.iter().map(|slot| (role, *slot)));
         self.handovers.with(|moves| {
             for slot_key in &slots {
-                let Some(moving) = moves.slots.get_mut(slot_key) else { continue };
+                let Some(moving) = moves.slots.get_mut(*slot_key) else { continue };
                 moving.handover.receive(Incarnation(from), transfer);
                 if may_lack_state {
                     moving.handover.suspect_loss();

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 
 use jid::BareJid;
 use muster_cluster::handover::Source;
-use muster_cluster::map::{HashMap, HashSet};
+use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, RoutingTable, Slot, View, reached};
 
 use crate::context::NodeContext;
@@ -25,6 +25,7 @@ use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
 use crate::other_sites::NodeEvent;
 use crate::runtime::membership::{Membership, active_others};
+use crate::state::moving_slots::slot_map::SlotSet;
 use crate::state::moving_slots::table_diff::{GainedSlot, TableDiff};
 use crate::state::moving_slots::{Handovers, SlotKey};
 use crate::state::registry::EntityRegistry;
@@ -146,7 +147,7 @@ impl HandoverDriver<'_> {
 
         self.handovers.with(|moves| {
             for &GainedSlot { slot_key, previous_owner, previous_backup } in &diff.gained {
-                let can_start = !needs_snapshots && !moves.slots.contains_key(&slot_key);
+                let can_start = !needs_snapshots && !moves.slots.contains(slot_key);
                 let (source, asked) = match previous_owner {
                     None if can_start => continue,
                     None => (Source::Nobody, vec![]),
@@ -159,7 +160,7 @@ impl HandoverDriver<'_> {
                     Some(owner) => (Source::ReplicasOf(Incarnation(owner)), others.clone()),
                 };
 
-                let handover = &mut moves.slots.entry(slot_key).or_default().handover;
+                let handover = &mut moves.slots.add(slot_key).handover;
                 handover.arrive(new.epoch(), source, asked, needs_snapshots);
                 if matches!(source, Source::ReplicasOf(_)) && (may_lack_replicas || previous_backup.is_none())
                 {
@@ -183,7 +184,7 @@ impl HandoverDriver<'_> {
                 moves.barriers.remove_member(*node);
             }
 
-            for ((role, slot), moving) in &mut moves.slots {
+            for ((role, slot), moving) in moves.slots.iter_mut() {
                 let handover = &mut moving.handover;
                 let loses_source = handover.requests().any(|(node, _)| diff.dead.contains(&node.0));
                 reached!("old-owner-dies-during-handover", if loses_source);
@@ -193,7 +194,7 @@ impl HandoverDriver<'_> {
                     handover.suspect_loss();
                 }
 
-                let owner = new.owner(*role, Slot(*slot)).map(|owner| owner.incarnation);
+                let owner = new.owner(role, Slot(slot)).map(|owner| owner.incarnation);
                 handover.remove_members(new.epoch(), &others, owner.filter(|owner| owner.0 != me));
                 moving.parked.discard_from(|node| diff.dead.contains(&node));
             }
@@ -204,19 +205,19 @@ impl HandoverDriver<'_> {
     fn release_slots(&self, [old, new]: [&RoutingTable; 2], diff: &TableDiff) {
         self.handovers.with(|moves| {
             for (slot_key, to) in &diff.leaving {
-                let moving = moves.slots.entry(*slot_key).or_default();
+                let moving = moves.slots.add(*slot_key);
                 moving.handover.depart(old.epoch(), new.epoch(), Incarnation(*to));
             }
         });
 
-        let leaving: HashSet<SlotKey> = self.handovers.select(|handover| handover.destination().is_some());
+        let leaving: SlotSet = self.handovers.select(|handover| handover.destination().is_some());
         for registry in self.context.kinds.iter() {
             registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
             if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
                 continue;
             }
             registry.call_in_slots(
-                |slot_key| leaving.contains(&slot_key),
+                |slot_key| leaving.contains(slot_key),
                 |slot_key, address| {
                     self.handovers.add_leaving(slot_key, (registry.kind.id, address.clone())).map(Call::Leave)
                 },
@@ -239,7 +240,7 @@ impl HandoverDriver<'_> {
     pub(crate) fn entity_left(&self, slot_key: SlotKey, entity: EntityName) {
         let is_last = self.handovers.with(|moves| {
             moves.stalled_since = None;
-            let Some(moving) = moves.slots.get_mut(&slot_key) else { return false };
+            let Some(moving) = moves.slots.get_mut(slot_key) else { return false };
             moving.leaving.retain(|it| *it != entity);
             moving.passed.push(entity);
             moving.leaving.is_empty()

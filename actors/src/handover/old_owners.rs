@@ -44,11 +44,12 @@ impl HandoverDriver<'_> {
             for (slot, node) in &diff.moved {
                 let given = moves.old_owners.entry(*node).or_default();
                 given.epoch = epoch;
-                given.slots.insert(*slot);
+                given.slots.add(*slot);
             }
 
-            let dead = moves.old_owners.extract_if(|node, _| !diff.is_alive(*node));
-            interrupted.extend(dead.flat_map(|(_, given)| given.slots));
+            for (_, given) in moves.old_owners.extract_if(.., |node, _| !diff.is_alive(*node)) {
+                interrupted.extend(given.slots.keys());
+            }
             if !interrupted.is_empty() {
                 moves.last_failover = Some(epoch);
             }

@@ -3,6 +3,8 @@
 //! So the new owner asks all members. A member answers when it has sent all that it has, and the new owner repeats its
 //! question until then. A live previous owner gets the same question, because it may have missed the view that moved the slot.
 
+use std::collections::BTreeMap;
+
 use jid::BareJid;
 use muster_cluster::handover::Transfer;
 use muster_cluster::map::{HashMap, HashSet};
@@ -30,11 +32,11 @@ impl HandoverDriver<'_> {
 
     /// Asks each node for the slots that wait for it. Called after a death, and periodically.
     pub fn request_slots(&self) {
-        let mut requests: HashMap<_, Vec<u16>> = HashMap::default();
+        let mut requests: BTreeMap<_, Vec<u16>> = BTreeMap::new();
         self.handovers.with(|moves| {
-            for ((role, slot), moving) in &moves.slots {
+            for ((role, slot), moving) in moves.slots.iter() {
                 for (node, transfer) in moving.handover.requests() {
-                    requests.entry((node, *role, transfer)).or_default().push(*slot);
+                    requests.entry((node, role, transfer)).or_default().push(slot);
                 }
             }
         });
@@ -58,7 +60,7 @@ impl HandoverDriver<'_> {
         // A leaving entity adds a replica here, so the departures are checked first.
         let count = slots.len();
         self.handovers.with(|moves| {
-            let handover = |slot: &u16| moves.slots.get(&(role, *slot)).map(|moving| &moving.handover);
+            let handover = |slot: &u16| moves.slots.get((role, *slot)).map(|moving| &moving.handover);
             slots.retain(|slot| handover(slot).is_none_or(|it| it.has_handed_over(transfer.epoch)));
         });
         reached!("slot-waits-for-earlier-owner", if transfer.replicas_of.is_some() && slots.len() < count);

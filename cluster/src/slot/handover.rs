@@ -83,7 +83,7 @@ pub struct Conditions {
 }
 
 /// Work for the node. The node calls [`Handover::finish`] after each action.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Action {
     /// Start the entities from the replicas of this dead owner.
     Promote(Incarnation),

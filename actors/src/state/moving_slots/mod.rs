@@ -2,21 +2,23 @@
 
 pub mod barriers;
 pub mod parked;
+pub mod slot_map;
 pub mod table_diff;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use jid::BareJid;
 use muster_cluster::Role;
 use muster_cluster::handover::{Action, Conditions, Handover, Route};
-use muster_cluster::map::{HashMap, HashSet};
+use muster_cluster::map::HashSet;
 use muster_proto::machine::Input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::barriers::Barriers;
 use self::parked::{ParkedCall, ParkedCalls};
+use self::slot_map::{SlotMap, SlotSet};
 use crate::delivery::input;
 use crate::message::NodeMessage;
 use crate::message::body::EntitySnapshot;
@@ -54,10 +56,10 @@ pub struct Handovers {
 /// All that this node knows of unfinished handovers.
 #[derive(Default)]
 pub(crate) struct Moves {
-    pub(crate) slots: HashMap<SlotKey, MovingSlot>,
+    pub(crate) slots: SlotMap<MovingSlot>,
     pub(crate) barriers: Barriers,
     /// The members that have not announced the end of their handovers.
-    pub(crate) old_owners: HashMap<u64, GivenSlots>,
+    pub(crate) old_owners: BTreeMap<u64, GivenSlots>,
     /// The epoch of the last view that has removed an owner, or one of these members.
     pub(crate) last_failover: Option<u64>,
     /// When a periodic check first found that no slot and no entity had advanced since the previous one.
@@ -68,7 +70,7 @@ impl Moves {
     /// This node has performed an action for these slots.
     pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
         for slot_key in slots {
-            if let Some(moving) = self.slots.get_mut(slot_key) {
+            if let Some(moving) = self.slots.get_mut(*slot_key) {
                 moving.handover.finish(action);
                 if action == Action::Flush {
                     // The next owner may die with these entities, and then a later arrival needs their replicas.
@@ -114,7 +116,7 @@ impl MovingSlot {
 pub(crate) struct GivenSlots {
     /// The epoch of the last view that has moved one of them.
     pub(crate) epoch: u64,
-    pub(crate) slots: HashSet<SlotKey>,
+    pub(crate) slots: SlotSet,
 }
 
 #[derive(Default)]
@@ -154,7 +156,7 @@ impl Handovers {
         if !self.has_moves() {
             return None;
         }
-        self.moves.lock().slots.get_mut(&slot_key).map(edit)
+        self.moves.lock().slots.get_mut(slot_key).map(edit)
     }
 
     /// Whether any slot moves to or from this node.
@@ -179,7 +181,7 @@ impl Handovers {
     ) -> ParkResult {
         let mut moves = self.moves.lock();
         let (Some(moving), Call::Input(input, delivery)) =
-            (moves.slots.get_mut(&(kind.role, slot)), &mut call)
+            (moves.slots.get_mut((kind.role, slot)), &mut call)
         else {
             return ParkResult::ToOwner(call);
         };
@@ -210,7 +212,7 @@ impl Handovers {
     /// Parks a call that this node had sent to a dead owner. Returns the call if its slot does not wait.
     pub fn park_repetition(&self, kind: &KindInfo, slot: u16, address: &BareJid, call: Call) -> Option<Call> {
         let mut moves = self.moves.lock();
-        let arriving = moves.slots.get_mut(&(kind.role, slot)).filter(|it| it.handover.is_arriving());
+        let arriving = moves.slots.get_mut((kind.role, slot)).filter(|it| it.handover.is_arriving());
         let (Some(moving), Call::Input(_, delivery)) = (arriving, &call) else { return Some(call) };
 
         let first_epoch = delivery.first_epoch.unwrap_or_default();
@@ -236,7 +238,7 @@ impl Handovers {
             .slots
             .iter()
             .filter(|(_, it)| condition(&it.handover))
-            .map(|(key, _)| *key)
+            .map(|(key, _)| key)
             .collect()
     }
 

@@ -1,5 +1,7 @@
 //! The differences between two tables, as one node needs them.
 
+use std::collections::BTreeSet;
+
 use muster_cluster::map::HashSet;
 use muster_cluster::{Member, Role, RoutingTable, Slot, State};
 
@@ -29,12 +31,12 @@ pub(crate) struct TableDiff {
     /// An owner that was up has died without a backup node.
     pub(crate) has_unreplicated_death: bool,
     pub(crate) dead: HashSet<u64>,
-    alive: HashSet<u64>,
+    alive: BTreeSet<u64>,
 }
 
 impl TableDiff {
     pub(crate) fn between(old: &RoutingTable, new: &RoutingTable, me: u64) -> Self {
-        let members = |table: &RoutingTable| -> HashSet<u64> {
+        let members = |table: &RoutingTable| -> BTreeSet<u64> {
             let is_there = |member: &&Member| member.state != State::Down;
             table.view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
         };
