@@ -25,6 +25,7 @@ use crate::account_providers::AccountProviders;
 use crate::account_providers::removal_hooks::RemovalHooks;
 use crate::delivery::completion::Completion;
 use crate::delivery::store_outage::StoreOutage;
+use crate::delivery::tracker::TrackerTime;
 use crate::diagnostics::Diagnostics;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::call::{Call, Inspector};
@@ -296,6 +297,11 @@ impl NodeContext {
     /// The cluster time and the date.
     pub fn clocks(&self) -> Clocks {
         Clocks { now: self.now(), date: now() }
+    }
+
+    /// The time at which a tracker records an input now.
+    pub(crate) fn tracker_time(&self) -> TrackerTime {
+        TrackerTime { retention_seconds: self.deliveries.retention.seconds(), ..self.now().into() }
     }
 
     /// Time, randomness and settings for one step of a machine.

@@ -48,7 +48,7 @@ pub use node_id::{Incarnation, NodeId, NodeIdError};
 pub use register::{MemoryRegister, RegisterError, ViewRegister};
 pub use ring::{RoutingTable, Share};
 pub use shared::Addresses;
-pub use slot::{Lsn, ReplicaSet, Slot, handover, hash64};
+pub use slot::{HandledNumbers, Lsn, ReplicaSet, Slot, handover, hash64};
 pub use status::{GossipReport, LinkStatus, Liveness, Load, MemberStatus, Phase, Status};
 pub use tls::{TlsReader, link_context_builder};
 pub use view::{Member, Role, Roles, State, View};

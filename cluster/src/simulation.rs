@@ -39,6 +39,10 @@ pub trait Environment: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// See [`sequence_step`].
+    fn sequence_step(&self) -> u32 {
+        1
+    }
     /// The value that replaces a time limit: see [`time_limit`].
     fn time_limit(&self, limit: Duration) -> Duration {
         limit
@@ -130,6 +134,11 @@ pub(crate) fn skipped_time() -> Duration {
 /// A time limit on which no safety may rest. A simulation shortens it to check that.
 pub fn time_limit(limit: Duration) -> Duration {
     node(|node| node.time_limit(limit)).unwrap_or(limit)
+}
+
+/// The distance between two sequence numbers, which is 1. A simulation raises it, so that a window holds few messages or none.
+pub fn sequence_step() -> u32 {
+    node(Environment::sequence_step).unwrap_or(1)
 }
 
 /// The time since 1970: the simulated node's, or the system's.

@@ -5,12 +5,11 @@
 
 use muster_proto::machine::StanzaKey;
 use muster_proto::stanza::Stanza;
-use tokio::time::Instant;
 
 use super::Socket;
 use crate::delivery::completion::IdempotencyKey;
 use crate::delivery::input::is_response;
-use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS, TrackerTime};
+use crate::delivery::tracker::{DeliveryTracker, TrackerTime, seconds};
 
 /// Two sets of keys, each with the limits of a tracker.
 #[derive(Default)]
@@ -20,13 +19,15 @@ pub(super) struct WrittenKeys {
     before_failover: DeliveryTracker,
     /// The highest [`StanzaKey::failovers`] so far.
     failovers: u32,
-    last_write: Option<Instant>,
+    /// In seconds of the cluster time.
+    last_write: u32,
 }
 
 impl WrittenKeys {
     /// Records a key. Returns whether another owner, or an earlier run of a request, has sent its stanza.
     fn record(&mut self, key: StanzaKey, is_response: bool, time: TrackerTime) -> bool {
-        let (failovers, key) = (key.failovers, IdempotencyKey { source: key.source, number: key.number });
+        let failovers = key.failovers;
+        let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.number);
         let is_repeated = failovers == StanzaKey::REPEATED;
         if failovers > self.failovers && !is_repeated {
             (self.before_failover, self.failovers) = (self.all.clone(), failovers);
@@ -35,7 +36,7 @@ impl WrittenKeys {
         let is_late = is_repeated || failovers < self.failovers;
         let others = if is_late { &self.all } else { &self.before_failover };
         // Many responses can overtake a slow one.
-        let is_duplicate = others.contains(key) && !(is_response && others.is_below_window(key));
+        let is_duplicate = others.contains(key) && !(is_response && others.is_confirmed(key));
         if is_late {
             self.before_failover.record(key, time);
         }
@@ -47,20 +48,15 @@ impl WrittenKeys {
 impl Socket {
     /// Records a stanza for the client. Returns whether the client has got it before.
     pub(super) fn record_written(&mut self, key: StanzaKey, stanza: &Stanza) -> bool {
-        let time = self.context.store_outage.tracker_time(self.context.now());
+        let time = self.context.tracker_time();
         let written = self.written.get_or_insert_default();
-        written.last_write = Some(Instant::now());
+        written.last_write = seconds(time.now);
         written.record(key, is_response(stanza), time)
     }
 
     /// Frees the keys when no sender can repeat their inputs any more.
     pub(super) fn expire_written(&mut self) {
-        let last_write = self.written.as_ref().and_then(|written| written.last_write);
-        if last_write.is_some_and(|at| at.elapsed().as_secs() > SILENT_SECONDS)
-            && !self.context.store_outage.is_recent()
-        {
-            self.written = None;
-        }
+        self.written.take_if(|written| self.context.tracker_time().remaining(written.last_write).is_zero());
     }
 }
 
@@ -72,7 +68,7 @@ mod tests {
     fn only_a_stanza_that_another_owner_has_sent_is_a_duplicate() {
         let (mut keys, time) = (
             WrittenKeys::default(),
-            TrackerTime { now: Default::default(), keeps_sources: false, fans_out: false },
+            TrackerTime { now: Default::default(), retention_seconds: 660, fans_out: false },
         );
         let key = |failovers, number| StanzaKey { source: 1, number, failovers };
         let mut record = |(failovers, number)| keys.record(key(failovers, number), false, time);

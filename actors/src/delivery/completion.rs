@@ -22,6 +22,10 @@ use crate::poison::Fingerprint;
 
 /// Sources that have the same quotient by this number are adjacent. A tracker can keep them in one entry.
 pub const ADJACENT_SOURCES: u64 = 64;
+/// The distance of an unknown watermark. It is far from the point at which numbers wrap around.
+const UNCONFIRMED_MAX: u32 = 1 << 29;
+/// Covers the rounding to seconds, and the difference between the cluster times of two nodes.
+const CLOCK_MARGIN_SECONDS: u32 = 2;
 
 /// Identifies a message. A repeated message has the same key, and its receiver drops it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -30,18 +34,47 @@ pub struct IdempotencyKey {
     pub source: u64,
     /// The number at the source. It rises and wraps around.
     pub number: u32,
+    /// So many numbers before this one can be unconfirmed: see [`Self::watermark`].
+    unconfirmed: u32,
+    /// Only a repetition has this: no receiver has got the message before this cluster time, in seconds.
+    first_sent: Option<u32>,
 }
 
 impl IdempotencyKey {
-    /// The key of a message that an actor or its client sends.
-    pub fn new(source: KeySource, number: u32) -> Self {
+    /// The key of a message that an actor or its client sends. All messages of the source below `watermark` are safe.
+    pub fn new(source: KeySource, number: u32, watermark: u32) -> Self {
         let (name, kind) = source.numbers();
-        Self { source: mix(name, kind), number }
+        Self::from_parts(mix(name, kind), number).with_watermark(watermark)
+    }
+
+    /// A key that says nothing about the earlier messages of its source.
+    pub const fn from_parts(source: u64, number: u32) -> Self {
+        Self { source, number, unconfirmed: UNCONFIRMED_MAX, first_sent: None }
+    }
+
+    /// This key with another watermark. A watermark above the number counts as unknown.
+    pub fn with_watermark(self, watermark: u32) -> Self {
+        Self { unconfirmed: self.number.wrapping_sub(watermark).min(UNCONFIRMED_MAX), ..self }
+    }
+
+    /// All messages of the source with lower numbers are safe, so a receiver need not keep their numbers.
+    pub fn watermark(self) -> u32 {
+        self.number.wrapping_sub(self.unconfirmed)
+    }
+
+    /// The key for a repetition of a message that was sent at this cluster time, in seconds.
+    pub fn repeated(self, sent: u32) -> Self {
+        Self { first_sent: self.first_sent.or(Some(sent.saturating_sub(CLOCK_MARGIN_SECONDS))), ..self }
+    }
+
+    /// The earliest time at which a receiver can have got the message, in seconds. `None`: this is the first attempt.
+    pub fn first_sent(self) -> Option<u32> {
+        self.first_sent
     }
 
     /// The key of a message that is the only one of its source.
     pub fn single(name: u64) -> Self {
-        Self::new(KeySource::Single(name), 1)
+        Self::new(KeySource::Single(name), 1, 1)
     }
 
     /// Whether the key can come from [`IdempotencyKey::single`].
@@ -51,7 +84,7 @@ impl IdempotencyKey {
 
     /// The key of a message without a durable source. Only the node that has sent the message repeats it.
     pub fn volatile() -> Self {
-        Self { source: simulation::random(), number: 0 }
+        Self::from_parts(simulation::random(), 0).with_watermark(0)
     }
 
     /// Whether the key can come from [`IdempotencyKey::volatile`].
@@ -66,7 +99,7 @@ impl IdempotencyKey {
         let (actor, name) = source.numbers();
         // Actors can differ only in their lowest bits too. The rotation keeps both differences apart.
         let hash = mix(self.source.rotate_left(32) ^ actor, name / ADJACENT_SOURCES);
-        Self { source: hash ^ (name % ADJACENT_SOURCES), number: self.number }
+        Self { source: hash ^ (name % ADJACENT_SOURCES), ..self }
     }
 }
 
@@ -317,7 +350,7 @@ mod tests {
 
     #[test]
     fn effects_of_a_repeated_input_have_the_same_idempotency_keys() {
-        let key = IdempotencyKey::new(KeySource::Single(7), 9);
+        let key = IdempotencyKey::new(KeySource::Single(7), 9, 9);
         assert_eq!(key.derive(effect(3, 0)), key.derive(effect(3, 0)));
         assert_ne!(key.derive(effect(3, 0)), key.derive(effect(3, 1)));
         assert_ne!(key.derive(effect(3, 0)), key.derive(effect(4, 0)));
@@ -335,7 +368,7 @@ mod tests {
         let keys = || {
             let mut delivery = DeliveryContext::new(
                 Completion::default(),
-                Some(IdempotencyKey::new(KeySource::Single(7), 9)),
+                Some(IdempotencyKey::new(KeySource::Single(7), 9, 9)),
             );
             delivery.fork();
             [(); 2].map(|()| delivery.for_reply().for_effect(effect(3, 0)).key)

@@ -12,8 +12,8 @@ pub enum KeySource {
     ManagedStream { entity: u64, sid: u64 },
     /// The events of a session that only its socket numbers.
     Socket { entity: u64, sid: u64 },
-    /// The steps of an entity that have pending effects.
-    PendingEffects { entity: u64 },
+    /// The steps of an entity that have pending effects. Each load from the store begins a new `generation`.
+    PendingEffects { entity: u64, generation: u32 },
     /// A source with this name and only one message, such as a request of the API.
     Single(u64),
     /// The entries that one producer of another site has written.
@@ -46,7 +46,7 @@ impl KeySource {
         match self {
             Self::ManagedStream { entity, sid } => (entity, sid << 1 | 1),
             Self::Socket { entity, sid } => (entity, sid << 1),
-            Self::PendingEffects { entity } => (entity, u64::MAX),
+            Self::PendingEffects { entity, generation } => (entity, !u64::from(generation)),
             Self::Single(name) => (name, 0),
             Self::SiteLog { producer, site } => (producer, site),
             Self::HeldStanzas { log, first } => (log, first),

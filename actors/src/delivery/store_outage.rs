@@ -7,12 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use muster_cluster::map::HashMap;
-use muster_proto::machine::ClusterTime;
 use muster_proto::write_queue::QueueState;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-
-use crate::delivery::tracker::TrackerTime;
 
 /// How long the report of another node is valid. A node repeats its report twice a second.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -60,11 +57,6 @@ impl StoreOutage {
     /// Whether a failover could still repeat the messages of an outage.
     pub fn is_recent(&self) -> bool {
         self.ticks.load(Ordering::Relaxed) > 0
-    }
-
-    /// The time for a tracker. The tracker forgets no idempotency keys while old messages can be repeated.
-    pub fn tracker_time(&self, now: ClusterTime) -> TrackerTime {
-        TrackerTime { now, keeps_sources: self.is_recent(), fans_out: false }
     }
 
     /// Reserves memory for inputs beyond the window of a socket. The account holds `account_bytes` in all. Returns `false`

@@ -203,7 +203,7 @@ fn receive_changes(context: &Arc<NodeContext>, owner: u64, lsn: u64, kind: KindI
     if context.membership.is_dead(owner) {
         return;
     }
-    let (slot, time) = (body.slot, context.store_outage.tracker_time(context.now()));
+    let (slot, time) = (body.slot, context.tracker_time());
     let apply = move |context: &NodeContext| {
         let Some(registry) = context.kinds.get(kind) else { return };
         match (registry.kind.apply)(&registry.replicas, &context.panic_guard, (owner, lsn), body, time) {

@@ -103,7 +103,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles an input that no socket has numbered.
     fn handle_routed(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         let Some(key) = delivery.key else { return self.feed(input, delivery, true, ctx) };
-        self.needs_keys = self.needs_keys || input::outlasts_sessions(&input);
+        self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
         let is_new_attempt = || match (&self.state, &input) {
             (State::Ready(machine), Input::Stanza(stanza)) => machine.is_new_attempt(stanza),
             _ => false,
@@ -113,7 +113,7 @@ impl<M: EntityKind> EntityActor<M> {
         let is_request = !M::SHARES_CONNECTIONS && input::stanza(&input).is_some_and(Stanza::is_request);
         let owner = is_request.then(|| self.context.membership.me());
         let (treatment, record) =
-            exactly_once::treat_routed(key, owner, (&self.tracker, time.now), is_new_attempt);
+            exactly_once::treat_routed(key, owner, (&self.tracker, time), is_new_attempt);
         record.into_iter().for_each(|key| _ = self.tracker.record(key, time));
         if treatment != Treatment::Skip {
             return self.feed(input, delivery, true, ctx);
@@ -175,7 +175,9 @@ impl<M: EntityKind> EntityActor<M> {
         let mut delivery = DeliveryContext { origin: Some(origin), ..DeliveryContext::new(completion, None) };
         let mut treatment = Treatment::Run;
         if !is_alone
-            && let Some(key) = exactly_once::event_key(self.name_hash, ClientInput::of(&input), origin.1)
+            && let Some(oldest) = self.unacked.oldest(sid, number.is_some())
+            && let Some(key) =
+                exactly_once::event_key(self.name_hash, ClientInput::of(&input), origin.1, oldest)
         {
             delivery.key = Some(key);
             delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
@@ -370,7 +372,7 @@ impl<M: EntityKind> EntityActor<M> {
 }
 
 fn tracker_time<M: EntityKind>(context: &NodeContext) -> TrackerTime {
-    context.store_outage.tracker_time(context.now()).with_fanout(M::FANS_OUT)
+    context.tracker_time().with_fanout(M::FANS_OUT)
 }
 
 /// Reports safe inputs to the machine and, if requested, to the socket.

@@ -20,10 +20,9 @@ use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
-use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::exactly_once::{EffectNumbering, has_continuation};
 use crate::delivery::input::is_response;
-use crate::delivery::key_source::KeySource;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
@@ -245,8 +244,7 @@ impl<M: EntityKind> EntityActor<M> {
             drop(mailbox.send(Call::EffectsSafe(number), usize::MAX));
             input.settle();
         });
-        let key = IdempotencyKey::new(KeySource::PendingEffects { entity: self.name_hash }, number);
-        DeliveryContext::new(completion, Some(key))
+        DeliveryContext::new(completion, Some(self.tracker.key_of(self.name_hash, number)))
     }
 
     /// The context of the long fan-outs among pending effects. A new owner does not repeat them only because a write is pending.
@@ -388,12 +386,13 @@ impl<M: EntityKind> EntityActor<M> {
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
         let (context, mut requests) = (self.context.clone(), Vec::new());
-        for PendingEffects { number, items, .. } in self.tracker.to_repeat() {
+        for PendingEffects { number, at, items } in self.tracker.to_repeat() {
             if let [Item::Request(request)] = &items[..] {
                 requests.push(((**request).clone(), number));
                 continue;
             }
-            let delivery = self.pending_delivery(number, Completion::default());
+            let mut delivery = self.pending_delivery(number, Completion::default());
+            delivery.key = delivery.key.map(|key| key.repeated(at));
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
             for (index, item) in items.into_iter().enumerate() {

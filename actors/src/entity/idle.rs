@@ -5,13 +5,39 @@ use std::time::Duration;
 
 use actix::{ActorContext, AsyncContext, Context};
 use muster_cluster::Slot;
-use tokio::time::Instant;
+use muster_proto::machine::ClusterTime;
 
 use super::{EntityActor, EntityKind, State};
+use crate::delivery::tracker::{DeliveryTracker, seconds};
 use crate::state::registry::SleepingAccount;
 
 /// How long an idle entity stays in memory.
 const LINGER: Duration = Duration::from_secs(10);
+
+/// The idempotency keys for which an idle entity stays in memory.
+#[derive(Clone, Copy, Default)]
+pub(super) struct NeededKeys {
+    /// The time of the newest one, in seconds.
+    newest_at: Option<u32>,
+    /// Whether one of their inputs may [outlast sessions](super::input::outlasts_sessions).
+    pub(super) outlast_sessions: bool,
+}
+
+impl NeededKeys {
+    /// All keys of an inherited tracker.
+    pub(super) fn of(tracker: &DeliveryTracker) -> Self {
+        Self { newest_at: tracker.last_input_at(), outlast_sessions: !tracker.is_empty() }
+    }
+
+    /// An input with a key has changed the entity.
+    pub(super) fn add(&mut self, now: ClusterTime) {
+        self.newest_at = Some(seconds(now));
+    }
+
+    pub(super) fn is_empty(self) -> bool {
+        self.newest_at.is_none()
+    }
+}
 
 impl<M: EntityKind> EntityActor<M> {
     /// Ends the entity if it stays idle until no input can be repeated any more.
@@ -29,7 +55,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The time until the next attempt to end an idle entity.
     pub(super) fn linger_time(&self) -> Duration {
-        self.dedup_until.map_or(LINGER, |until| until.saturating_duration_since(Instant::now()).max(LINGER))
+        self.keys.newest_at.map_or(LINGER, |at| self.context.tracker_time().remaining(at).max(LINGER))
     }
 
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
@@ -65,11 +91,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only its ended sessions took.
     fn expects_repetitions(&self) -> bool {
-        let waits = self.needs_keys
+        let Some(newest_at) = self.keys.newest_at else { return false };
+        let waits = self.keys.outlast_sessions
             || self.sessions.sleeping_devices == 0
-            || self.tracker.is_ahead_of(self.context.now());
-        self.dedup_until
-            .is_some_and(|until| waits && until > Instant::now() || self.context.store_outage.is_recent())
+            || self.context.store_outage.is_recent();
+        waits && !self.context.tracker_time().remaining(newest_at).is_zero()
     }
 
     /// Removes the entity from the registry, unless a call waits. A sleeping account stays there as data.

@@ -3,6 +3,7 @@
 //! The actor loads its machine from the store, passes inputs to it, replicates its changes and performs its effects. All
 //! decisions are in the machine.
 
+mod archive_lookup;
 mod arrival;
 mod backpressure;
 mod client_inputs;
@@ -34,7 +35,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
 use muster_backoff::Backoff;
-use muster_cluster::{Lsn, hash64, reached};
+use muster_cluster::{Lsn, hash64, reached, simulation};
 use muster_proto::machine::{ClusterTime, Effect, Env, Input, Out, Step};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
@@ -42,7 +43,7 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
-use crate::delivery::tracker::{DeliveryTracker, SILENT_SECONDS};
+use crate::delivery::tracker::DeliveryTracker;
 use crate::delivery::{exactly_once, input};
 use crate::diagnostics::Observation;
 use crate::entity::queries::PendingQueries;
@@ -82,8 +83,7 @@ pub struct EntityActor<M: EntityKind> {
     ack_requests: VecDeque<(Instant, u64, u64)>,
     /// Whether the timer for the oldest request for an acknowledgement runs.
     is_ack_timer_set: bool,
-    /// Until this time a repeated input must be recognised. Other sites repeat inputs even to a single node.
-    dedup_until: Option<Instant>,
+    keys: idle::NeededKeys,
     /// Inputs that wait until earlier ones are safe: resumptions, or a relocation and the later inputs of clients.
     resuming: Vec<(Input, DeliveryContext)>,
     /// Effects whose changes are not committed yet.
@@ -108,8 +108,6 @@ pub struct EntityActor<M: EntityKind> {
     /// The entity is idle, and ends when its replicas are revoked.
     is_ending: bool,
     quiet_timer: passivation::QuietTimer,
-    /// Whether the tracker may have the key of an input that [outlasts sessions](input::outlasts_sessions).
-    needs_keys: bool,
     /// Whether the timer that reports safe inputs runs.
     is_report_timer_set: bool,
     /// Whether the timer that checks for a lease or a link runs.
@@ -169,9 +167,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn inherit(&mut self, EntitySnapshot { machine, tracker, old_holders }: EntitySnapshot) {
         let machine = machine.decompressed().unwrap_or(machine);
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
-        self.needs_keys = !tracker.is_empty();
-        self.dedup_until =
-            self.needs_keys.then(|| Instant::now() + tracker.time_until_silent(self.context.now()));
+        self.keys = idle::NeededKeys::of(&tracker);
         (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
     }
 
@@ -180,16 +176,16 @@ impl<M: EntityKind> EntityActor<M> {
             replica: ReplicaSender::new(vec![]),
             name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
             memory: memory::MemoryShare::new(&context, &address),
+            tracker: DeliveryTracker::new(context.now(), simulation::random() as u32),
             context,
             address,
             slot,
             mailbox,
             state: State::Loading(VecDeque::new()),
-            tracker: DeliveryTracker::default(),
             unacked: UnackedInputs::default(),
             ack_requests: VecDeque::new(),
             is_ack_timer_set: false,
-            dedup_until: None,
+            keys: idle::NeededKeys::default(),
             resuming: Vec::new(),
             held: VecDeque::new(),
             open_requests: 0,
@@ -204,7 +200,6 @@ impl<M: EntityKind> EntityActor<M> {
             lingering: false,
             is_ending: false,
             quiet_timer: passivation::QuietTimer::Off,
-            needs_keys: false,
             is_report_timer_set: false,
             is_blocked: false,
             blocked_checks: 0,
@@ -380,7 +375,7 @@ impl<M: EntityKind> EntityActor<M> {
         let delivered = match &self.state {
             State::Ready(it) => {
                 exactly_once::delivered_before(delivery.key, &self.tracker, it.session_ids(), || {
-                    self.context.now()
+                    self.context.tracker_time()
                 })
             }
             _ => Vec::new(),
@@ -443,7 +438,8 @@ impl<M: EntityKind> EntityActor<M> {
         out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, date));
         if delivery.arrival.is_some() {
             if out.changed {
-                self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
+                // Other sites repeat inputs even to a single node.
+                self.keys.add(now);
             }
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }

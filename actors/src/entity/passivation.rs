@@ -8,6 +8,7 @@ use std::time::Duration;
 use actix::{ActorContext, Context};
 use tokio::time::Instant;
 
+use super::idle::NeededKeys;
 use super::memory::MemoryShare;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::tracker::DeliveryTracker;
@@ -35,8 +36,7 @@ pub(super) struct PassiveState<M: EntityKind> {
     transient: RestoreTransient<M>,
     tracker: Compressed<DeliveryTracker>,
     replica: ReplicaSender<M::Change>,
-    dedup_until: Option<Instant>,
-    needs_keys: bool,
+    keys: NeededKeys,
     sessions: SessionCount,
     memory: Option<Box<MemoryShare>>,
 }
@@ -50,7 +50,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let State::Ready(machine) = &self.state else { return };
         // An idle entity without idempotency keys ends soon.
-        if compressed::is_candidate(machine.as_ref()) && (self.dedup_until.is_some() || !machine.is_idle()) {
+        if compressed::is_candidate(machine.as_ref()) && (!self.keys.is_empty() || !machine.is_idle()) {
             self.quiet_timer = QuietTimer::Quiet;
             later(ctx, QUIET_TIME, Self::on_quiet_timer);
         }
@@ -59,7 +59,8 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
         let is_quiet = std::mem::replace(&mut self.quiet_timer, QuietTimer::Off) == QuietTimer::Quiet;
         // A sleeping account in a busy room is never quiet. Its summary drops most of these stanzas.
-        let is_due = is_quiet || self.needs_keys && self.sessions.sleeping_devices > 0 && self.is_idle();
+        let is_due =
+            is_quiet || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
         if !is_due || self.at_rest().is_none() {
             self.passivate_later(ctx);
         } else if !self.try_end(ctx) {
@@ -74,8 +75,7 @@ impl<M: EntityKind> EntityActor<M> {
         let timer = machine.next_timer().map(|due| due.since(now));
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
         let end = machine.is_idle().then(|| self.linger_time());
-        let shrink =
-            self.tracker.shrink(self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));
+        let shrink = self.tracker.shrink(self.context.tracker_time().with_fanout(M::FANS_OUT));
         Instant::now().checked_add([timer, end, shrink].into_iter().flatten().min()?)
     }
 
@@ -105,8 +105,7 @@ impl<M: EntityKind> EntityActor<M> {
                 transient: transient.take()?,
                 tracker,
                 replica: std::mem::replace(&mut self.replica, ReplicaSender::new(vec![])),
-                dedup_until: self.dedup_until,
-                needs_keys: self.needs_keys,
+                keys: self.keys,
                 sessions: std::mem::take(&mut self.sessions),
                 memory: self.memory.take(),
             };
@@ -127,7 +126,7 @@ impl<M: EntityKind> EntityActor<M> {
         (state.transient)(machine.as_mut());
         (self.state, self.tracker) = (State::Ready(machine), *state.tracker.decompress());
         (self.replica, self.sessions, self.memory) = (state.replica, state.sessions, state.memory);
-        (self.dedup_until, self.needs_keys) = (state.dedup_until, state.needs_keys);
+        self.keys = state.keys;
         self.memory.iter_mut().for_each(|share| share.is_timer_set = false);
     }
 }

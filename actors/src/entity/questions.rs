@@ -1,4 +1,5 @@
-//! Holds an input while a [filter](muster_proto::rules::ask) decides on its message. Later inputs of the same sender wait behind it.
+//! Holds an input while a [filter](muster_proto::rules::ask) or the [archive](super::archive_lookup) decides on its message.
+//! Later inputs of the same sender wait behind it.
 //!
 //! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So its sender repeats it after
 //! a failover, and the next owner asks again with the same id.
@@ -46,6 +47,9 @@ struct HeldInput {
     identity: u64,
     /// The names of the asked filters.
     asked: Vec<String>,
+    /// Whether the archive has answered.
+    is_searched: bool,
+    /// Whether a question has no answer yet.
     is_open: bool,
 }
 
@@ -69,11 +73,8 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
 impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, unless it needs an answer or must follow a held one.
     pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        if (self.questions.is_some() || self.context.options.rules.asks())
-            && let Call::Input(input, delivery) = &envelope.body
-            && let Some(sender) = queue_of(input, delivery)
-            && (self.questions.as_ref().is_some_and(|it| it.queues.contains_key(&sender))
-                || self.question(input, delivery, &[]).is_some())
+        if let Call::Input(input, delivery) = &envelope.body
+            && let Some(sender) = self.queue_to_wait_in(input, delivery)
         {
             let (answered, identity) =
                 (input.clone(), identity(input, delivery).unwrap_or_else(simulation::random));
@@ -85,6 +86,7 @@ impl<M: EntityKind> EntityActor<M> {
                 answered,
                 identity,
                 asked: vec![],
+                is_searched: false,
                 is_open: false,
             };
             self.ask(sender, &mut held, &mut all.open, ctx);
@@ -92,6 +94,18 @@ impl<M: EntityKind> EntityActor<M> {
             return self.release_answered(all, sender, ctx);
         }
         self.dispatch_or_postpone(envelope, ctx);
+    }
+
+    /// The queue of an input that needs an answer, or that must follow a held input.
+    fn queue_to_wait_in(&self, input: &Input, delivery: &DeliveryContext) -> Option<u64> {
+        let needs_answer = self.uncertain_message(input, delivery).is_some()
+            || self.context.options.rules.asks() && self.question(input, delivery, &[]).is_some();
+        if needs_answer {
+            return queue_of(input, delivery);
+        }
+
+        let held = self.questions.as_ref()?;
+        queue_of(input, delivery).filter(|sender| held.queues.contains_key(sender))
     }
 
     fn question(&self, input: &Input, delivery: &DeliveryContext, asked: &[String]) -> Option<Question> {
@@ -103,9 +117,22 @@ impl<M: EntityKind> EntityActor<M> {
         )
     }
 
-    /// Sends the next question about an input, if the rules have one.
+    /// Sends the next question about an input, if there is one.
     fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut Shares, ctx: &mut Context<Self>) {
         let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else { return };
+        if !held.is_searched
+            && let Some((message, first_sent)) = self.uncertain_message(&held.answered, delivery)
+        {
+            let key = delivery.key;
+            let answer = self.search_archive(message.clone(), first_sent);
+            return self.await_answer(sender, held, answer, ctx, move |owner, held, _, is_archived| {
+                held.is_searched = is_archived.is_some();
+                if let Some(key) = key.filter(|_| is_archived == Some(true)) {
+                    owner.tracker.record(key, owner.context.tracker_time());
+                }
+            });
+        }
+
         let Some(question) = self.question(&held.answered, delivery, &held.asked) else { return };
         held.asked.push(question.filter.clone());
         let from = question.message.from.as_ref().map_or("", |from| from.as_bare_str());
@@ -114,22 +141,39 @@ impl<M: EntityKind> EntityActor<M> {
             RefusalCause::Filter.report(&question.filter);
             return self.apply_answer(held, &FilterAnswer::Unavailable);
         }
-        held.is_open = true;
+
         open.add(share, 1);
-        let (context, number, identity) = (self.context.clone(), held.number, held.identity);
+        let context = self.context.clone();
+        let identity = held.identity;
         let answer = async move {
             let client = tokio::time::timeout(START_WAIT_MAX, context.clients.filters.wait()).await;
             let Ok(client) = client else { return FilterAnswer::Unavailable };
             client(identity, question).await
         };
+        self.await_answer(sender, held, answer, ctx, move |owner, held, open, answer| {
+            open.add(share, -1);
+            owner.apply_answer(held, &answer);
+        });
+    }
+
+    /// Holds an input until the answer has come, and then asks the next question.
+    fn await_answer<A>(
+        &self,
+        sender: u64,
+        held: &mut HeldInput,
+        answer: impl Future<Output = A> + 'static,
+        ctx: &mut Context<Self>,
+        apply: impl FnOnce(&mut Self, &mut HeldInput, &mut Shares, A) + 'static,
+    ) {
+        held.is_open = true;
+        let number = held.number;
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
             let Some(mut all) = owner.questions.take() else { return };
             if let Some(held) =
                 all.queues.get_mut(&sender).into_iter().flatten().find(|it| it.number == number)
             {
                 held.is_open = false;
-                all.open.add(share, -1);
-                owner.apply_answer(held, &answer);
+                apply(owner, held, &mut all.open, answer);
                 owner.ask(sender, held, &mut all.open, ctx);
             }
             owner.release_answered(all, sender, ctx);

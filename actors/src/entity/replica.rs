@@ -5,13 +5,12 @@ use std::time::Duration;
 use actix::Context;
 use muster_cluster::Lsn;
 use muster_proto::machine::{ClusterTime, Out};
-use tokio::time::Instant;
 
 use super::requests::RequestUpdates;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::exactly_once;
-use crate::delivery::tracker::{SILENT_SECONDS, TrackerDelta};
+use crate::delivery::tracker::TrackerDelta;
 use crate::runtime::mailbox::{after_mailbox, later};
 
 /// Settled effects are reported to the backup with the next change, or after this time.
@@ -53,9 +52,8 @@ impl<M: EntityKind> EntityActor<M> {
             keyed.into_iter().for_each(|(index, response)| out.effects[index] = response);
             delta.seen = exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
-                self.tracker
-                    .record(key, self.context.store_outage.tracker_time(now).with_fanout(M::FANS_OUT));
-                self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
+                self.tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
+                self.keys.add(now);
             }
             delta.pending = match is_only_request {
                 true => self.tracker.add_pending_of_request(&out.effects, now),

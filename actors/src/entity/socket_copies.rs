@@ -173,10 +173,10 @@ impl<M: EntityKind> EntityActor<M> {
             false => self.received_copy(socket).cloned(),
         };
         let copies: Vec<_> = holders.clients.iter().map(|&(sid, socket)| (sid, copy_of(socket))).collect();
-        let time = context.store_outage.tracker_time(context.now());
+        let time = context.tracker_time();
         for &(source, number) in copies.iter().flat_map(|(_, copy)| copy).flat_map(|copy| &copy.keys) {
             reached!("socket-copy-has-keys");
-            self.tracker.record(IdempotencyKey { source, number }, time);
+            self.tracker.record(IdempotencyKey::from_parts(source, number), time);
         }
         let State::Inherited(machine, _) = &mut self.state else { return None };
         Some(machine.recover(copies, &context.features))

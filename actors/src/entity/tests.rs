@@ -6,6 +6,7 @@ mod loading;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use muster_proto::archive::ARCHIVE;
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
 use muster_proto::machine::{Input, SessionRequest, SocketId};
 use muster_proto::options::Limits;
@@ -20,6 +21,7 @@ use super::Call;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::kinds::{EntityKind, KindId};
+use crate::router::entity_requests::until_safe;
 use crate::testing;
 
 const ROOM: &str = "hall@conference.capulet.lit";
@@ -79,6 +81,23 @@ fn a_session_that_panics_goes_on_with_the_next_stanza() {
         stored(&context, kept, |count| count == 1).await;
         assert!(!context.panic_guard.is_over_budget("juliet@capulet.lit"));
     });
+}
+
+#[actix::test]
+async fn an_account_without_its_tracker_finds_a_repeated_message_in_its_archive() {
+    let context = testing::context(Features::new(muster_features::all()), Limits::default()).await;
+
+    // Each attempt has another key, as if the tracker had been lost in between.
+    for (attempt, body, entries) in [(1, "Hist!", 1), (2, "Hist!", 1), (3, "Another text", 2)] {
+        let head =
+            "xmlns='jabber:client' to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat' id='m'";
+        let message =
+            Stanza::parse(format!("<message {head}><body>{body}</body></message>").as_bytes()).unwrap();
+        let key = Some(IdempotencyKey::single(attempt).repeated(0));
+        until_safe(|done| context.route(message, DeliveryContext::new(done, key))).await.unwrap();
+
+        assert_eq!(ARCHIVE.count("juliet@capulet.lit").read(&*context.storage).await, Ok(entries));
+    }
 }
 
 /// Notes the answers that arrive at accounts.

@@ -192,6 +192,15 @@ impl<I> UnackedInputs<I> {
         queue.next(again)
     }
 
+    /// The number of the oldest unsafe input of a session: in its managed stream, or else at its socket.
+    pub fn oldest(&self, sid: u64, is_managed: bool) -> Option<u32> {
+        let queue = self.queues.iter().find(|queue| queue.sid == sid)?;
+        queue
+            .entries
+            .iter()
+            .find_map(|entry| if is_managed { entry.number } else { Some(entry.origin.1 as u32) })
+    }
+
     /// The sessions that have inputs.
     pub fn sids(&self) -> Vec<u64> {
         self.queues.iter().map(|queue| queue.sid).collect()

@@ -149,10 +149,7 @@ impl<M: EntityKind> EntityActor<M> {
             tracker.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
 
             let key = IdempotencyKey::single(simulation::random());
-            tracker.record(
-                key,
-                self.context.store_outage.tracker_time(self.context.now()).with_fanout(M::FANS_OUT),
-            );
+            tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
             accepted.handover_key = Some(key);
         }
         tracker

@@ -253,7 +253,7 @@ impl NodeContext {
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
                 .flat_map(|unconfirmed| unconfirmed.into_inner().into_ordered())
-                .flat_map(InFlight::for_each_receiver)
+                .flat_map(|in_flight| in_flight.repeated(self.now()).for_each_receiver())
                 .collect();
             reached!("forwarded-message-is-repeated", if orphans.iter().any(|it| it.delivery.from_node.is_some()));
             let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {
@@ -308,7 +308,7 @@ impl NodeContext {
         let mut count = 0;
         for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
             let mut unconfirmed = unconfirmed.lock();
-            count += unconfirmed.queue_late();
+            count += unconfirmed.queue_late(self.now());
             self.send_unsent(*to, &mut unconfirmed);
         }
         if count > 0 {

@@ -6,13 +6,15 @@ use std::time::Duration;
 use jid::Jid;
 use muster_cluster::map::HashMap;
 use muster_cluster::simulation;
-use muster_proto::machine::Input;
+use muster_proto::machine::{ClusterTime, Input};
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
 use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::retention::KeyRetention;
+use crate::delivery::tracker::seconds;
 use crate::kinds::EntityKind;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::membership::Membership;
@@ -23,7 +25,7 @@ use crate::runtime::membership::Membership;
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_secs(30);
-/// The same for a node that confirms late. The receiver must still know the key: see [`crate::delivery::tracker::SILENT_SECONDS`].
+/// The same for a node that confirms late. The receiver must still know the key: see [`crate::delivery::retention`].
 const SLOW_RESEND_AFTER: Duration = Duration::from_secs(300);
 /// A node counts as slow for this time after a late confirmation.
 const SLOW_TIME: Duration = Duration::from_secs(60);
@@ -35,6 +37,8 @@ pub struct Deliveries {
     pub(crate) unconfirmed: RwLock<HashMap<u64, Mutex<UnconfirmedMessages>>>,
     /// When writes last waited for the store.
     pub(crate) last_outage: Mutex<Option<Instant>>,
+    /// For how long receivers on this node recognise a repetition.
+    pub(crate) retention: KeyRetention,
 }
 
 /// Unconfirmed messages to one node.
@@ -111,7 +115,7 @@ impl UnconfirmedMessages {
     ///
     /// A repetition gets a new number, so the confirmation of the original settles nothing. But it shows that the node is slow, and has lost nothing.
     /// Such a node gets more time. Otherwise it would get each message again and again, and could confirm none.
-    pub(crate) fn queue_late(&mut self) -> usize {
+    pub(crate) fn queue_late(&mut self, now: ClusterTime) -> usize {
         let is_slow = self.confirmed_late_at.is_some_and(|at| at.elapsed() <= SLOW_TIME);
         let wait = simulation::time_limit(if is_slow { SLOW_RESEND_AFTER } else { RESEND_AFTER });
         let mut late = Vec::new();
@@ -125,7 +129,7 @@ impl UnconfirmedMessages {
 
         let count = late.len();
         for in_flight in late {
-            let number = self.append(InFlight { since: Instant::now(), ..in_flight });
+            let number = self.append(in_flight.repeated(now));
             self.unsent.push_back(Unsent::Delivery(number));
         }
         count
@@ -198,6 +202,13 @@ impl Deliveries {
 }
 
 impl InFlight {
+    /// The next attempt to send this message.
+    pub(crate) fn repeated(mut self, now: ClusterTime) -> Self {
+        let sent = seconds(now).saturating_sub(self.since.elapsed().as_secs() as u32);
+        self.delivery.key = self.delivery.key.map(|key| key.repeated(sent));
+        Self { since: Instant::now(), ..self }
+    }
+
     /// Whether [`Deliveries::expect_receipt`] has made this entry.
     pub(crate) fn is_receipt(&self) -> bool {
         matches!(&self.routed, RoutedMessage::Fanout(_, to) if to.is_empty())
@@ -240,7 +251,7 @@ mod tests {
             while let Some((_, number)) = confirmations.pop_front_if(|(at, _)| *at <= second) {
                 link.confirm(number, Instant::now());
             }
-            repeated += link.queue_late();
+            repeated += link.queue_late(ClusterTime::default());
             if second < 100 {
                 let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
                 let number = link.push(routed, DeliveryContext::default());

@@ -55,6 +55,7 @@ use crate::connection::registry::SocketRegistry;
 use crate::connection::relay::ScramHashes;
 use crate::connection::{AcceptedStream, Connection};
 use crate::context::{ContextParts, NodeContext};
+use crate::delivery::tracker::seconds;
 use crate::dispatcher::Dispatcher;
 use crate::message::NodeMessage;
 use crate::other_sites::{NodeEvent, OtherSites, SiteData};
@@ -567,6 +568,17 @@ impl System {
         context.lifecycle.stops.expect_snapshots();
     }
 
+    fn update_key_retention(&self) {
+        let context = &self.context;
+        // The cluster time jumps when a starting node learns it.
+        if context.lifecycle.started.load(Ordering::Relaxed) {
+            let has_fault =
+                context.store_outage.is_ongoing() || context.is_fenced() || context.handovers.has_moves();
+            let resume_seconds_max = context.options.load().limits.resume_seconds_max;
+            context.deliveries.retention.update(seconds(context.now()), resume_seconds_max, has_fault);
+        }
+    }
+
     async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
         let (mut before, mut announcing) = (0, None);
@@ -584,7 +596,8 @@ impl System {
                     .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }
             self.context.drop_unclaimed_replicas();
-            let time = self.context.store_outage.tracker_time(self.context.now());
+            self.update_key_retention();
+            let time = self.context.tracker_time();
             for registry in self.context.kinds.iter() {
                 registry.activate_due();
                 registry

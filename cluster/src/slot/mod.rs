@@ -1,5 +1,6 @@
 //! Slots: the unit of ownership, replication, handover and fencing.
 
+mod handled;
 pub mod handover;
 mod replica_set;
 
@@ -8,6 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use handled::HandledNumbers;
 pub use replica_set::{Lsn, ReplicaSet};
 
 /// The seed of the hash. It is part of the stored format: another seed moves every key to another slot.

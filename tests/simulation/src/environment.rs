@@ -196,6 +196,10 @@ impl Environment for NodeEnvironment {
         SKIPPED_CLUSTER_TIME.get()
     }
 
+    fn sequence_step(&self) -> u32 {
+        *self.rng.lock().pick(&[1, 1, 30, 100])
+    }
+
     fn time_limit(&self, limit: Duration) -> Duration {
         let Some(seed) = LIMITS_SEED.get() else { return limit };
         limit / *Rng::new(seed ^ limit.as_millis() as u64).pick(&[1, 4, 20, 1_000])

@@ -81,6 +81,13 @@ impl InboxHandle {
         self.routable.notify_one();
     }
 
+    /// All entries of this producer with lower numbers are safe.
+    fn watermark(&self, producer: u64) -> u64 {
+        let inbox = self.inbox.lock();
+        let mut safe = inbox.unstored().into_iter().chain(inbox.cursors().iter().copied());
+        safe.find(|cursor| cursor.producer == producer).map_or(0, |cursor| cursor.number)
+    }
+
     /// The completion of the entry of that number.
     fn completion(self: &Arc<Self>, number: u64) -> Completion {
         let entry = OpenEntry(Some(self.clone()));
@@ -435,7 +442,8 @@ impl InboxTask {
         }
         // A delivery tracker compares the lower half of the number, which wraps around.
         let source = KeySource::SiteLog { producer: cursor.producer, site: self.site.0.into() };
-        let key = IdempotencyKey::new(source, cursor.number as u32);
+        let key =
+            IdempotencyKey::new(source, cursor.number as u32, self.handle.watermark(cursor.producer) as u32);
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
         let arrival =

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use muster_cluster::hash64;
-use muster_proto::machine::{ClusterTime, Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
+use muster_proto::machine::{Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
 use super::completion::{DeliveryContext, IdempotencyKey};
 use super::input::{self, ClientInput, is_response};
 use super::key_source::KeySource;
-use super::tracker::{DeliveryTracker, Item};
+use super::tracker::{DeliveryTracker, Item, TrackerTime};
 
 /// The number of names that [`EffectNumbering`] searches linearly.
 const LINEAR_NAMES_MAX: usize = 256;
@@ -82,11 +82,12 @@ pub enum Treatment {
 }
 
 /// The key of an event of a session's socket. `event` is its number at that socket. `None`: a repetition has no second effect.
-pub fn event_key(entity: u64, input: ClientInput, event: u64) -> Option<IdempotencyKey> {
+/// `oldest` is the number of the session's oldest unsafe input, in the numbering that the key uses.
+pub fn event_key(entity: u64, input: ClientInput, event: u64, oldest: u32) -> Option<IdempotencyKey> {
     let ClientInput::Event { sid, number, needs_dedup: true } = input else { return None };
     Some(match number {
-        Some(number) => IdempotencyKey::new(KeySource::ManagedStream { entity, sid }, number),
-        None => IdempotencyKey::new(KeySource::Socket { entity, sid }, event as u32),
+        Some(number) => IdempotencyKey::new(KeySource::ManagedStream { entity, sid }, number, oldest),
+        None => IdempotencyKey::new(KeySource::Socket { entity, sid }, event as u32, oldest),
     })
 }
 
@@ -101,11 +102,7 @@ pub fn treat_event(
     if is_request != Some(false) && tracker.contains(key.derive(KeySource::Settled)) {
         return (Treatment::Skip, None);
     }
-    let runs_again = || match tracker.is_below_window(key) {
-        // After an outage of the store, inputs can be older than the tracker's records. The room knows whether it has got such a message.
-        true => input::is_groupchat(input),
-        false => is_request == Some(true),
-    };
+    let runs_again = || is_request == Some(true) && !tracker.is_confirmed(key);
     // The machine knows the stanzas that it has counted. For those, the tracker has only the replicated steps.
     (treatment(tracker.contains(key), runs_again), matches!(input, Input::Client { .. }).then_some(key))
 }
@@ -116,7 +113,7 @@ pub fn treat_event(
 pub fn treat_routed(
     key: IdempotencyKey,
     owner: Option<u64>,
-    (tracker, now): (&DeliveryTracker, ClusterTime),
+    (tracker, now): (&DeliveryTracker, TrackerTime),
     is_new_attempt: impl FnOnce() -> bool,
 ) -> (Treatment, Option<IdempotencyKey>) {
     let record = match owner {
@@ -140,7 +137,7 @@ pub fn delivered_before(
     key: Option<IdempotencyKey>,
     tracker: &DeliveryTracker,
     sids: impl Iterator<Item = u64>,
-    now: impl FnOnce() -> ClusterTime,
+    now: impl FnOnce() -> TrackerTime,
 ) -> Vec<u64> {
     let Some((key, now)) = key.filter(|_| tracker.failovers() > 0).map(|key| (key, now())) else {
         return Vec::new();
@@ -190,7 +187,7 @@ pub fn keyed_responses<M: Machine>(
         Effect::Socket(socket, ToSocket::Stanza(stanza)) if is_response(stanza) => {
             let key = names.stanza_key(entity, delivery, (*socket, stanza), StanzaKey::REPEATED);
             let key = key.filter(|_| !has_open_request).unwrap_or_else(|| {
-                let IdempotencyKey { source, number } = IdempotencyKey::single(random ^ index as u64);
+                let IdempotencyKey { source, number, .. } = IdempotencyKey::single(random ^ index as u64);
                 StanzaKey { source, number, failovers: StanzaKey::REPEATED }
             });
             Some((index, Effect::Socket(*socket, ToSocket::KeyedStanza(key, stanza.clone()))))
@@ -299,7 +296,7 @@ impl EffectNumbering {
             name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
             name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
         }
-        let IdempotencyKey { source, number } =
+        let IdempotencyKey { source, number, .. } =
             key.derive(KeySource::Effect { actor: entity, name: self.count(name) });
         // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
         let has_unique_key =

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::machine::ClusterTime;
 use muster_proto::session::Session;
 
 use super::*;
 use crate::delivery::completion::Completion;
 
 const SOCKET: SocketId = SocketId { node: 1, number: 1 };
-const KEY: IdempotencyKey = IdempotencyKey { source: 7, number: 100 };
+const KEY: IdempotencyKey = IdempotencyKey::from_parts(7, 100);
 const NOW: ClusterTime = ClusterTime::from_millis(1);
 const WEEKS_LATER: ClusterTime = ClusterTime::from_millis(14 * 86_400_000);
 const GET: &str = "<iq type='get' id='1'><ping xmlns='urn:xmpp:ping'/></iq>";
@@ -78,7 +79,7 @@ fn each_input_has_its_turn() {
 
 #[test]
 fn sessions_and_their_two_numberings_have_different_keys() {
-    let key = |sid, number, needs_dedup| event_key(7, ClientInput::Event { sid, number, needs_dedup }, 5);
+    let key = |sid, number, needs_dedup| event_key(7, ClientInput::Event { sid, number, needs_dedup }, 5, 5);
     let keys = [key(1, None, true), key(1, Some(5), true), key(2, None, true), key(1, None, false)];
     assert!((1..keys.len()).all(|at| !keys[..at].contains(&keys[at])));
     assert_eq!(keys.map(|key| key.map(|key| key.number)), [Some(5), Some(5), Some(5), None]);
@@ -90,17 +91,17 @@ fn an_event_of_a_socket_has_one_effect() {
     let plain = |xml| Input::Client { sid: 1, stanza: stanza(xml) };
     let managed = |event| Input::SmEvent { sid: 1, socket: SOCKET, event };
     let counted = |xml| managed(SmEvent::Stanza(100, stanza(xml)));
-    let overtaking = |key| IdempotencyKey { number: 200, ..key };
+    let overtaking = |watermark| IdempotencyKey::from_parts(7, 200).with_watermark(watermark);
     let cases = [
         ("a new message", plain(CHAT), vec![], Run),
         ("a repeated message", plain(CHAT), vec![KEY], Skip),
         ("a repeated counted message", counted(CHAT), vec![KEY], Skip),
-        ("a very old message", counted(CHAT), vec![overtaking(KEY)], Skip),
+        ("a confirmed message", counted(CHAT), vec![overtaking(200)], Skip),
         ("a repeated message to a room", counted(GROUPCHAT), vec![KEY], Skip),
-        ("a very old message to a room", counted(GROUPCHAT), vec![overtaking(KEY)], RunAgain),
+        ("an overtaken message", counted(GROUPCHAT), vec![overtaking(100)], Run),
         ("a new request", counted(SET), vec![], Run),
         ("an unfinished request", counted(SET), vec![KEY], RunAgain),
-        ("a very old request", counted(SET), vec![overtaking(KEY)], Skip),
+        ("a confirmed request", counted(SET), vec![overtaking(200)], Skip),
         ("an open or answered request", counted(SET), vec![KEY, settled()], Skip),
         ("a request without its stanza", managed(SmEvent::Answered(100, None)), vec![settled()], Skip),
         ("a query whose response may be lost", plain(GET), vec![KEY], RunAgain),
@@ -132,7 +133,11 @@ fn a_routed_input_has_one_effect() {
         ("a request of a former owner", Some(2), vec![received(1)], NOW, false, (Run, Some(received(2)))),
         ("a replicated request", Some(2), vec![KEY], NOW, false, (Skip, None)),
     ] {
-        assert_eq!(treat_routed(KEY, owner, (&tracker(&keys), now), || is_new_attempt), expected, "{name}");
+        assert_eq!(
+            treat_routed(KEY, owner, (&tracker(&keys), now.into()), || is_new_attempt),
+            expected,
+            "{name}"
+        );
     }
 }
 
@@ -142,12 +147,12 @@ fn a_new_owner_skips_the_sessions_that_have_the_input() {
         (Some(KEY), 1, NOW, vec![2]),
         (Some(KEY), 0, NOW, vec![]),
         (Some(KEY), 1, WEEKS_LATER, vec![]),
-        (Some(IdempotencyKey { number: 101, ..KEY }), 1, NOW, vec![]),
+        (Some(IdempotencyKey::from_parts(7, 101)), 1, NOW, vec![]),
         (None, 1, NOW, vec![]),
     ] {
         let mut tracker = tracker(&Vec::from_iter(copy_key(&routed(0), Some(KEY), 2, || false)));
         (0..deaths).for_each(|_| tracker.count_death());
-        assert_eq!(delivered_before(key, &tracker, 1..=3, || now), expected, "{key:?} {deaths}");
+        assert_eq!(delivered_before(key, &tracker, 1..=3, || now.into()), expected, "{key:?} {deaths}");
     }
 }
 

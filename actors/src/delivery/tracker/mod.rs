@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
+use muster_cluster::{HandledNumbers, simulation};
 use muster_proto::machine::{
     ClusterTime, Effect, Machine, OpenRequest, Order, SocketId, StanzaKey, ToSocket,
 };
 use muster_proto::session::unreplicated::Client;
-use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;
@@ -19,11 +19,10 @@ use serde::{Deserialize, Serialize};
 use self::receivers::ReceiverLog;
 pub use self::receivers::{Difference, is_long};
 use crate::delivery::completion::{ADJACENT_SOURCES, IdempotencyKey};
+use crate::delivery::key_source::KeySource;
+use crate::delivery::retention::RETENTION_SECONDS_MIN;
 use crate::runtime::sabotage;
 
-/// After so many seconds of silence a source has no pending input. A client that lost its connection resumes within
-/// [`muster_proto::options::Limits::resume_seconds_max`], by default ten minutes, and may repeat inputs then.
-pub const SILENT_SECONDS: u64 = 660;
 /// With more sources than this, silent ones are removed.
 const PRUNE_THRESHOLD: usize = 8;
 /// The list of sources grows by at most so many entries at once.
@@ -32,12 +31,8 @@ const GROWTH_MAX: usize = 64;
 const SOURCES_MAX: usize = 4_096;
 /// The further sources that an entity keeps if it fans out. Each occupant of a very large room is a source.
 const FANOUT_SOURCES_MAX: usize = 65_536;
-/// How far numbers may fall behind the clock, in milliseconds: one day. They wrap around after 49 days.
-const BEHIND_MAX: u32 = 86_400_000;
-/// The numbers of a source that is silent for longer are void: one week. After 24 days, a new number would seem to be old.
+/// The numbers of a source that is silent for longer can have wrapped around, and are void: one week, besides the retention.
 const VALID_SECONDS: u32 = 7 * 86_400;
-/// For so many numbers below the highest, the tracker knows whether they have arrived.
-const WINDOW: u32 = 64;
 /// A tracker without pending effects keeps room for at most so many steps.
 const IDLE_CAPACITY_MAX: usize = 16;
 
@@ -48,7 +43,12 @@ pub struct DeliveryTracker {
     sources: Vec<Source>,
     all_pending: VecDeque<PendingEffects>,
     large: Option<Box<LargeTracker>>,
+    /// The number of the last pending effects.
     last: u32,
+    /// Distinguishes these numbers from those of an earlier entity at this address.
+    generation: u32,
+    /// The tracker has all inputs that have arrived after this time, in seconds.
+    complete_since: u32,
     /// The number of owners that have died with this entity.
     failovers: u32,
     /// Set while the owner may defer changes.
@@ -70,18 +70,23 @@ struct LargeTracker {
 }
 
 impl LargeTracker {
-    fn add_source(&mut self, new: Source, keeps_sources: bool) {
+    /// Returns the time of the newest source that it has removed, or 0.
+    fn add_source(&mut self, new: Source, time: TrackerTime) -> u32 {
+        let mut removed_at = 0;
         if self.sources.len() >= self.prune_at {
-            let is_recent = |it: &Source| u64::from(new.at.saturating_sub(it.at)) <= SILENT_SECONDS;
-            self.sources.retain(|_, it| keeps_sources || is_recent(it));
-            let mut ages: Vec<_> = self.sources.values().map(|it| (it.at, it.name)).collect();
-            ages.sort_unstable();
-            for (_, name) in ages.iter().rev().skip(FANOUT_SOURCES_MAX) {
-                self.sources.remove(name);
+            let mut oldest_first = Vec::from_iter(self.sources.values().map(|it| (it.at, it.name)));
+            oldest_first.sort_unstable();
+            for (at, name) in oldest_first {
+                if at < time.horizon() || self.sources.len() > FANOUT_SOURCES_MAX {
+                    self.sources.remove(&name);
+                    removed_at = at;
+                }
             }
             self.prune_at = self.sources.len() + SOURCES_MAX;
         }
+
         self.sources.insert(new.name, new);
+        removed_at
     }
 }
 
@@ -105,13 +110,24 @@ pub struct CopyHolders {
 pub struct TrackerTime {
     /// The cluster time.
     pub now: ClusterTime,
-    /// Silent sources are not removed now.
-    pub keeps_sources: bool,
+    /// See [`crate::delivery::retention`].
+    pub retention_seconds: u32,
     /// The tracker belongs to an entity that fans out, and keeps more sources.
     pub fans_out: bool,
 }
 
 impl TrackerTime {
+    /// The time for which a key from that second must still be kept.
+    pub fn remaining(self, recorded_at: u32) -> Duration {
+        let age = seconds(self.now).saturating_sub(recorded_at);
+        Duration::from_secs(self.retention_seconds.saturating_sub(age).into())
+    }
+
+    /// A source that has been silent since before this second may be removed.
+    fn horizon(self) -> u32 {
+        seconds(self.now).saturating_sub(self.retention_seconds)
+    }
+
     /// This time for an entity whose kind has that value of `FANS_OUT`.
     pub fn with_fanout(self, fans_out: bool) -> Self {
         Self { fans_out, ..self }
@@ -120,23 +136,20 @@ impl TrackerTime {
 
 impl From<ClusterTime> for TrackerTime {
     fn from(now: ClusterTime) -> Self {
-        Self { now, keeps_sources: false, fans_out: false }
+        Self { now, retention_seconds: RETENTION_SECONDS_MIN, fans_out: false }
     }
 }
 
 /// A source of inputs, or adjacent sources from which the same numbers have arrived. A login causes hundreds of those.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Source {
     /// The source that has created the entry.
     name: u64,
     /// The sources of the entry: see [`bit_of`].
     members: u64,
-    /// The highest number that has arrived.
-    highest: u32,
     /// The time of the last input, in seconds.
     at: u32,
-    /// Which of the numbers below `highest` have arrived.
-    below: u64,
+    numbers: HandledNumbers,
 }
 
 /// The effects of a step that are not safe yet.
@@ -144,6 +157,8 @@ struct Source {
 pub struct PendingEffects {
     /// Their number in the tracker.
     pub number: u32,
+    /// The cluster time of the step, in seconds.
+    pub at: u32,
     /// Messages to others, and writes to the store.
     #[serde(serialize_with = "wire::known")]
     pub items: Vec<Item>,
@@ -254,6 +269,20 @@ impl PendingEffects {
 }
 
 impl DeliveryTracker {
+    /// The tracker of an entity that loads from the store now. `generation` is a random number.
+    pub fn new(now: ClusterTime, generation: u32) -> Self {
+        // The numbers 0 and 1 belong to keys without a sequence.
+        Self { last: 1, generation, complete_since: seconds(now), ..Self::default() }
+    }
+
+    /// The key of the pending effects of that number. `entity` is the hash of the entity's name.
+    pub fn key_of(&self, entity: u64, number: u32) -> IdempotencyKey {
+        // An open request sends nothing under its own number.
+        let oldest = self.all_pending.iter().find(|it| !matches!(it.items[..], [Item::Request(_)]));
+        let source = KeySource::PendingEffects { entity, generation: self.generation };
+        IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
+    }
+
     /// Records the effects of a step, if any of them must survive.
     pub fn add_pending<M: Machine>(
         &mut self,
@@ -304,13 +333,8 @@ impl DeliveryTracker {
     }
 
     fn push(&mut self, items: Vec<Item>, now: ClusterTime) -> PendingEffects {
-        // Numbers follow the clock in milliseconds, so they rise even after the tracker was empty. They rise by one, so
-        // that messages that overtake each other stay within the window.
-        let clock = now.since_origin().as_millis() as u32;
-        let next = self.last.wrapping_add(1);
-        let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
-        self.last = if begins { clock } else { next };
-        let pending = PendingEffects { number: self.last, items };
+        self.last = self.last.wrapping_add(simulation::sequence_step());
+        let pending = PendingEffects { number: self.last, at: seconds(now), items };
         self.all_pending.push_back(pending.clone());
         pending
     }
@@ -348,28 +372,24 @@ impl DeliveryTracker {
     /// Returns the time after which another call can free more.
     pub fn shrink(&mut self, time: TrackerTime) -> Option<Duration> {
         let has_many = |tracker: &Self| time.fans_out && tracker.sources.len() >= PRUNE_THRESHOLD;
-        if has_many(self) && !time.keeps_sources {
-            self.remove_silent(seconds(time.now));
+        if has_many(self) {
+            self.remove_silent(time);
         }
         self.sources.shrink_to_fit();
         self.all_pending.shrink_to_fit();
-        has_many(self).then_some(Duration::from_secs(SILENT_SECONDS))
+        has_many(self).then_some(Duration::from_secs(time.retention_seconds.into()))
     }
 
-    fn remove_silent(&mut self, now: u32) {
-        self.sources.retain(|source| u64::from(now.saturating_sub(source.at)) <= SILENT_SECONDS);
+    fn remove_silent(&mut self, time: TrackerTime) {
+        for source in self.sources.extract_if(.., |source| source.at < time.horizon()) {
+            self.complete_since = self.complete_since.max(source.at);
+        }
     }
 
-    /// The time until all sources have been silent for [`SILENT_SECONDS`]. A change of the owner does not restart it.
-    pub fn time_until_silent(&self, now: ClusterTime) -> Duration {
+    /// The time of the last recorded input, in seconds.
+    pub fn last_input_at(&self) -> Option<u32> {
         let all = self.sources.iter().chain(self.large.iter().flat_map(|large| large.sources.values()));
-        let silence = all.map(|source| u64::from(seconds(now).saturating_sub(source.at))).min();
-        Duration::from_secs(SILENT_SECONDS.saturating_sub(silence.unwrap_or(SILENT_SECONDS)))
-    }
-
-    /// Whether a new tracker would repeat numbers of this one, because a burst of steps has overtaken the clock.
-    pub fn is_ahead_of(&self, now: ClusterTime) -> bool {
-        self.last != 0 && self.last.wrapping_sub(now.since_origin().as_millis() as u32) < BEHIND_MAX
+        all.map(|source| source.at).max()
     }
 
     /// The pending effects for a new owner, without any [`Item::LongFanout`]. A fan-out that is safe has no receivers.
@@ -404,58 +424,64 @@ impl DeliveryTracker {
 
     /// Whether the input was handled before.
     pub fn contains(&self, key: IdempotencyKey) -> bool {
-        let known = self.source(key.source).is_some_and(|mut source| source.record(key.number));
+        let known = self.source(key.source).is_some_and(|source| source.numbers.contains(key.number));
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
-    /// As [`Self::contains`], for a source whose numbers follow the clock.
-    pub fn contains_at(&self, key: IdempotencyKey, now: ClusterTime) -> bool {
-        let known = self.source(key.source).is_some_and(|mut it| it.is_valid(now) && it.record(key.number));
-        known && !sabotage::is_on(sabotage::DEDUP_OFF)
+    /// As [`Self::contains`], for a source that also uses its numbers for other receivers.
+    pub fn contains_at(&self, key: IdempotencyKey, time: impl Into<TrackerTime>) -> bool {
+        let source = self.source(key.source).filter(|source| source.is_valid(time.into()));
+        source.is_some_and(|it| it.numbers.contains(key.number)) && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
-    /// Whether the input is so old that the tracker has no record of it. Such an input counts as handled.
-    pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
-        self.source(key.source)
-            .is_some_and(|source| is_ahead(source.highest, key.number.wrapping_add(WINDOW)))
+    /// Whether the tracker knows the input only by a watermark of its source.
+    pub fn is_confirmed(&self, key: IdempotencyKey) -> bool {
+        self.source(key.source).is_some_and(|source| source.numbers.is_confirmed(key.number))
+    }
+
+    /// Whether the input is a repetition whose first attempt is older than the records of the tracker.
+    pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
+        key.first_sent().is_some_and(|sent| sent <= self.complete_since) && !self.contains(key)
     }
 
     /// Whether the input was handled before. If not, it is recorded.
     pub fn record(&mut self, key: IdempotencyKey, time: impl Into<TrackerTime>) -> bool {
         let time: TrackerTime = time.into();
-        let at = seconds(time.now);
-        let (name, members) = (key.source, bit_of(key.source));
+        let name = key.source;
+        let members = bit_of(name);
         let source = match self.index_of(name) {
             Some(place) => self.sources.get_mut(place),
             None => self.large.as_mut().and_then(|large| large.sources.get_mut(&name)),
         };
-        let new = Source { name, members, highest: key.number, at, below: 0 };
-        let Some(source) = source else {
-            self.add_source(new, time);
-            return false;
+
+        let is_new = match source {
+            Some(source) if source.members == members => source.record(key, time),
+            Some(shared) => {
+                shared.members &= !members;
+                let mut source = Source { name, members, ..shared.clone() };
+                let is_new = source.record(key, time);
+                self.add_source(source, time);
+                is_new
+            }
+            None => {
+                self.add_source(Source::new(key, time), time);
+                true
+            }
         };
-        let is_valid = source.is_valid(time.now);
-        let mut changed = if is_valid { Source { name, members, at, ..*source } } else { new };
-        let is_known = is_valid && changed.record(key.number);
-        if source.members == members {
-            *source = changed;
-        } else {
-            source.members &= !members;
-            self.add_source(changed, time);
-        }
-        is_known && !sabotage::is_on(sabotage::DEDUP_OFF)
+        !is_new && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Adds one source that no entry has.
     fn add_source(&mut self, new: Source, time: TrackerTime) {
-        let equal = self.find_adjacent(new.name, |it| (it.highest, it.below) == (new.highest, new.below));
+        let equal = self.find_adjacent(new.name, |it| it.numbers == new.numbers);
         if let Some(entry) = equal.and_then(|place| self.sources.get_mut(place)) {
             entry.members |= new.members;
             entry.at = entry.at.max(new.at);
         } else if time.fans_out && self.sources.len() >= SOURCES_MAX {
-            self.large.get_or_insert_default().add_source(new, time.keeps_sources);
+            let removed_at = self.large.get_or_insert_default().add_source(new, time);
+            self.complete_since = self.complete_since.max(removed_at);
         } else {
-            self.make_room(new.at, time.keeps_sources);
+            self.make_room(time);
             let place = self.sources.partition_point(|it| range_of(it.name) < range_of(new.name));
             self.sources.insert(place, new);
         }
@@ -464,7 +490,7 @@ impl DeliveryTracker {
     /// Forgets an input that is the only one of its source, so that its repetition is handled again.
     pub fn forget(&mut self, key: IdempotencyKey) {
         let stays = |it: &mut Source| {
-            if (range_of(it.name), it.highest, it.below) == (range_of(key.source), key.number, 0) {
+            if range_of(it.name) == range_of(key.source) && it.numbers.has_only(key.number) {
                 it.members &= !bit_of(key.source);
             }
             it.members != 0
@@ -473,9 +499,9 @@ impl DeliveryTracker {
         self.large.iter_mut().for_each(|large| large.sources.retain(|_, it| stays(it)));
     }
 
-    fn source(&self, name: u64) -> Option<Source> {
-        let further = || self.large.as_ref()?.sources.get(&name).copied();
-        self.index_of(name).map(|place| self.sources[place]).or_else(further)
+    fn source(&self, name: u64) -> Option<&Source> {
+        let further = || self.large.as_ref()?.sources.get(&name);
+        self.index_of(name).map(|place| &self.sources[place]).or_else(further)
     }
 
     /// The index of a source.
@@ -490,18 +516,15 @@ impl DeliveryTracker {
         Some(first + adjacent.position(is_wanted)?)
     }
 
-    fn make_room(&mut self, now: u32, keeps_sources: bool) {
-        if !keeps_sources
-            && self.sources.len() >= PRUNE_THRESHOLD
-            && self.sources.len() == self.sources.capacity()
-        {
-            self.remove_silent(now);
+    fn make_room(&mut self, time: TrackerTime) {
+        if self.sources.len() >= PRUNE_THRESHOLD && self.sources.len() == self.sources.capacity() {
+            self.remove_silent(time);
             self.sources.shrink_to(self.sources.len() + 2 * GROWTH_MAX);
         }
         if self.sources.len() >= SOURCES_MAX {
             let oldest = self.sources.iter().enumerate().min_by_key(|(_, source)| source.at);
             if let Some((oldest, _)) = oldest {
-                self.sources.remove(oldest);
+                self.complete_since = self.complete_since.max(self.sources.remove(oldest).at);
             }
         }
         let count = self.sources.len();
@@ -536,7 +559,8 @@ impl DeliveryTracker {
     }
 }
 
-fn seconds(time: ClusterTime) -> u32 {
+/// The time in the unit of trackers.
+pub fn seconds(time: ClusterTime) -> u32 {
     u32::try_from(time.since_origin().as_secs()).unwrap_or(u32::MAX)
 }
 
@@ -551,31 +575,24 @@ fn bit_of(name: u64) -> u64 {
 }
 
 impl Source {
-    fn is_valid(&self, now: ClusterTime) -> bool {
-        seconds(now).saturating_sub(self.at) <= VALID_SECONDS
+    fn new(key: IdempotencyKey, time: TrackerTime) -> Self {
+        let numbers = HandledNumbers::new(key.number, key.watermark());
+        Self { name: key.source, members: bit_of(key.source), at: seconds(time.now), numbers }
     }
 
-    fn record(&mut self, number: u32) -> bool {
-        if number == self.highest {
+    fn is_valid(&self, time: TrackerTime) -> bool {
+        time.horizon().saturating_sub(self.at) <= VALID_SECONDS
+    }
+
+    /// Returns whether the input is new.
+    fn record(&mut self, key: IdempotencyKey, time: TrackerTime) -> bool {
+        if !self.is_valid(time) {
+            *self = Self::new(key, time);
             return true;
         }
-        if is_ahead(number, self.highest) {
-            let by = number.wrapping_sub(self.highest);
-            self.below = self.below.checked_shl(by).unwrap_or(0);
-            if by <= WINDOW {
-                self.below |= 1 << (by - 1);
-            }
-            self.highest = number;
-            return false;
-        }
-        let behind = self.highest.wrapping_sub(number);
-        if behind > WINDOW {
-            return true;
-        }
-        let bit = 1 << (behind - 1);
-        let came = self.below & bit != 0;
-        self.below |= bit;
-        came
+
+        self.at = seconds(time.now);
+        self.numbers.insert(key.number, key.watermark())
     }
 }
 
@@ -585,12 +602,12 @@ mod tests {
     use muster_proto::stanza::MessageType;
 
     use super::*;
-    use crate::delivery::key_source::KeySource;
 
+    const SILENT_SECONDS: u64 = RETENTION_SECONDS_MIN as u64;
     const NOW: ClusterTime = ClusterTime::from_millis(1_700_000_000_000);
 
     fn key(source: u64, number: u32) -> IdempotencyKey {
-        IdempotencyKey { source: source * ADJACENT_SOURCES, number }
+        IdempotencyKey::from_parts(source * ADJACENT_SOURCES, number).with_watermark(number)
     }
 
     #[test]
@@ -599,7 +616,9 @@ mod tests {
         let mut tracker = DeliveryTracker::default();
         assert!((0..20).all(|source| !tracker.record(key(source, 1), after(source / 19))));
         assert!(tracker.shrink(after(SILENT_SECONDS)).is_some());
-        assert!(tracker.shrink(TrackerTime { keeps_sources: true, ..after(SILENT_SECONDS + 1) }).is_some());
+        assert!(
+            tracker.shrink(TrackerTime { retention_seconds: 700, ..after(SILENT_SECONDS + 1) }).is_some()
+        );
         assert_eq!(tracker.shrink(after(SILENT_SECONDS + 1)), None);
         assert!(tracker.contains(key(19, 1)) && tracker.sources.capacity() == 1);
     }
@@ -629,12 +648,12 @@ mod tests {
                     }
                     (
                         tracker.contains(key),
-                        tracker.is_below_window(key),
+                        tracker.is_confirmed(key),
                         action > 32 && tracker.record(key, NOW),
                     )
                 };
                 assert_eq!(
-                    apply(&mut shared, IdempotencyKey { source, number }),
+                    apply(&mut shared, IdempotencyKey::from_parts(source, number).with_watermark(number)),
                     apply(&mut separate, key(source, number))
                 );
             }
@@ -647,7 +666,7 @@ mod tests {
         let mut see = |number| tracker.record(key(1, number), NOW);
         assert_eq!([3, 3, 1, 1, 2, 2].map(&mut see), [false, true, false, true, false, true]);
         assert_eq!([67, 4, 4, 3, 2].map(&mut see), [false, false, true, true, true]);
-        assert_eq!([200, 136, 135].map(&mut see), [false, false, true], "too old to be new");
+        assert_eq!([200, 136, 135].map(&mut see), [false, false, true], "below the watermark");
         assert!(!tracker.record(key(2, 3), NOW), "of another source");
     }
 
@@ -671,6 +690,34 @@ mod tests {
         assert!((0..50_000).all(|source| tracker.contains(key(source, 1))));
         assert!((50_000..80_000).all(|source| !tracker.record(key(source, 1), time)));
         assert!(tracker.large.unwrap().sources.len() <= FANOUT_SOURCES_MAX + SOURCES_MAX);
+    }
+
+    #[test]
+    fn a_pending_step_is_new_after_any_number_of_later_ones() {
+        let mut sender = DeliveryTracker::new(NOW, 1);
+        let mut receiver = DeliveryTracker::default();
+        let late = sender.push(vec![], NOW).number;
+        for _ in 0..1_000 {
+            let number = sender.push(vec![], NOW).number;
+            assert!(!receiver.record(sender.key_of(7, number), NOW));
+            sender.done(number);
+        }
+
+        assert!(!receiver.record(sender.key_of(7, late), NOW));
+        assert!(!receiver.record(DeliveryTracker::new(NOW, 2).key_of(7, late), NOW), "the next entity");
+    }
+
+    #[test]
+    fn a_tracker_knows_which_repetitions_it_cannot_judge() {
+        let later = NOW.after_millis(60_000);
+        let mut tracker = DeliveryTracker::new(NOW, 1);
+        let repeated = |at| key(0, 1).repeated(seconds(at));
+        assert!(tracker.may_have_missed(repeated(NOW)));
+        assert!(!tracker.may_have_missed(repeated(later)));
+
+        assert!((0..=SOURCES_MAX).all(|source| !tracker.record(key(source as u64, 1), later)));
+        assert!(tracker.may_have_missed(repeated(later)));
+        assert!(!tracker.may_have_missed(key(0, 2)));
     }
 
     #[test]

@@ -287,13 +287,13 @@ fn presence_reaches_an_account_during_its_failover() {
 async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
     let (node, (slot, mut snapshot)) = (Node::start().await, juliet_from_another_node());
     let (sessions, juliet) = (node.context.kinds.of::<Session>(), bare(JULIET));
-    snapshot.tracker.record(IdempotencyKey::new(KeySource::Single(1), 1), node.context.now());
+    snapshot.tracker.record(IdempotencyKey::new(KeySource::Single(1), 1, 1), node.context.now());
     sessions.inherit(slot, &juliet, snapshot);
     sessions.call_if_running(slot, &juliet, Call::Resume);
     tokio::time::pause();
     for (number, received) in [(1, 0), (2, 1), (2, 1), (1, 1), (3, 2)] {
         let presence = Stanza::presence(PresenceType::Available).with_from(bare(ROMEO)).with_to(bare(JULIET));
-        let key = Some(IdempotencyKey::new(KeySource::Single(1), number));
+        let key = Some(IdempotencyKey::new(KeySource::Single(1), number, 1));
         node.context.route(presence, DeliveryContext::new(Completion::default(), key));
         sleep(Duration::from_secs(20)).await;
         sessions.activate_due();

@@ -233,13 +233,7 @@ impl Handovers {
 
     /// The moving slots whose state machines satisfy the condition.
     pub(crate) fn select<C: FromIterator<SlotKey>>(&self, condition: impl Fn(&Handover) -> bool) -> C {
-        self.moves
-            .lock()
-            .slots
-            .iter()
-            .filter(|(_, it)| condition(&it.handover))
-            .map(|(key, _)| key)
-            .collect()
+        self.moves.lock().slots.iter().filter(|(_, it)| condition(&it.handover)).map(|(key, _)| key).collect()
     }
 
     /// The slots that wait only for their snapshots in the store.

@@ -70,7 +70,10 @@ impl<V> SlotMap<V> {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (SlotKey, &mut V)> {
-        self.entries.iter_mut().enumerate().filter_map(|(index, it)| Some((key_at(index), it.as_deref_mut()?)))
+        self.entries
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(index, it)| Some((key_at(index), it.as_deref_mut()?)))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = SlotKey> {

@@ -96,7 +96,7 @@ fn invitation(invitee: &str) -> Value {
 }
 
 fn key() -> Option<IdempotencyKey> {
-    Some(IdempotencyKey { source: 77, number: 70_000 })
+    Some(IdempotencyKey::from_parts(77, 70_000).with_watermark(69_000).repeated(500))
 }
 
 pub(super) fn writes() -> Vec<Write> {
@@ -173,7 +173,7 @@ fn delta() -> TrackerDelta {
         pending_earlier: vec![],
         seen_earlier: key().into_iter().collect(),
         seen: key(),
-        pending: Some(PendingEffects { number: 9, items: items() }),
+        pending: Some(PendingEffects { number: 9, at: 500, items: items() }),
         done: vec![7, 8],
         copies: Some(Some(Box::new(crate::delivery::tracker::CopyHolders {
             owner: 3,

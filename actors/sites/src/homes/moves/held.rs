@@ -400,7 +400,7 @@ impl Homes {
                     );
                     let delivery = DeliveryContext::new(
                         completion.clone(),
-                        Some(IdempotencyKey::new(KeySource::HeldStanzas { log: source, first }, number)),
+                        Some(IdempotencyKey::new(KeySource::HeldStanzas { log: source, first }, number, 0)),
                     );
                     self.deliver_entry(
                         (&address, awaits_copy),

@@ -1,0 +1,91 @@
+//! The time for which a receiver remembers a silent source of inputs.
+//!
+//! A client can repeat its stanzas for as long as it can resume. A fault delays repetitions, so its duration is added.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+
+/// The shortest retention, in seconds. A node repeats an unconfirmed message twice in this time.
+pub const RETENTION_SECONDS_MIN: u32 = 660;
+/// The time in which the loss of a connection is noticed, and a resumed client repeats its stanzas.
+const RESUMPTION_SECONDS: u64 = 60;
+/// A longer time between two updates shows that the process was paused.
+const UPDATE_SECONDS_MAX: u32 = 2;
+
+/// The retention of idempotency keys on one node.
+#[derive(Default)]
+pub struct KeyRetention {
+    seconds: AtomicU32,
+    history: Mutex<History>,
+}
+
+/// All times are seconds of the cluster time.
+#[derive(Default)]
+struct History {
+    last_update: Option<u32>,
+    /// The highest setting so far. A session keeps the value with which it has begun.
+    resume_seconds_max: u64,
+    /// The periods of the faults within the retention, oldest first.
+    faults: VecDeque<std::ops::Range<u32>>,
+}
+
+impl KeyRetention {
+    /// The retention in seconds.
+    pub fn seconds(&self) -> u32 {
+        self.seconds.load(Ordering::Relaxed).max(RETENTION_SECONDS_MIN)
+    }
+
+    /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease or a handover.
+    pub fn update(&self, now: u32, resume_seconds_max: u64, has_fault: bool) {
+        let mut history = self.history.lock();
+        history.resume_seconds_max = history.resume_seconds_max.max(resume_seconds_max);
+
+        let last = history.last_update.replace(now).unwrap_or(now);
+        if last < now && (has_fault || now - last > UPDATE_SECONDS_MAX) {
+            let ongoing = history.faults.pop_back_if(|fault| fault.end == last);
+            history.faults.push_back(ongoing.map_or(last, |fault| fault.start)..now);
+        }
+
+        let for_clients = history.resume_seconds_max.saturating_add(RESUMPTION_SECONDS);
+        let mut seconds = u32::try_from(for_clients).unwrap_or(u32::MAX).max(RETENTION_SECONDS_MIN);
+        for fault in history.faults.iter().rev() {
+            if now.saturating_sub(fault.end) < seconds {
+                seconds = seconds.saturating_add(fault.end - fault.start);
+            }
+        }
+
+        history.faults.retain(|fault| now.saturating_sub(fault.end) < seconds);
+        self.seconds.store(seconds, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_outlast_the_longest_resumption() {
+        let retention = KeyRetention::default();
+        for (setting, expected) in [(10, 660), (86_400, 86_460), (10, 86_460), (u64::MAX, u32::MAX)] {
+            retention.update(0, setting, false);
+            assert_eq!(retention.seconds(), expected);
+        }
+    }
+
+    #[test]
+    fn the_time_of_a_fault_or_a_pause_does_not_count() {
+        for step in [1, 3_600] {
+            let retention = KeyRetention::default();
+            for now in (0..=3_600).step_by(step) {
+                retention.update(now, 600, step == 1);
+            }
+
+            for now in 3_601..4_300 {
+                retention.update(now, 600, false);
+                assert_eq!(retention.seconds(), if now < 4_260 { 4_260 } else { 660 });
+            }
+        }
+    }
+}

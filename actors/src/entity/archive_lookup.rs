@@ -1,0 +1,93 @@
+//! Decides by the archive whether a repeated message is a duplicate, if the tracker of the account cannot know it.
+//!
+//! That happens when the account has lost both its copies, or has removed the source of the message from its tracker.
+
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_proto::archive::{ARCHIVE, conversation, next_id};
+use muster_proto::classify::classify;
+use muster_proto::machine::{Input, SKEW_MILLIS_MAX, Timestamp};
+use muster_proto::stanza::Stanza;
+use muster_proto::store::{Page, StoreError};
+
+use super::{EntityActor, EntityKind, State};
+use crate::delivery::completion::DeliveryContext;
+use crate::storage::{Retry, Storage};
+
+/// The number of entries that one query reads.
+const PAGE_ENTRIES: usize = 100;
+/// The pause after a failed search.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+impl<M: EntityKind> EntityActor<M> {
+    /// The message that the archive may have already, with the cluster time of its first attempt in seconds.
+    /// A message without an id cannot be told from an equal one, so it counts as new.
+    pub(super) fn uncertain_message<'a>(
+        &self,
+        input: &'a Input,
+        delivery: &DeliveryContext,
+    ) -> Option<(&'a Stanza, u32)> {
+        let key = delivery.key.filter(|key| M::IS_ACCOUNT && self.tracker.may_have_missed(*key))?;
+        let Input::Stanza(message) = input else { return None };
+        let is_searchable = matches!(self.state, State::Ready(_))
+            && message.id.is_some()
+            && classify(message).is_for_account_archive();
+        is_searchable.then_some((message, key.first_sent()?))
+    }
+
+    /// Whether the archive has the message. `None`: the store has failed, and the caller must ask again.
+    pub(super) fn search_archive(
+        &self,
+        message: Stanza,
+        first_sent: u32,
+    ) -> impl Future<Output = Option<bool>> + use<M> {
+        let clocks = self.context.clocks();
+        let age_millis =
+            clocks.now.since_origin().saturating_sub(Duration::from_secs(first_sent.into())).as_millis()
+                as u64;
+        let after = next_id(0, Timestamp(clocks.date.0.saturating_sub(age_millis + SKEW_MILLIS_MAX)));
+
+        // After this write, the store refuses the late writes of the former owner.
+        let fence = self.write(Vec::new(), Retry::UntilTimeout);
+        let storage = self.context.storage.clone();
+        let account = self.address.clone();
+        async move {
+            if fence.await.is_ok()
+                && let Ok(found) = is_archived(&*storage, &account, &message, after).await
+            {
+                return Some(found);
+            }
+            tokio::time::sleep(FAILURE_PAUSE).await;
+            None
+        }
+    }
+}
+
+/// Reads the conversation with the sender, from the entry after that id on.
+async fn is_archived(
+    store: &dyn Storage,
+    account: &BareJid,
+    message: &Stanza,
+    mut after: u64,
+) -> Result<bool, StoreError> {
+    let tag = conversation::with(message.from.as_ref().map_or(account.as_str(), |from| from.as_bare_str()));
+    loop {
+        let page = Page { after: Some(after), limit: PAGE_ENTRIES, ..Page::default() };
+        let entries = ARCHIVE.tagged(account, page, tag).read(store).await?;
+        let Some((last, _)) = entries.last() else { return Ok(false) };
+
+        if entries.iter().any(|(_, entry)| is_entry_of(entry, message)) {
+            return Ok(true);
+        }
+        after = *last;
+    }
+}
+
+/// The archive adds children to a message, such as its own id (XEP-0313 §3.5).
+fn is_entry_of(entry: &Stanza, message: &Stanza) -> bool {
+    entry.id == message.id
+        && entry.from == message.from
+        && entry.to == message.to
+        && entry.children().starts_with(&message.children())
+}
