@@ -44,6 +44,16 @@ pub(super) struct PostponedInputs {
     pub(super) size: SnapshotSize,
 }
 
+impl PostponedInputs {
+    pub(super) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    pub(super) fn into_calls(mut self) -> impl Iterator<Item = Call> {
+        std::iter::from_fn(move || Some(self.calls.pop()?.1.body))
+    }
+}
+
 /// The nodes to which a room has sent since the step with its last fan-out.
 #[derive(Default)]
 struct UsedLinks {
@@ -111,23 +121,18 @@ impl NodeContext {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Handles a call, or postpones it.
-    pub(super) fn dispatch_or_postpone(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        if M::FANS_OUT
-            && let Call::Input(input, delivery) = &envelope.body
-            && self.must_wait(ctx)
-        {
-            // The entries of a partition must keep their order, because the room stores only the id of the last one.
-            let partition = delivery.arrival.as_ref().map(|arrival| arrival.cursor.producer);
-            let sender = partition.or_else(|| self.context.sender_of(input::stanza(input)?));
-            return self.postponed().calls.push(sender, (Instant::now(), envelope));
-        }
-        self.dispatch(envelope.body, ctx);
+    /// Adds an input to the queue of its sender.
+    pub(super) fn postpone(&mut self, envelope: Envelope<Call>) {
+        let Call::Input(input, delivery) = &envelope.body else { unreachable!("only inputs are postponed") };
+        // The entries of a partition must keep their order, because the room stores only the id of the last one.
+        let partition = delivery.arrival.as_ref().map(|arrival| arrival.cursor.producer);
+        let sender = partition.or_else(|| self.context.sender_of(input::stanza(input)?));
+        self.postponed().calls.push(sender, (Instant::now(), envelope));
     }
 
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
     pub(super) fn charge_pacer(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
-        let postponed = self.postponed.get_or_insert_default();
+        let postponed = self.inbox.for_capacity.get_or_insert_default();
         if !self.context.membership.is_alone() {
             postponed.links.record(&self.context, effects);
         }
@@ -152,7 +157,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Handles postponed inputs until the room must wait again.
-    pub(super) fn take_postponed(&mut self, ctx: &mut Context<Self>) {
+    fn take_postponed(&mut self, ctx: &mut Context<Self>) {
         while !self.must_wait(ctx)
             && let Some((since, envelope)) = self.postponed().calls.pop()
         {
@@ -177,23 +182,18 @@ impl<M: EntityKind> EntityActor<M> {
             return context.is_congested();
         }
         // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with one step at a time.
-        let reserved = if self.held.is_empty() { 0 } else { context.backpressure.0.load(Ordering::Relaxed) };
+        let reserved =
+            if self.commits.is_empty() { 0 } else { context.backpressure.0.load(Ordering::Relaxed) };
         let backup = context.membership.backup(M::ROLE, self.slot);
-        self.postponed.as_ref().is_some_and(|it| it.links.is_congested(context, backup, reserved))
-    }
-
-    /// Whether inputs wait for a filter, for the pacer or for a link.
-    pub(super) fn has_postponed(&self) -> bool {
-        self.questions.is_some()
-            || self.postponed.as_ref().is_some_and(|postponed| !postponed.calls.is_empty())
+        self.inbox.for_capacity.as_ref().is_some_and(|it| it.links.is_congested(context, backup, reserved))
     }
 
     fn postponed(&mut self) -> &mut PostponedInputs {
-        self.postponed.get_or_insert_default()
+        self.inbox.for_capacity.get_or_insert_default()
     }
 
     /// Whether inputs must wait now. An entity that has left forwards its inputs at once, because its actor is about to stop.
-    fn must_wait(&mut self, ctx: &mut Context<Self>) -> bool {
+    pub(super) fn must_wait(&mut self, ctx: &mut Context<Self>) -> bool {
         if matches!(self.state, State::Gone) {
             return false;
         }

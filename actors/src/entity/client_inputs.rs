@@ -1,6 +1,5 @@
 //! Inputs of clients: handled in order, and reported as handled when all of their effects are safe.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
@@ -8,33 +7,24 @@ use muster_cluster::reached;
 use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
 use muster_proto::machine::{Input, SocketId, Step, ToSocket};
-use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::stream::StreamError;
-use tokio::time::Instant;
 
+use super::ack_requests::ACK_WAIT_MAX;
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
-use crate::delivery::completion::{Completion, CompletionState, DeliveryContext};
+use crate::delivery::completion::{CompletionState, DeliveryContext};
 use crate::delivery::exactly_once::{self, Connection, Treatment, Turn};
 use crate::delivery::input::ClientInput;
 use crate::delivery::tracker::TrackerTime;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
 use crate::runtime::mailbox::later;
 
-/// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
-/// that is safe so far, and later the rest.
-const ACK_WAIT_MAX: Duration = Duration::from_millis(250);
-
 /// How long the end of the streams of a moving account waits for the inputs of its clients to become safe.
 const RELOCATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// After this time without further inputs, the socket is told that all inputs were handled. Until then the socket keeps them.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
-
-/// Repeated inputs of clients. Each has the number of the last pending effects that it waits for, and its session.
-#[derive(Default)]
-pub(super) struct RepeatedInputs(VecDeque<((u32, u64), Completion)>);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
@@ -43,9 +33,10 @@ impl<M: EntityKind> EntityActor<M> {
             return self.relocate(input, delivery, ctx);
         }
         let (kind, connection) = (ClientInput::of(&input), self.connection_of(&input, &delivery));
-        let turn = exactly_once::turn(kind, connection, self.is_relocating(), || self.unacked.is_clear());
+        let turn =
+            exactly_once::turn(kind, connection, self.inbox.has_relocation(), || self.unacked.is_clear());
         match (turn, kind, delivery.origin) {
-            (Turn::AfterRelocation, ..) => self.resuming.push((input, delivery)),
+            (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
             (Turn::Never, _, Some((socket, _))) => {
                 // The step that has ended the session can still wait for the backup node. Its stream error tells the reason.
                 let end = ToSocket::Interrupt(StreamError::session_ended());
@@ -63,17 +54,16 @@ impl<M: EntityKind> EntityActor<M> {
                 self.advance_session(sid, ctx);
                 self.extend_window(sid, ctx);
                 if self.unacked.is_waiting(sid, index) {
-                    self.ack_requests.push_back((Instant::now() + ACK_WAIT_MAX, sid, index));
-                    self.start_ack_timer(ctx);
+                    self.limit_ack_wait(sid, index, ctx);
                 }
             }
             (Turn::AfterAllInputs, ..) => {
                 reached!("resumption-waits-for-inputs");
-                self.resuming.push((input, delivery));
+                self.inbox.for_turn.push((input, delivery));
                 self.await_all();
                 ctx.run_later(ACK_WAIT_MAX, |owner, ctx| {
-                    if !owner.is_relocating() {
-                        owner.handle_resuming(ctx);
+                    if !owner.inbox.has_relocation() {
+                        owner.release_waiting(ctx);
                         owner.after_step(ctx);
                     }
                 });
@@ -128,25 +118,21 @@ impl<M: EntityKind> EntityActor<M> {
     ///
     /// So the last acknowledgement covers exactly the routed stanzas, and a client repeats only the others at the new home.
     fn relocate(&mut self, order: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        let is_first = !self.is_relocating();
+        let is_first = !self.inbox.has_relocation();
         if is_first {
-            self.resuming.push((order, delivery));
+            self.inbox.for_turn.push((order, delivery));
         } else {
             delivery.completion.settle();
         }
         if self.unacked.is_clear() {
-            self.handle_resuming(ctx);
+            self.release_waiting(ctx);
         } else if is_first {
             self.await_all();
             ctx.run_later(RELOCATION_WAIT_MAX, |owner, ctx| {
-                owner.handle_resuming(ctx);
+                owner.release_waiting(ctx);
                 owner.after_step(ctx);
             });
         }
-    }
-
-    fn is_relocating(&self) -> bool {
-        self.resuming.iter().any(|(waiting, _)| input::is_relocation(waiting))
     }
 
     fn handle_client_event(
@@ -187,15 +173,8 @@ impl<M: EntityKind> EntityActor<M> {
             record.into_iter().for_each(|key| _ = self.tracker.record(key, tracker_time::<M>(&self.context)));
         }
         delivery.is_repeated = treatment != Treatment::Run;
-        if delivery.is_repeated
-            && let Some(newest) = self.tracker.all_pending().next_back()
-        {
-            reached!("repeated-client-event-waits-for-effects");
-            let repeated = &mut self.repeated.get_or_insert_default().0;
-            // Inputs are acknowledged in order, so the first one holds back the others.
-            if repeated.back().is_none_or(|(last, _)| *last != (newest.number, sid)) {
-                repeated.push_back(((newest.number, sid), delivery.completion.clone()));
-            }
+        if delivery.is_repeated {
+            self.await_first_attempt(sid, &delivery.completion);
         }
         match if treatment != Treatment::Skip { Some(input) } else { input::without_stanza(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
@@ -225,68 +204,11 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Settles repeated inputs of clients when the effects of their first attempt are safe.
-    pub(super) fn settle_repeated(&mut self) {
-        let Some(repeated) = &mut self.repeated else { return };
-        let oldest = self.tracker.all_pending().next().map(|pending| pending.number);
-        let is_safe =
-            |((number, _), _): &mut ((u32, u64), _)| oldest.is_none_or(|oldest| is_ahead(oldest, *number));
-        while let Some((_, completion)) = repeated.0.pop_front_if(is_safe) {
-            completion.settle();
-        }
-    }
-
-    /// Handles a repeated input. The original may not be safe yet, so the duplicate is confirmed when all current work is safe.
-    fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        reached!("duplicate-waits-for-query", if self.open_requests > 0);
-        self.flush_changes();
-        match self.open_requests {
-            0 => drop(self.step(ctx, delivery, |_, step| step.persist_then(vec![], |_, _| {}))),
-            _ => self.duplicates.push(delivery),
-        }
-    }
-
-    /// The store has answered all queries. Repeated inputs that waited for this are confirmed.
-    pub(super) fn confirm_duplicates(&mut self, ctx: &mut Context<Self>) {
-        std::mem::take(&mut self.duplicates)
-            .into_iter()
-            .for_each(|delivery| self.confirm_duplicate(delivery, ctx));
-    }
-
-    /// Starts the timer for waiting requests, unless it runs.
-    fn start_ack_timer(&mut self, ctx: &mut Context<Self>) {
-        if let (Some((until, ..)), false) = (self.ack_requests.front(), self.is_ack_timer_set) {
-            self.is_ack_timer_set = true;
-            let wait = until.saturating_duration_since(Instant::now());
-            later(ctx, wait, |owner, ctx| {
-                owner.is_ack_timer_set = false;
-                owner.release_overdue(ctx);
-                owner.after_step(ctx);
-            });
-        }
-    }
-
-    /// Handles requests whose waiting time has ended, although earlier inputs are not safe yet.
-    fn release_overdue(&mut self, ctx: &mut Context<Self>) {
-        let now = Instant::now();
-        while let Some((_, sid, index)) = self.ack_requests.pop_front_if(|(until, ..)| *until <= now) {
-            if let Some(input) = self.unacked.release_overdue(sid, index, input::copy_ack_request) {
-                self.feed(input, DeliveryContext::default(), false, ctx);
-            }
-        }
-        while self
-            .ack_requests
-            .pop_front_if(|(_, sid, index)| !self.unacked.is_waiting(*sid, *index))
-            .is_some()
-        {}
-        self.start_ack_timer(ctx);
-    }
-
     /// An input that a request waited for is safe.
     pub(super) fn on_input_safe(&mut self, sid: u64, ctx: &mut Context<Self>) {
         self.advance_session(sid, ctx);
-        if !self.resuming.is_empty() && self.unacked.is_clear() {
-            self.handle_resuming(ctx);
+        if !self.inbox.for_turn.is_empty() && self.unacked.is_clear() {
+            self.release_waiting(ctx);
         }
     }
 
@@ -324,11 +246,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Starts the timer that reports safe inputs of silent clients.
     fn start_report_timer(&mut self, ctx: &mut Context<Self>) {
-        if self.unacked.is_empty() || std::mem::replace(&mut self.is_report_timer_set, true) {
+        if self.unacked.is_empty() || std::mem::replace(&mut self.timers.reports, true) {
             return;
         }
         later(ctx, REPORT_DELAY, |owner, ctx| {
-            owner.is_report_timer_set = false;
+            owner.timers.reports = false;
             owner.report_all(true, ctx);
             owner.unacked.shrink();
             // A window can have filled up before the outage was noticed.
@@ -338,8 +260,8 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
-    fn handle_resuming(&mut self, ctx: &mut Context<Self>) {
-        for (input, delivery) in std::mem::take(&mut self.resuming) {
+    fn release_waiting(&mut self, ctx: &mut Context<Self>) {
+        for (input, delivery) in std::mem::take(&mut self.inbox.for_turn) {
             match ClientInput::of(&input) {
                 ClientInput::Event { .. } | ClientInput::AckRequest { .. } => {
                     self.handle_input(input, delivery, ctx)

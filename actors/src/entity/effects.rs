@@ -1,23 +1,23 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use actix::Context;
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
 use muster_cluster::{Slot, reached, simulation};
 use muster_proto::accounts::references::is_local;
-use muster_proto::machine::{Answer, Ask, Effect, Input, OnReply, ReplyTo, SocketId, StanzaKey, ToSocket};
+use muster_proto::machine::{Answer, Ask, Effect, Input, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Kind, MessageType};
-use muster_proto::store::{Reply, StoreError};
+use muster_proto::store::Reply;
 use tokio::time::Instant;
 
 use super::socket_copies::REQUEST_RETRY;
 use super::writes::AfterWrite;
-use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
+use super::{Call, EntityActor, EntityKind, Exit, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext};
@@ -104,33 +104,6 @@ fn answer(
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Performs, in order, the effects whose changes are committed.
-    pub(super) fn release(&mut self, ctx: &mut Context<Self>) {
-        while let Some(held) = self.held.pop_front() {
-            if !self.may_release(&held, ctx) {
-                return self.held.push_front(held);
-            }
-            self.blocked_checks = 0;
-            self.perform_recorded(held, ctx);
-        }
-        self.held = VecDeque::new();
-    }
-
-    /// Whether the effects can be performed now. They may have to wait for their changes to be committed, for a lease,
-    /// or for a full link to a socket.
-    pub(super) fn may_release(&mut self, held: &UncommittedEffects<M>, ctx: &mut Context<Self>) -> bool {
-        if !self.context.ignores_fence() && !self.replica.is_committed(held.lsn) {
-            return false;
-        }
-        let is_full = |effect: &_| matches!(effect, Effect::Socket(to, _) if self.context.is_full(to.node));
-        let waits = self.context.is_fenced() || held.effects.iter().any(is_full);
-        if waits {
-            reached!("effects-wait-for-lease-or-link");
-            self.release_later(ctx);
-        }
-        !waits
-    }
-
     /// Performs the effects of one step.
     pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
         debug_assert!(
@@ -224,19 +197,6 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Checks again soon whether effects can be performed, and whether the entity can move.
-    pub(super) fn release_later(&mut self, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.is_blocked, true) {
-            let pause = RELEASE_RETRY.pause(self.blocked_checks.into(), simulation::random());
-            self.blocked_checks = self.blocked_checks.saturating_add(1);
-            ctx.run_later(pause, |owner, ctx| {
-                owner.is_blocked = false;
-                owner.release(ctx);
-                owner.after_step(ctx);
-            });
-        }
-    }
-
     /// The context of pending effects. `input` is settled when they are safe.
     fn pending_delivery(&self, number: u32, input: Completion) -> DeliveryContext {
         let mailbox = self.mailbox.clone();
@@ -284,43 +244,11 @@ impl<M: EntityKind> EntityActor<M> {
                 return self.persist(writes, bytes, effect_delivery.completion, next, ctx);
             }
             Effect::Ask(ask, then) => {
-                self.open_requests += 1;
-                let (answer, delivery) = (answer(*ask, &self.address, &self.context), delivery.for_reply());
-                ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
-                    owner.open_requests -= 1;
-                    if let Some(answer) = answer {
-                        owner.step(ctx, delivery, |machine, step| then(machine, answer, step));
-                    }
-                    owner.after_step(ctx);
-                }));
+                let answer = answer(*ask, &self.address, &self.context);
+                self.continue_at_once(answer, then, delivery.for_reply(), ctx);
             }
         }
         effect_delivery.completion.settle();
-    }
-
-    /// Runs a step with an answer of the store, after the answers to all earlier requests.
-    pub(super) fn continue_in_order<F>(
-        &mut self,
-        answer: F,
-        then: OnReply<M>,
-        done: Completion,
-        delivery: DeliveryContext,
-        ctx: &mut Context<Self>,
-    ) where
-        F: Future<Output = Result<Reply, StoreError>> + 'static,
-    {
-        self.open_requests += 1;
-        let on_reply = move |reply: Result<Reply, StoreError>, owner: &mut Self, ctx: &mut Context<Self>| {
-            owner.open_requests -= 1;
-            if reply == Err(StoreError::Stale) {
-                tracing::debug!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
-            }
-            let span = if reply.is_err() { owner.span("store") } else { tracing::Span::none() };
-            span.in_scope(|| owner.step(ctx, delivery, |machine, step| then(machine, reply, step)));
-            done.settle();
-            owner.after_step(ctx);
-        };
-        self.push_query(answer, on_reply, ctx);
     }
 
     /// Starts a machine that comes from another owner. The start waits for a lease, and for the copies of its connections.
@@ -360,7 +288,7 @@ impl<M: EntityKind> EntityActor<M> {
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
             self.report_dead_socket_nodes(ctx);
             // The slot has moved on. Otherwise each node on its way would wait for the same effects.
-            if let Some(departure) = &mut self.leaving {
+            if let Exit::Handover(departure) = &mut self.exit {
                 reached!("entity-in-transit-has-pending-effects", if !self.tracker.is_settled());
                 departure.deadline = Instant::now();
             }
@@ -421,14 +349,13 @@ impl<M: EntityKind> EntityActor<M> {
                     Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
                     Item::Store(writes) => {
                         reached!("new-owner-repeats-write");
-                        self.replayed_writes += 1;
                         self.persist(writes, 0, effect_delivery.completion, AfterWrite::Takeover, ctx);
                     }
                 }
             }
             fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
         }
-        let writes = self.replayed_writes as usize;
+        let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {
             self.step(ctx, delivery, |machine, step| machine.on_takeover(writes, step));
         }

@@ -8,7 +8,7 @@ use muster_proto::machine::{Input, ToSocket};
 use muster_proto::stanza::Condition;
 use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind, EntitySnapshot, State};
+use super::{Call, EntityActor, EntityKind, EntitySnapshot, Exit, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::DeliveryTracker;
 use crate::message::NodeMessage;
@@ -33,24 +33,25 @@ impl<M: EntityKind> EntityActor<M> {
         if matches!(self.state, State::Gone) {
             return self.report_left();
         }
-        if let Some(departure) = &mut self.leaving {
+        if let Exit::Handover(departure) = &mut self.exit {
             departure.to = to;
             return;
         }
 
         let wait = simulation::time_limit(LEAVE_WAIT_MAX);
-        self.leaving = Some(Box::new(Departure { to, deadline: Instant::now() + wait }));
+        self.exit = Exit::Handover(Box::new(Departure { to, deadline: Instant::now() + wait }));
         self.await_all();
         ctx.run_later(wait, |owner, ctx| owner.after_step(ctx));
     }
 
     /// Leaves, unless the entity must still wait. All its changes are committed, and all its queries are answered.
     pub(super) fn try_leave(&mut self, ctx: &mut Context<Self>) {
-        let Some(&Departure { to, deadline }) = self.leaving.as_deref() else { return };
+        let Exit::Handover(departure) = &self.exit else { return };
+        let Departure { to, deadline } = **departure;
         if to != STORE && self.context.membership.is_dead(to) {
             // The entity stays if its slot has returned. Otherwise another call names the next owner.
             if self.context.membership.owns(M::ROLE, Slot(self.slot)) {
-                self.leaving = None;
+                self.exit = Exit::None;
                 self.report_left();
                 self.end_if_idle(ctx);
             }
@@ -58,14 +59,14 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
-        if (!is_safe || self.questions.is_some()) && Instant::now() < deadline {
+        if (!is_safe || self.inbox.for_answer.is_some()) && Instant::now() < deadline {
             return;
         }
 
         self.report_all_safe(ctx);
         if self.awaits_writes() || self.holds_local_input() {
             self.release_later(ctx);
-        } else if self.held.is_empty() && (to == STORE || self.replica.is_quiet()) {
+        } else if self.commits.is_empty() && (to == STORE || self.replica.is_quiet()) {
             reached!("entity-leaves-with-unsafe-work", if !is_safe);
             self.leave(to, ctx);
         }
@@ -74,10 +75,11 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot, or to the [`STORE`].
     fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         // Each attempt encodes the machine. So only the timer repeats it while the link is full.
-        if self.is_blocked && self.context.is_full(to) {
+        if self.commits.blocked_steps().is_some() && self.context.is_full(to) {
             return;
         }
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        debug_assert!(self.commits.is_empty(), "an entity moves only with committed changes");
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
         tracker.copies = None;
@@ -92,7 +94,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.context.lifecycle.stops.unwritten.lock().push((name, value));
             }
             self.replica.end::<M>(&self.context, &self.address);
-            return self.finish_leaving(ctx);
+            return self.retire_and_forward(ctx);
         }
 
         match self.send_machine(to, &machine, &tracker) {
@@ -101,7 +103,7 @@ impl<M: EntityKind> EntityActor<M> {
                 for (socket, number) in self.unacked.newest_stanzas().filter(|_| M::IS_ACCOUNT) {
                     self.context.send_to_socket(socket, ToSocket::Repeat(number));
                 }
-                self.finish_leaving(ctx);
+                self.retire_and_forward(ctx);
             }
             // The link is full, or the next table names another owner.
             Err(Condition::ResourceConstraint | Condition::RecipientUnavailable) => {
@@ -115,7 +117,7 @@ impl<M: EntityKind> EntityActor<M> {
                     .handovers
                     .with_slot((M::ROLE, self.slot), |moving| moving.handover.suspect_loss());
                 self.replica.end::<M>(&self.context, &self.address);
-                self.finish_leaving(ctx);
+                self.retire_and_forward(ctx);
             }
         }
     }
@@ -145,17 +147,6 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn forward_input(&self, input: Input, delivery: DeliveryContext) {
         let delivery = DeliveryContext { first_epoch: Some(0), ..delivery };
         self.context.call(M::ID, &self.address, Call::Input(input, delivery));
-    }
-
-    fn finish_leaving(&mut self, ctx: &mut Context<Self>) {
-        self.detach_writes();
-        self.retire(ctx);
-        self.take_postponed(ctx);
-        for (input, delivery) in std::mem::take(&mut self.resuming) {
-            self.forward_input(input, delivery);
-        }
-        self.forward_held(ctx);
-        self.report_left();
     }
 
     /// Tells the handover of the slot that it need not wait for this entity.

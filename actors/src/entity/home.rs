@@ -102,9 +102,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether an input or an effect is not finished.
     pub(super) fn has_work(&mut self) -> bool {
-        let waits =
-            self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
-        waits || !self.tracker.is_settled() || !self.unacked.is_clear() || self.leaving.is_some()
+        let waits = !self.continuations.is_empty()
+            || !self.commits.is_empty()
+            || self.writes.is_some()
+            || !self.inbox.is_empty();
+        waits || !self.tracker.is_settled() || !self.unacked.is_clear() || self.exit.is_handover()
     }
 
     /// The machine, if it has no sessions and no unfinished work.
@@ -136,11 +138,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn evict(&mut self, ctx: &mut Context<Self>) {
         if matches!(self.state, State::Ready(_)) {
             self.replica.end::<M>(&self.context, &self.address);
-            self.detach_writes();
-            self.retire(ctx);
-            self.take_postponed(ctx);
-            self.forward_held(ctx);
-            self.leaving.take().into_iter().for_each(|_| self.report_left());
+            self.retire_and_forward(ctx);
         }
     }
 

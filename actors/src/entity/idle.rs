@@ -7,7 +7,7 @@ use actix::{ActorContext, AsyncContext, Context};
 use muster_cluster::Slot;
 use muster_proto::machine::ClusterTime;
 
-use super::{EntityActor, EntityKind, State};
+use super::{EntityActor, EntityKind, Exit, State};
 use crate::delivery::tracker::{DeliveryTracker, seconds};
 use crate::state::registry::SleepingAccount;
 
@@ -42,10 +42,10 @@ impl NeededKeys {
 impl<M: EntityKind> EntityActor<M> {
     /// Ends the entity if it stays idle until no input can be repeated any more.
     pub(super) fn end_if_idle(&mut self, ctx: &mut Context<Self>) {
-        if self.is_idle() && !self.lingering {
-            self.lingering = true;
+        if self.is_idle() && !self.timers.lingers {
+            self.timers.lingers = true;
             ctx.run_later(self.linger_time(), |owner, ctx| {
-                owner.lingering = false;
+                owner.timers.lingers = false;
                 if !owner.try_end(ctx) {
                     owner.after_step(ctx);
                 }
@@ -60,9 +60,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
     pub(super) fn try_end(&mut self, ctx: &mut Context<Self>) -> bool {
-        let is_busy = self.open_requests > 0 || !self.held.is_empty() || self.leaving.is_some();
+        let is_busy = !self.continuations.is_empty() || !self.commits.is_empty() || self.exit.is_handover();
         // While the slot arrives, the absence of the entity would let a replica take its place.
         if is_busy
+            || !self.inbox.is_empty()
             || !self.is_idle()
             || self.expects_repetitions()
             || self.context.handovers.awaits(M::ROLE, self.slot)
@@ -72,8 +73,11 @@ impl<M: EntityKind> EntityActor<M> {
 
         // The next entity at this address knows of no replica, and would commit without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);
-        self.is_ending = !self.replica.is_quiet();
-        if self.is_ending || !self.retire_if_quiet() {
+        if !self.replica.is_quiet() {
+            self.exit = Exit::Idle;
+            return false;
+        }
+        if !self.retire_if_quiet() {
             return false;
         }
 
@@ -84,7 +88,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Tries again to end the entity, if it has waited for the revocation of its replicas.
     pub(super) fn continue_ending(&mut self, ctx: &mut Context<Self>) {
-        if std::mem::take(&mut self.is_ending) {
+        if matches!(self.exit, Exit::Idle) {
+            self.exit = Exit::None;
             self.try_end(ctx);
         }
     }

@@ -2,15 +2,29 @@
 //!
 //! The actor loads its machine from the store, passes inputs to it, replicates its changes and performs its effects. All
 //! decisions are in the machine.
+//!
+//! ```text
+//! mailbox ─▶ inbox ─▶ step of the machine ─▶ commit pipeline ─▶ effects
+//!                              ▲                                   │
+//!                              └─────── answers of the store ──────┘
+//! ```
+//!
+//! Begin with three modules. [`lifecycle`] has the states of an entity. [`inbox`] says why an input waits, and in which order
+//! inputs continue. [`commits`] says the same for effects.
 
+mod ack_requests;
 mod archive_lookup;
 mod arrival;
 mod backpressure;
 mod client_inputs;
+mod commits;
+mod duplicates;
 mod effects;
 mod handover;
 mod home;
 mod idle;
+mod inbox;
+mod lifecycle;
 mod limits;
 pub mod memory;
 mod passivation;
@@ -30,40 +44,34 @@ mod writes;
 use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
+use actix::{Actor, ActorContext, Context, Handler};
 use jid::BareJid;
-use muster_backoff::Backoff;
-use muster_cluster::{Lsn, hash64, reached, simulation};
-use muster_proto::machine::{ClusterTime, Effect, Env, Input, Out, Step};
+use muster_cluster::{hash64, reached, simulation};
+use muster_proto::machine::{Effect, Env, Input, Out, Step};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 use tokio::time::Instant;
 
+use self::commits::{BLOCKED_STEPS_MAX, CommitPipeline, RELEASE_RETRY, UncommittedEffects};
+use self::duplicates::Duplicates;
+use self::inbox::Inbox;
+use self::lifecycle::{Exit, State};
+use self::queries::Continuations;
+use self::timer::Timers;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::DeliveryTracker;
 use crate::delivery::{exactly_once, input};
 use crate::diagnostics::Observation;
-use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
 use crate::kinds::{EntityInput, EntityKind};
 use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
-use crate::overload::backpressure::ByteReservation;
 use crate::replication::sender::ReplicaSender;
 use crate::runtime::executor::Executor;
 use crate::runtime::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::state::registry::{InitialState, MUST_DELIVER_MAX, SessionCount};
-use backpressure::PostponedInputs;
-
-// queue: Effects and handovers that wait for a lease or a link | {BLOCKED_STEPS_MAX} steps for each entity | FIFO | {RELEASE_RETRY} | Inputs get `resource-constraint`.
-
-/// The pauses between checks for a lease or for room on a link.
-const RELEASE_RETRY: Backoff = Backoff::millis(50, 400);
-/// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with `resource-constraint`.
-const BLOCKED_STEPS_MAX: usize = 1_024;
 
 /// The actor of an entity.
 pub struct EntityActor<M: EntityKind> {
@@ -74,73 +82,23 @@ pub struct EntityActor<M: EntityKind> {
     name_hash: u64,
     mailbox: EntityMailbox<M>,
     state: State<M>,
+    exit: Exit,
+    inbox: Inbox,
+    commits: CommitPipeline<M>,
     replica: ReplicaSender<M::Change>,
     /// Handled inputs and pending effects.
     tracker: DeliveryTracker,
+    keys: idle::NeededKeys,
     /// Inputs of clients that are not safe yet.
     unacked: UnackedInputs<Input>,
-    /// Waiting requests for an acknowledgement: their time limit, session and index.
-    ack_requests: VecDeque<(Instant, u64, u64)>,
-    /// Whether the timer for the oldest request for an acknowledgement runs.
-    is_ack_timer_set: bool,
-    keys: idle::NeededKeys,
-    /// Inputs that wait until earlier ones are safe: resumptions, or a relocation and the later inputs of clients.
-    resuming: Vec<(Input, DeliveryContext)>,
-    /// Effects whose changes are not committed yet.
-    held: VecDeque<UncommittedEffects<M>>,
-    /// The number of pending queries and other asynchronous requests.
-    open_requests: u32,
-    /// Queries whose answers are handled in order. Receivers drop a message as a duplicate if over 64 later ones overtake it.
-    queries: Option<Box<PendingQueries<M>>>,
+    duplicates: Duplicates,
+    continuations: Continuations<M>,
     /// The writes of accepted inputs that the store has not confirmed.
     writes: Option<Box<writes::AcceptedWrites<M>>>,
-    repeated: Option<Box<client_inputs::RepeatedInputs>>,
-    /// The number of writes of a previous owner that are being completed.
-    replayed_writes: u32,
-    /// Duplicate inputs that wait for pending queries.
-    duplicates: Vec<DeliveryContext>,
-    /// Inputs of a room that wait for the pacer or for a link.
-    postponed: Option<Box<PostponedInputs>>,
-    /// Inputs that wait for a filter.
-    questions: Option<Box<questions::HeldInputs>>,
-    leaving: Option<Box<handover::Departure>>,
-    lingering: bool,
-    /// The entity is idle, and ends when its replicas are revoked.
-    is_ending: bool,
-    quiet_timer: passivation::QuietTimer,
-    /// Whether the timer that reports safe inputs runs.
-    is_report_timer_set: bool,
-    /// Whether the timer that checks for a lease or a link runs.
-    is_blocked: bool,
-    /// The number of these checks since effects were last released.
-    blocked_checks: u8,
-    /// The running timer of the machine.
-    timer: Option<(ClusterTime, SpawnHandle)>,
+    timers: Timers,
     /// The clients that the registry counts for this entity.
     sessions: SessionCount,
     memory: Option<Box<memory::MemoryShare>>,
-}
-
-/// Effects that wait for their changes to be committed.
-struct UncommittedEffects<M: EntityKind> {
-    lsn: Lsn,
-    effects: Vec<Effect<M>>,
-    /// The context of the input that caused them.
-    delivery: DeliveryContext,
-    /// Their number in the tracker.
-    pending: Option<u32>,
-    /// Whether the step changed the machine.
-    commits: bool,
-    _reserved: Option<ByteReservation>,
-}
-
-enum State<M: EntityKind> {
-    Loading(VecDeque<Envelope<Call>>),
-    /// The machine was restored from a replica. The pending effects of its previous owner go first, and then the
-    /// waiting calls. A receiver that got the later ones first would drop the earlier ones as repetitions.
-    Inherited(Box<M>, VecDeque<Envelope<Call>>),
-    Ready(Box<M>),
-    Gone,
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -183,27 +141,14 @@ impl<M: EntityKind> EntityActor<M> {
             mailbox,
             state: State::Loading(VecDeque::new()),
             unacked: UnackedInputs::default(),
-            ack_requests: VecDeque::new(),
-            is_ack_timer_set: false,
+            exit: Exit::None,
+            inbox: Inbox::default(),
+            commits: CommitPipeline::default(),
             keys: idle::NeededKeys::default(),
-            resuming: Vec::new(),
-            held: VecDeque::new(),
-            open_requests: 0,
-            queries: None,
+            duplicates: Duplicates::default(),
+            continuations: Continuations::default(),
             writes: None,
-            repeated: None,
-            replayed_writes: 0,
-            duplicates: Vec::new(),
-            postponed: None,
-            questions: None,
-            leaving: None,
-            lingering: false,
-            is_ending: false,
-            quiet_timer: passivation::QuietTimer::Off,
-            is_report_timer_set: false,
-            is_blocked: false,
-            blocked_checks: 0,
-            timer: None,
+            timers: Timers::default(),
             sessions: SessionCount::default(),
         }
     }
@@ -250,13 +195,6 @@ impl<M: EntityKind> EntityActor<M> {
     /// A span that adds the address to log lines of the machine.
     fn span(&self, what: &'static str) -> tracing::Span {
         tracing::error_span!("of", what, slot = self.slot, jid = %self.context.redacted(&self.address))
-    }
-
-    /// Removes the entity from the registry. Calls that came before are routed again; none can come afterwards.
-    fn retire(&mut self, ctx: &mut Context<Self>) {
-        self.state = State::Gone;
-        self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
-        ctx.run_later(Duration::ZERO, |_, ctx| ctx.stop());
     }
 
     fn refuse_all(&mut self, envelopes: VecDeque<Envelope<Call>>, condition: Condition) {
@@ -330,7 +268,8 @@ impl<M: EntityKind> EntityActor<M> {
             Call::Evict => self.evict(ctx),
             Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
             Call::Discard(_) => {
-                (self.state, self.postponed, self.questions) = (State::Gone, None, None);
+                self.state = State::Gone;
+                self.inbox = Inbox::default();
                 ctx.stop();
             }
         }
@@ -344,7 +283,9 @@ impl<M: EntityKind> EntityActor<M> {
             return self.check_quarantine(input, delivery);
         } else if self.context.panic_guard.is_over_budget(self.address.as_str()) {
             Condition::InternalServerError
-        } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
+        } else if self.commits.blocked_steps().is_some_and(|steps| steps >= held_max())
+            || self.replica.is_replica_overdue()
+        {
             Condition::ResourceConstraint
         } else {
             return self.check_quarantine(input, delivery);
@@ -456,12 +397,7 @@ impl<M: EntityKind> EntityActor<M> {
         let _reserved = (M::FANS_OUT && !context.membership.is_alone())
             .then(|| context.backpressure.reserve(&out.effects));
         let held = UncommittedEffects { lsn, effects: out.effects, delivery, pending, commits, _reserved };
-        if self.held.is_empty() && self.may_release(&held, ctx) {
-            self.perform_all(held, ctx);
-        } else {
-            self.held.push_back(held);
-            self.release(ctx);
-        }
+        self.submit(held, ctx);
         true
     }
 
@@ -474,15 +410,15 @@ impl<M: EntityKind> EntityActor<M> {
             machine.publish(&self.context.sites);
         }
         self.set_timer(ctx);
-        if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {
-            reached!("leaving-entity-waits-for-answer", if self.open_requests > 0 && self.leaving.is_some());
+        if !matches!(self.state, State::Ready(_)) || !self.continuations.is_empty() {
+            reached!("leaving-entity-waits-for-answer", if !self.continuations.is_empty() && self.exit.is_handover());
             return;
         }
         self.confirm_duplicates(ctx);
-        if !self.held.is_empty() {
+        if !self.commits.is_empty() {
             return;
         }
-        if self.leaving.is_some() {
+        if self.exit.is_handover() {
             self.try_leave(ctx);
         } else {
             self.end_if_idle(ctx);
@@ -522,29 +458,6 @@ impl<M: EntityKind> Drop for EntityActor<M> {
             self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
             self.report_left();
         }
-    }
-}
-
-impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
-    type Result = ();
-
-    fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        match &mut self.state {
-            // A removed node waits for this call, and has no lease with which the entity could finish its start.
-            _ if matches!(envelope.body, Call::Discard(Some(_))) => {}
-            State::Loading(envelopes) => return envelopes.push_back(envelope),
-            State::Inherited(_, envelopes) if matches!(envelope.body, Call::SocketCopy(..)) => {
-                envelopes.push_front(envelope);
-                self.try_take_over(ctx);
-                return self.after_step(ctx);
-            }
-            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard(_)) => {
-                return envelopes.push_back(envelope);
-            }
-            State::Inherited(..) | State::Ready(_) | State::Gone => {}
-        }
-        self.receive(envelope, ctx);
-        self.after_step(ctx);
     }
 }
 

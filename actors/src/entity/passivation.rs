@@ -22,8 +22,9 @@ use crate::state::registry::{PassiveEntity, SessionCount};
 const TIMER_LEAD: Duration = Duration::from_secs(1);
 
 /// The state of the timer that passivates the entity.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum QuietTimer {
+    #[default]
     Off,
     /// The entity has been quiet since the timer was set.
     Quiet,
@@ -44,20 +45,20 @@ pub(super) struct PassiveState<M: EntityKind> {
 impl<M: EntityKind> EntityActor<M> {
     /// Notes a step, and passivates the entity if no other step follows.
     pub(super) fn passivate_later(&mut self, ctx: &mut Context<Self>) {
-        if self.quiet_timer != QuietTimer::Off {
-            self.quiet_timer = QuietTimer::Disturbed;
+        if self.timers.quiet != QuietTimer::Off {
+            self.timers.quiet = QuietTimer::Disturbed;
             return;
         }
         let State::Ready(machine) = &self.state else { return };
         // An idle entity without idempotency keys ends soon.
         if compressed::is_candidate(machine.as_ref()) && (!self.keys.is_empty() || !machine.is_idle()) {
-            self.quiet_timer = QuietTimer::Quiet;
+            self.timers.quiet = QuietTimer::Quiet;
             later(ctx, QUIET_TIME, Self::on_quiet_timer);
         }
     }
 
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
-        let is_quiet = std::mem::replace(&mut self.quiet_timer, QuietTimer::Off) == QuietTimer::Quiet;
+        let is_quiet = std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
         // A sleeping account in a busy room is never quiet. Its summary drops most of these stanzas.
         let is_due =
             is_quiet || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
@@ -83,8 +84,7 @@ impl<M: EntityKind> EntityActor<M> {
         let (context, due) = (self.context.clone(), self.next_activation());
         let State::Ready(machine) = &mut self.state else { return };
         let is_ready = self.replica.is_at_rest()
-            && !self.is_report_timer_set
-            && self.resuming.is_empty()
+            && !self.timers.reports
             && compressed::is_candidate(machine.as_ref())
             && due.is_none_or(|due| due > Instant::now());
         if !is_ready {

@@ -37,6 +37,13 @@ pub(super) struct HeldInputs {
     open: Shares,
 }
 
+impl HeldInputs {
+    /// The calls as they have arrived.
+    pub(super) fn into_calls(self) -> impl Iterator<Item = Call> {
+        self.queues.into_values().flatten().map(|held| held.envelope.body)
+    }
+}
+
 struct HeldInput {
     number: u64,
     /// The call as it has arrived.
@@ -71,40 +78,38 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Handles a call, unless it needs an answer or must follow a held one.
-    pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        if let Call::Input(input, delivery) = &envelope.body
-            && let Some(sender) = self.queue_to_wait_in(input, delivery)
-        {
-            let (answered, identity) =
-                (input.clone(), identity(input, delivery).unwrap_or_else(simulation::random));
-            let mut all = self.questions.take().unwrap_or_default();
-            all.last_number += 1;
-            let mut held = HeldInput {
-                number: all.last_number,
-                envelope,
-                answered,
-                identity,
-                asked: vec![],
-                is_searched: false,
-                is_open: false,
-            };
-            self.ask(sender, &mut held, &mut all.open, ctx);
-            all.queues.entry(sender).or_default().push_back(held);
-            return self.release_answered(all, sender, ctx);
-        }
-        self.dispatch_or_postpone(envelope, ctx);
+    /// Adds an input to the queue of its sender, and asks its first question.
+    pub(super) fn hold(&mut self, sender: u64, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+        let Call::Input(input, delivery) = &envelope.body else {
+            unreachable!("only inputs wait for answers")
+        };
+        let mut all = self.inbox.for_answer.take().unwrap_or_default();
+        all.last_number += 1;
+        let mut held = HeldInput {
+            number: all.last_number,
+            answered: input.clone(),
+            identity: identity(input, delivery).unwrap_or_else(simulation::random),
+            envelope,
+            asked: vec![],
+            is_searched: false,
+            is_open: false,
+        };
+
+        self.ask(sender, &mut held, &mut all.open, ctx);
+        all.queues.entry(sender).or_default().push_back(held);
+        self.release_answered(all, sender, ctx);
     }
 
     /// The queue of an input that needs an answer, or that must follow a held input.
-    fn queue_to_wait_in(&self, input: &Input, delivery: &DeliveryContext) -> Option<u64> {
+    pub(super) fn queue_to_wait_in(&self, call: &Call) -> Option<u64> {
+        let Call::Input(input, delivery) = call else { return None };
         let needs_answer = self.uncertain_message(input, delivery).is_some()
             || self.context.options.rules.asks() && self.question(input, delivery, &[]).is_some();
         if needs_answer {
             return queue_of(input, delivery);
         }
 
-        let held = self.questions.as_ref()?;
+        let held = self.inbox.for_answer.as_ref()?;
         queue_of(input, delivery).filter(|sender| held.queues.contains_key(sender))
     }
 
@@ -168,7 +173,7 @@ impl<M: EntityKind> EntityActor<M> {
         held.is_open = true;
         let number = held.number;
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
-            let Some(mut all) = owner.questions.take() else { return };
+            let Some(mut all) = owner.inbox.for_answer.take() else { return };
             if let Some(held) =
                 all.queues.get_mut(&sender).into_iter().flatten().find(|it| it.number == number)
             {
@@ -201,21 +206,14 @@ impl<M: EntityKind> EntityActor<M> {
             if let Call::Input(input, _) = &mut held.envelope.body {
                 *input = held.answered;
             }
-            self.dispatch_or_postpone(held.envelope, ctx);
+            self.receive_answered(held.envelope, ctx);
         }
-        self.questions = Some(all).filter(|all| !all.queues.is_empty());
+        self.inbox.for_answer = Some(all).filter(|all| !all.queues.is_empty());
     }
 
     /// Whether a held input cannot be forwarded to another node.
     pub(super) fn holds_local_input(&self) -> bool {
-        let queue = self.questions.as_ref().and_then(|all| all.queues.get(&CONNECTIONS));
+        let queue = self.inbox.for_answer.as_ref().and_then(|all| all.queues.get(&CONNECTIONS));
         queue.into_iter().flatten().any(|it| matches!(it.answered, Input::NodeLost(_)))
-    }
-
-    /// Routes the held inputs of an entity that has ended.
-    pub(super) fn forward_held(&mut self, ctx: &mut Context<Self>) {
-        for held in self.questions.take().into_iter().flat_map(|all| all.queues.into_values().flatten()) {
-            self.dispatch(held.envelope.body, ctx);
-        }
     }
 }

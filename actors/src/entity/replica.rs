@@ -86,7 +86,7 @@ impl<M: EntityKind> EntityActor<M> {
         let (had_batch, is_in_flight) = (self.replica.has_batch(), self.replica.is_in_flight());
         // An entity moves only while no effects wait, and a batch makes them wait longer.
         let may_wait =
-            self.leaving.is_none() && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
+            !self.exit.is_handover() && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
         let state = (&self.address, machine.as_ref(), &self.tracker);
         let lsn = self.replica.append(&self.context, self.slot, state, changes, delta, may_wait);
         if !had_batch && self.replica.has_batch() {
@@ -125,7 +125,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends a snapshot to the slot's backup if the backup has no replica.
     pub(super) fn replicate(&mut self) {
         let State::Ready(machine) = &self.state else { return };
-        let nobody_waits = self.held.is_empty();
+        let nobody_waits = self.commits.is_empty();
         if nobody_waits && machine.is_idle() && self.tracker.is_empty() {
             // Nothing needs a replica, and the node that keeps one may be about to leave.
             return self.replica.revoke_all::<M>(&self.context, &self.address);
@@ -133,7 +133,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         let state = (&self.address, machine.as_ref(), &self.tracker);
         let may_wait = nobody_waits
-            && self.leaving.is_none()
+            && !self.exit.is_handover()
             && self.replica.is_behind(&self.context, M::ROLE, self.slot);
         if may_wait && !self.context.repair.has_room() {
             self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);

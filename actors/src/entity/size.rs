@@ -46,7 +46,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Adds a step to the estimate.
     pub(super) fn count_growth(&mut self, changes: &[M::Change], delta: &TrackerDelta) {
-        let size = &mut self.postponed.get_or_insert_default().size;
+        let size = &mut self.inbox.for_capacity.get_or_insert_default().size;
         match self.context.membership.is_alone() {
             true => *size = SnapshotSize::default(),
             false => size.growth += GROWTH_FACTOR * encoded_len(&changes) + encoded_len(delta),
@@ -56,7 +56,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Measures the entity if necessary. Returns whether inputs must wait.
     pub(super) fn waits_at_size_limit(&mut self) -> bool {
         let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else { return false };
-        let (size, max) = (&mut self.postponed.get_or_insert_default().size, FULL_EIGHTHS * eighth);
+        let (size, max) = (&mut self.inbox.for_capacity.get_or_insert_default().size, FULL_EIGHTHS * eighth);
         let is_outdated = |at: Instant| size.growth > eighth / 2 || at.elapsed() >= MEASURE_INTERVAL;
         if size.measured_at.is_none_or(|at| size.bytes + size.growth > max && is_outdated(at)) {
             size.bytes = encoded_len(&(machine, &self.tracker));
@@ -69,7 +69,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the entity is too large for this input.
     pub(super) fn is_too_large_for(&self, input: &Input) -> bool {
-        let Some(full) = self.postponed.as_ref().filter(|it| it.size.full_since.is_some()) else {
+        let Some(full) = self.inbox.for_capacity.as_ref().filter(|it| it.size.full_since.is_some()) else {
             return false;
         };
         let (Some(stanza), Some(eighth)) = (input::stanza(input), self.eighth_bytes()) else { return false };

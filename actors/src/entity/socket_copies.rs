@@ -72,7 +72,7 @@ impl<M: EntityKind> EntityActor<M> {
         seen: Option<IdempotencyKey>,
     ) -> Option<()> {
         let (State::Ready(machine), Some(holders)) = (&self.state, &self.tracker.copies) else { return None };
-        if self.leaving.is_some() || !exactly_once::may_defer(out.changed, &out.effects) {
+        if self.exit.is_handover() || !exactly_once::may_defer(out.changed, &out.effects) {
             return None;
         }
         let mut outputs = machine.unreplicated_outputs(out, &holders.clients)?;

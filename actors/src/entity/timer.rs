@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use actix::{AsyncContext, Context};
+use actix::{AsyncContext, Context, SpawnHandle};
+use muster_proto::machine::ClusterTime;
 
+use super::ack_requests::AckDeadlines;
+use super::passivation::QuietTimer;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::poison::Fingerprint;
@@ -12,6 +15,18 @@ use crate::state::stops::Stage;
 /// Shortest time to the next timer. It also limits the rate after a panic.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
+/// The running timers of an entity.
+#[derive(Default)]
+pub(super) struct Timers {
+    machine: Option<(ClusterTime, SpawnHandle)>,
+    pub(super) acks: AckDeadlines,
+    pub(super) quiet: QuietTimer,
+    /// Whether the timer that reports safe inputs runs.
+    pub(super) reports: bool,
+    /// Whether the timer that ends an idle entity runs.
+    pub(super) lingers: bool,
+}
+
 impl<M: EntityKind> EntityActor<M> {
     /// Sets the timer that the machine requests.
     pub(super) fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -19,16 +34,16 @@ impl<M: EntityKind> EntityActor<M> {
         let timer_due = machine.next_timer();
         // A timer that is too early is set again when it fires. So nothing needs to be done when the machine postpones
         // it.
-        match (timer_due, self.timer) {
+        match (timer_due, self.timers.machine) {
             (None, None) => return,
             (Some(timer_due), Some((set, _))) if set <= timer_due => return,
             (_, Some((_, timer))) => drop(ctx.cancel_future(timer)),
             (Some(_), None) => {}
         }
-        self.timer = timer_due.map(|timer_due| {
+        self.timers.machine = timer_due.map(|timer_due| {
             let wait = timer_due.since(self.context.now()).max(WAIT_MIN);
             let timer = ctx.run_later(wait, |owner, ctx| {
-                owner.timer = None;
+                owner.timers.machine = None;
                 owner.on_timer(ctx);
                 owner.after_step(ctx);
             });

@@ -32,6 +32,8 @@ const RETRY: Backoff = Backoff::millis(250, 10_000);
 /// The writes of an entity that the store has not confirmed, in order.
 pub(super) struct AcceptedWrites<M: EntityKind> {
     queue: VecDeque<AcceptedWrite<M>>,
+    /// So many of them come from a previous owner.
+    replayed: usize,
     /// The number of failures since the last success.
     failures: u32,
     /// The store has rejected the first write for another reason than its fencing token.
@@ -75,19 +77,26 @@ impl<M: EntityKind> EntityActor<M> {
             ctx.spawn(PollFn(Self::poll_writes));
             Box::new(AcceptedWrites {
                 queue: VecDeque::new(),
+                replayed: 0,
                 failures: 0,
                 is_rejected: false,
                 pause: None,
                 handover_key: None,
             })
         });
+        accepted.replayed += usize::from(matches!(next, AfterWrite::Takeover));
         accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
+    }
+
+    /// The number of unconfirmed writes that this entity repeats for a previous owner.
+    pub(super) fn replayed_writes(&self) -> usize {
+        self.writes.as_ref().map_or(0, |accepted| accepted.replayed)
     }
 
     /// Writes with the fencing token of this owner.
     pub(super) fn write(&self, writes: Vec<Write>, retry: Retry) -> Pending<()> {
         // The entity may move before this write is done. With the older epoch it cannot overwrite data of the new owner.
-        let may_be_late = self.leaving.is_some() && self.context.storage.queue_state() != QueueState::Normal;
+        let may_be_late = self.exit.is_handover() && self.context.storage.queue_state() != QueueState::Normal;
         let epoch = self.context.membership.epoch().saturating_sub(may_be_late.into());
         let batch = Batch { retry, ..Batch::fenced(self.slot, epoch, writes) };
         match &self.memory {
@@ -202,8 +211,7 @@ impl<M: EntityKind> EntityActor<M> {
                 (delivery, Box::new(|machine, _, step| then(machine, (), step)))
             }
             AfterWrite::Takeover => {
-                self.replayed_writes -= 1;
-                let left = self.replayed_writes as usize;
+                let left = self.replayed_writes();
                 let Some(delivery) = self.takeover_delivery("takeover") else { return done.settle() };
                 (delivery, Box::new(move |machine, _, step| machine.on_takeover(left, step)))
             }
@@ -246,6 +254,7 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             } else if let Some(write) = accepted.queue.pop_front() {
                 (accepted.failures, accepted.is_rejected) = (0, false);
+                accepted.replayed -= usize::from(matches!(write.next, AfterWrite::Takeover));
                 self.written(write, ctx);
             }
         }

@@ -1,0 +1,53 @@
+//! Answers a request for an acknowledgement in time (XEP-0198 §4), also if earlier inputs are not safe yet.
+//!
+//! The early answer counts only safe inputs. The request keeps waiting, and gets a second answer when all are safe.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use actix::Context;
+use tokio::time::Instant;
+
+use super::{EntityActor, EntityKind, input};
+use crate::delivery::completion::DeliveryContext;
+use crate::runtime::mailbox::later;
+
+/// How long a request for an acknowledgement or a resumption waits for earlier inputs to become safe.
+pub(super) const ACK_WAIT_MAX: Duration = Duration::from_millis(250);
+
+/// The time limits of waiting requests, oldest first. A timer runs for the first one.
+#[derive(Default)]
+pub(super) struct AckDeadlines(VecDeque<Deadline>);
+
+struct Deadline {
+    at: Instant,
+    sid: u64,
+    /// The place of the request among the unsafe inputs of its session.
+    index: u64,
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// A request begins to wait.
+    pub(super) fn limit_ack_wait(&mut self, sid: u64, index: u64, ctx: &mut Context<Self>) {
+        if self.timers.acks.0.is_empty() {
+            later(ctx, ACK_WAIT_MAX, Self::answer_overdue);
+        }
+        self.timers.acks.0.push_back(Deadline { at: Instant::now() + ACK_WAIT_MAX, sid, index });
+    }
+
+    fn answer_overdue(&mut self, ctx: &mut Context<Self>) {
+        let now = Instant::now();
+        while let Some(Deadline { sid, index, .. }) =
+            self.timers.acks.0.pop_front_if(|it| it.at <= now || !self.unacked.is_waiting(it.sid, it.index))
+        {
+            if let Some(input) = self.unacked.release_overdue(sid, index, input::copy_ack_request) {
+                self.feed(input, DeliveryContext::default(), false, ctx);
+            }
+        }
+
+        if let Some(next) = self.timers.acks.0.front() {
+            later(ctx, next.at - now, Self::answer_overdue);
+        }
+        self.after_step(ctx);
+    }
+}

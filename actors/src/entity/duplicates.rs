@@ -1,0 +1,76 @@
+//! Confirms a repeated input only when its first attempt is safe.
+//!
+//! The entity does not know which work belongs to that attempt. So the repetition waits for all work that is open when it arrives.
+
+use std::collections::VecDeque;
+
+use actix::Context;
+use muster_cluster::reached;
+use muster_proto::sm_queue::is_ahead;
+
+use super::{EntityActor, EntityKind};
+use crate::delivery::completion::{Completion, DeliveryContext};
+
+/// The repeated inputs that are not confirmed yet. Most entities never have one.
+#[derive(Default)]
+pub(super) struct Duplicates(Option<Box<Waiting>>);
+
+#[derive(Default)]
+struct Waiting {
+    for_continuations: Vec<DeliveryContext>,
+    for_effects: VecDeque<RepeatedEvent>,
+}
+
+/// A repeated input of a client.
+struct RepeatedEvent {
+    sid: u64,
+    /// The number of the last pending effects that it waits for.
+    last_effects: u32,
+    completion: Completion,
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Keeps a repeated input of a client unsafe until all effects that are pending now are safe.
+    pub(super) fn await_first_attempt(&mut self, sid: u64, completion: &Completion) {
+        let Some(last_effects) = self.tracker.all_pending().next_back().map(|it| it.number) else { return };
+        reached!("repeated-client-event-waits-for-effects");
+
+        // Inputs are acknowledged in order, so the first one holds back the others.
+        let events = &mut self.duplicates.0.get_or_insert_default().for_effects;
+        if events.back().is_none_or(|last| last.sid != sid || last.last_effects != last_effects) {
+            events.push_back(RepeatedEvent { sid, last_effects, completion: completion.clone() });
+        }
+    }
+
+    /// Some pending effects are safe.
+    pub(super) fn settle_repeated(&mut self) {
+        let Some(waiting) = &mut self.duplicates.0 else { return };
+        let oldest = self.tracker.all_pending().next().map(|pending| pending.number);
+        let is_safe =
+            |event: &mut RepeatedEvent| oldest.is_none_or(|oldest| is_ahead(oldest, event.last_effects));
+
+        while let Some(event) = waiting.for_effects.pop_front_if(is_safe) {
+            event.completion.settle();
+        }
+    }
+
+    /// Confirms a skipped input after all continuations, commits and writes.
+    pub(super) fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        self.flush_changes();
+        if self.continuations.is_empty() {
+            // An empty write passes the commit pipeline and the queue of writes.
+            self.step(ctx, delivery, |_, step| step.persist_then(vec![], |_, _| {}));
+        } else {
+            reached!("duplicate-waits-for-query");
+            self.duplicates.0.get_or_insert_default().for_continuations.push(delivery);
+        }
+    }
+
+    /// No continuation is left.
+    pub(super) fn confirm_duplicates(&mut self, ctx: &mut Context<Self>) {
+        let Some(waiting) = &mut self.duplicates.0 else { return };
+        for delivery in std::mem::take(&mut waiting.for_continuations) {
+            self.confirm_duplicate(delivery, ctx);
+        }
+    }
+}

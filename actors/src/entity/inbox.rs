@@ -1,0 +1,100 @@
+//! The way of an input from the mailbox to its step.
+//!
+//! An input passes four stages in this order, and can wait in each. It has had no effect then, so its sender still keeps it.
+//!
+//! | stage | an input waits for | also waiting behind it | order afterwards |
+//! |---|---|---|---|
+//! | 1. [start](State) | the store, or the takeover from another owner | all calls | arrival |
+//! | 2. [questions](super::questions) | a filter, or a search of the archive | the inputs of its sender | arrival, for each sender |
+//! | 3. [backpressure](super::backpressure) | room on links, or the pacer; only if the entity fans out | all inputs | senders in turn, each by arrival |
+//! | 4. [turn](crate::delivery::exactly_once::Turn) | the safety of the clients' earlier inputs | behind a relocation, the inputs of all clients | arrival |
+//!
+//! Each stage keeps the order of one sender's stanzas (RFC 6120 §10.1). So a later stage always has the older stanzas of a sender.
+//!
+//! In stage 4, a [request for an acknowledgement](super::ack_requests) waits among the inputs of its own session.
+//! After stage 4, a repeated input takes no step, and only [waits for its confirmation](super::duplicates).
+
+use actix::{Context, Handler};
+use muster_proto::machine::Input;
+
+use super::backpressure::PostponedInputs;
+use super::questions::HeldInputs;
+use super::{Call, EntityActor, EntityKind, State, input};
+use crate::delivery::completion::DeliveryContext;
+use crate::runtime::mailbox::Envelope;
+
+/// The inputs that wait in the stages 2 to 4.
+#[derive(Default)]
+pub(super) struct Inbox {
+    pub(super) for_answer: Option<Box<HeldInputs>>,
+    pub(super) for_capacity: Option<Box<PostponedInputs>>,
+    /// Resumptions, or a relocation and the later inputs of clients.
+    pub(super) for_turn: Vec<(Input, DeliveryContext)>,
+}
+
+impl Inbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.for_answer.is_none()
+            && self.for_capacity.as_ref().is_none_or(|it| it.is_empty())
+            && self.for_turn.is_empty()
+    }
+
+    /// Whether the order that ends the streams of a moving account waits.
+    pub(super) fn has_relocation(&self) -> bool {
+        self.for_turn.iter().any(|(waiting, _)| input::is_relocation(waiting))
+    }
+
+    /// Removes all inputs. The result has those of each sender in their order.
+    pub(super) fn take_all(&mut self) -> Vec<Call> {
+        let Self { for_answer, for_capacity, for_turn } = std::mem::take(self);
+
+        let mut calls =
+            Vec::from_iter(for_turn.into_iter().map(|(input, delivery)| Call::Input(input, delivery)));
+        calls.extend(for_capacity.into_iter().flat_map(|it| it.into_calls()));
+        calls.extend(for_answer.into_iter().flat_map(|it| it.into_calls()));
+        calls
+    }
+}
+
+impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
+    type Result = ();
+
+    /// Stage 1.
+    fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+        match &mut self.state {
+            // A removed node waits for this call, and has no lease with which the entity could finish its start.
+            _ if matches!(envelope.body, Call::Discard(Some(_))) => {}
+            State::Loading(envelopes) => return envelopes.push_back(envelope),
+            State::Inherited(_, envelopes) if matches!(envelope.body, Call::SocketCopy(..)) => {
+                envelopes.push_front(envelope);
+                self.try_take_over(ctx);
+                return self.after_step(ctx);
+            }
+            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard(_)) => {
+                return envelopes.push_back(envelope);
+            }
+            State::Inherited(..) | State::Ready(_) | State::Gone => {}
+        }
+        self.receive(envelope, ctx);
+        self.after_step(ctx);
+    }
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Stage 2.
+    pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+        match self.queue_to_wait_in(&envelope.body) {
+            Some(sender) => self.hold(sender, envelope, ctx),
+            None => self.receive_answered(envelope, ctx),
+        }
+    }
+
+    /// Stage 3. [`Self::handle_input`] is stage 4.
+    pub(super) fn receive_answered(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+        if M::FANS_OUT && matches!(envelope.body, Call::Input(..)) && self.must_wait(ctx) {
+            self.postpone(envelope);
+        } else {
+            self.dispatch(envelope.body, ctx);
+        }
+    }
+}

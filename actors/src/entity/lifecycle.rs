@@ -1,0 +1,66 @@
+//! The states of an entity, and the ways in which it ends on this node.
+//!
+//! ```text
+//! from the store      ─▶ Loading ───┐
+//! from another owner  ─▶ Inherited ─┼─▶ Ready ─▶ Gone
+//! from a passive one  ──────────────┘
+//! ```
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use actix::{ActorContext, AsyncContext, Context};
+
+use super::handover::Departure;
+use super::{Call, EntityActor, EntityKind};
+use crate::runtime::mailbox::Envelope;
+
+/// The state of an entity. The first two states keep the calls that arrive meanwhile.
+pub(super) enum State<M: EntityKind> {
+    /// The entity waits for the store.
+    Loading(VecDeque<Envelope<Call>>),
+    /// The machine comes from another owner. It waits for a lease and for the copies of its sockets.
+    /// Then it repeats the pending effects of that owner before any call, because their receivers must get them first.
+    Inherited(Box<M>, VecDeque<Envelope<Call>>),
+    /// The machine takes steps.
+    Ready(Box<M>),
+    /// The entity has ended here. The actor only forwards the rest of its mailbox.
+    Gone,
+}
+
+/// The end that a ready entity has begun. It still takes steps meanwhile.
+pub(super) enum Exit {
+    None,
+    /// The entity is [idle](super::idle), and waits for the revocation of its replicas.
+    Idle,
+    /// The entity [moves](super::handover) when its changes are committed and its queries are answered.
+    Handover(Box<Departure>),
+}
+
+impl Exit {
+    pub(super) fn is_handover(&self) -> bool {
+        matches!(self, Self::Handover(_))
+    }
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Removes the entity from the registry. Calls that came before are routed again; none can come afterwards.
+    pub(super) fn retire(&mut self, ctx: &mut Context<Self>) {
+        self.state = State::Gone;
+        self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
+        ctx.run_later(Duration::ZERO, |_, ctx| ctx.stop());
+    }
+
+    /// Ends an entity that has unfinished work. Its writes continue, and its waiting inputs go to the next entity at this address.
+    pub(super) fn retire_and_forward(&mut self, ctx: &mut Context<Self>) {
+        self.detach_writes();
+        self.retire(ctx);
+        for call in self.inbox.take_all() {
+            self.dispatch(call, ctx);
+        }
+
+        if std::mem::replace(&mut self.exit, Exit::None).is_handover() {
+            self.report_left();
+        }
+    }
+}
