@@ -64,7 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         self.report_all_safe(ctx);
-        if self.awaits_writes() || self.holds_local_input() {
+        if self.awaits_writes(to) || self.holds_local_input() {
             self.release_later(ctx);
         } else if self.commits.is_empty() && (to == STORE || self.replica.is_quiet()) {
             reached!("entity-leaves-with-unsafe-work", if !is_safe);

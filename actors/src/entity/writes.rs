@@ -9,8 +9,7 @@ use std::task::{self, Poll, ready};
 
 use actix::{AsyncContext, Context};
 use muster_backoff::Backoff;
-use muster_cluster::reached;
-use muster_cluster::simulation;
+use muster_cluster::{Slot, reached, simulation};
 use muster_proto::machine::{Effect, OnPersisted, OnReply, Order};
 use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
@@ -22,6 +21,7 @@ use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::tracker::DeliveryTracker;
 use crate::overload::RefusalCause;
 use crate::runtime::executor::PollFn;
+use crate::state::stops::STORE;
 use crate::storage::{Batch, Pending, Retry};
 
 // queue: Writes that the store has rejected | the entity takes no further stanzas | FIFO | {RETRY} | Senders get errors.
@@ -34,6 +34,8 @@ pub(super) struct AcceptedWrites<M: EntityKind> {
     queue: VecDeque<AcceptedWrite<M>>,
     /// So many of them come from a previous owner.
     replayed: usize,
+    /// The highest fencing token that one of them has had.
+    epoch: u64,
     /// The number of failures since the last success.
     failures: u32,
     /// The store has rejected the first write for another reason than its fencing token.
@@ -69,21 +71,25 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) {
         self.context.sites.share_memberships(&self.address, &writes, &done);
+        let epoch = if writes.is_empty() { 0 } else { self.write_epoch() };
         let answer = match writes.is_empty() {
             true => Pending::ready(Ok(())),
-            false => self.write(writes.clone(), Retry::UntilWritten { held_bytes }),
+            false => self.write_in(epoch, writes.clone(), Retry::UntilWritten { held_bytes }),
         };
+
         let accepted = self.writes.get_or_insert_with(|| {
             ctx.spawn(PollFn(Self::poll_writes));
             Box::new(AcceptedWrites {
                 queue: VecDeque::new(),
                 replayed: 0,
+                epoch: 0,
                 failures: 0,
                 is_rejected: false,
                 pause: None,
                 handover_key: None,
             })
         });
+        accepted.epoch = accepted.epoch.max(epoch);
         accepted.replayed += usize::from(matches!(next, AfterWrite::Takeover));
         accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
     }
@@ -95,9 +101,19 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Writes with the fencing token of this owner.
     pub(super) fn write(&self, writes: Vec<Write>, retry: Retry) -> Pending<()> {
-        // The entity may move before this write is done. With the older epoch it cannot overwrite data of the new owner.
-        let may_be_late = self.exit.is_handover() && self.context.storage.queue_state() != QueueState::Normal;
-        let epoch = self.context.membership.epoch().saturating_sub(may_be_late.into());
+        self.write_in(self.write_epoch(), writes, retry)
+    }
+
+    /// A leaving entity does not wait for a store that fails. With the older epoch, its writes cannot follow those of the next owner.
+    fn write_epoch(&self) -> u64 {
+        let membership = &self.context.membership;
+        let epoch = membership.epoch();
+        let may_be_late = self.context.storage.queue_state() != QueueState::Normal
+            && (self.exit.is_handover() || !membership.owns(M::ROLE, Slot(self.slot)));
+        epoch.saturating_sub(may_be_late.into())
+    }
+
+    fn write_in(&self, epoch: u64, writes: Vec<Write>, retry: Retry) -> Pending<()> {
         let batch = Batch { retry, ..Batch::fenced(self.slot, epoch, writes) };
         match &self.memory {
             Some(share) => share.write(&*self.context.storage, batch),
@@ -105,10 +121,12 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Whether a handover waits for writes. It does not wait for a store that accepts none.
-    pub(super) fn awaits_writes(&self) -> bool {
-        self.writes.as_ref().is_some_and(|writes| !writes.is_rejected)
-            && self.context.storage.queue_state() == QueueState::Normal
+    /// Whether the handover to that node waits for writes. While the store fails, it waits only for those that no fence would stop.
+    pub(super) fn awaits_writes(&self, to: u64) -> bool {
+        let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else { return false };
+        // The owner after a stop needs a new view.
+        let is_fenced = to == STORE || writes.epoch < self.context.membership.epoch();
+        !is_fenced || self.context.storage.queue_state() == QueueState::Normal
     }
 
     /// The worst state of the queues that an input would add to: that of this node, the share of the domain in it, and that of the receiver's node.
@@ -223,8 +241,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Repeats the first write and all later ones, so that they take effect in their order.
     fn repeat_writes(&mut self) {
         let Some(mut accepted) = self.writes.take() else { return };
+        let epoch = self.write_epoch();
+        accepted.epoch = accepted.epoch.max(epoch);
         for write in &mut accepted.queue {
-            write.answer = self.write(write.writes.clone(), Retry::UntilWritten { held_bytes: 0 });
+            write.answer = self.write_in(epoch, write.writes.clone(), Retry::UntilWritten { held_bytes: 0 });
         }
         self.writes = Some(accepted);
     }
