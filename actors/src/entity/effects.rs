@@ -9,10 +9,11 @@ use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
 use muster_cluster::{Slot, reached, simulation};
 use muster_proto::accounts::references::is_local;
+use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::machine::{Answer, Ask, Effect, Input, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::push::PushFailure;
 use muster_proto::stanza::{Kind, MessageType};
-use muster_proto::store::Reply;
+use muster_proto::store::{Reply, Write};
 use tokio::time::Instant;
 
 use super::socket_copies::REQUEST_RETRY;
@@ -23,7 +24,7 @@ use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::exactly_once::{EffectNumbering, has_continuation};
 use crate::delivery::input::is_response;
-use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
+use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long, writes_of};
 use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
 use crate::runtime::mailbox::later;
@@ -44,6 +45,12 @@ fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool 
         Kind::Message(_) if M::IS_ACCOUNT && stanza.trace.is_awaited() => true,
         kind => matches!(kind, Kind::Message(MessageType::Chat | MessageType::Normal)),
     }
+}
+
+/// Whether a repetition of the effect could undo a later write. A new entry of an archive replaces nothing.
+fn overwrites<M: EntityKind>(effect: &Effect<M>) -> bool {
+    let is_archived = |write: &Write| matches!(write, Write::Append(log, ..) if [ARCHIVE.name, HISTORY.name].contains(&log.collection));
+    matches!(effect, Effect::Store(writes, _) | Effect::Persist(writes, _) if !writes.iter().all(is_archived))
 }
 
 /// The approximate memory of an effect in the tracker. The fan-outs of a large room share their receivers.
@@ -133,7 +140,10 @@ impl<M: EntityKind> EntityActor<M> {
         });
         // The tracker keeps all effects of the step until its writes are done.
         let mut held_bytes = pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum());
-        let (mut fanouts, mut names) = (None, EffectNumbering::default());
+        let writes = pending.zip(own.as_ref()).filter(|_| effects.iter().any(overwrites));
+        let writes = writes.map(|(number, own)| self.part_delivery(writes_of(number), own));
+        let mut fanouts = None;
+        let mut names = EffectNumbering::default();
         let is_first_response = !delivery.has_responded;
         delivery.has_responded |= effects.iter().any(|it| matches!(it, Effect::Route(it) if is_response(it)));
         let mut effects = effects.into_iter();
@@ -144,8 +154,9 @@ impl<M: EntityKind> EntityActor<M> {
             }
             let effect_delivery = match (&effect, pending.zip(own.as_ref())) {
                 (Effect::Fanout { stanza, to }, Some((number, own))) if is_long(stanza, to) => {
-                    &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, own))
+                    &*fanouts.get_or_insert_with(|| self.part_delivery(fanouts_of(number), own))
                 }
+                (Effect::Store(..) | Effect::Persist(..), Some((_, own))) => writes.as_ref().unwrap_or(own),
                 _ => own.as_ref().unwrap_or(&delivery),
             };
             let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
@@ -162,7 +173,7 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
         }
-        fanouts.into_iter().chain(own).for_each(|own| own.completion.settle());
+        fanouts.into_iter().chain(writes).chain(own).for_each(|own| own.completion.settle());
         delivery.completion.settle();
     }
 
@@ -207,9 +218,9 @@ impl<M: EntityKind> EntityActor<M> {
         DeliveryContext::new(completion, Some(self.tracker.key_of(self.name_hash, number)))
     }
 
-    /// The context of the long fan-outs among pending effects. A new owner does not repeat them only because a write is pending.
-    fn fanout_delivery(&self, number: u32, all: &DeliveryContext) -> DeliveryContext {
-        DeliveryContext { key: all.key, ..self.pending_delivery(fanouts_of(number), all.completion.clone()) }
+    /// The context of the long fan-outs or the writes among pending effects. A new owner does not repeat a part that is safe.
+    fn part_delivery(&self, part: u32, all: &DeliveryContext) -> DeliveryContext {
+        DeliveryContext { key: all.key, ..self.pending_delivery(part, all.completion.clone()) }
     }
 
     /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
@@ -323,10 +334,14 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.key = delivery.key.map(|key| key.repeated(at));
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
+            let mut writes = None;
             for (index, item) in items.into_iter().enumerate() {
                 let parent = match &item {
                     Item::Fanout(stanza, to) if is_long(stanza, to) => {
-                        &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, &delivery))
+                        &*fanouts.get_or_insert_with(|| self.part_delivery(fanouts_of(number), &delivery))
+                    }
+                    Item::Store(_) => {
+                        &*writes.get_or_insert_with(|| self.part_delivery(writes_of(number), &delivery))
                     }
                     _ => &delivery,
                 };
@@ -353,7 +368,7 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                 }
             }
-            fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
+            fanouts.into_iter().chain(writes).chain([delivery]).for_each(|it| it.completion.settle());
         }
         let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {

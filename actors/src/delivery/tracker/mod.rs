@@ -96,6 +96,11 @@ pub fn fanouts_of(number: u32) -> u32 {
     number ^ (1 << 31)
 }
 
+/// As [`fanouts_of`], for the writes of a step whose messages can still be on their way.
+pub fn writes_of(number: u32) -> u32 {
+    number ^ (1 << 30)
+}
+
 /// The connections whose nodes can have changes that the replica lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyHolders {
@@ -259,6 +264,15 @@ impl Item {
 }
 
 impl PendingEffects {
+    /// The items stay, because their positions name the other effects.
+    fn clear_writes(&mut self) {
+        for item in &mut self.items {
+            if let Item::Store(writes) = item {
+                *writes = Vec::new();
+            }
+        }
+    }
+
     /// The long fan-outs, each with the index of its log.
     fn long_fanouts(&mut self) -> impl Iterator<Item = (usize, &mut Difference)> {
         self.items.iter_mut().filter_map(|item| match item {
@@ -345,8 +359,11 @@ impl DeliveryTracker {
             log.done(number);
             log.done(fanouts_of(number));
         }
-        if let Some(at) = self.all_pending.iter().position(|pending| pending.number == number) {
-            self.all_pending.remove(at);
+
+        match self.all_pending.iter().position(|it| it.number == number || it.number == writes_of(number)) {
+            Some(at) if self.all_pending[at].number == number => drop(self.all_pending.remove(at)),
+            Some(at) => self.all_pending[at].clear_writes(),
+            None => {}
         }
         if self.all_pending.is_empty() && self.all_pending.capacity() > IDLE_CAPACITY_MAX {
             self.all_pending = VecDeque::new();
@@ -718,6 +735,18 @@ mod tests {
         assert!((0..=SOURCES_MAX).all(|source| !tracker.record(key(source as u64, 1), later)));
         assert!(tracker.may_have_missed(repeated(later)));
         assert!(!tracker.may_have_missed(key(0, 2)));
+    }
+
+    #[test]
+    fn a_new_owner_repeats_no_confirmed_write_of_a_pending_step() {
+        let message = Item::Route(Stanza::message(MessageType::Chat));
+        let write = Item::Store(vec![Write::Remove(query().key().clone())]);
+        let mut tracker = DeliveryTracker::default();
+        let number = tracker.push(vec![write, message.clone()], NOW).number;
+
+        tracker.done(writes_of(number));
+
+        assert_eq!(tracker.to_repeat()[0].items, [Item::Store(vec![]), message]);
     }
 
     #[test]
