@@ -27,7 +27,7 @@ impl WrittenKeys {
     /// Records a key. Returns whether another owner, or an earlier run of a request, has sent its stanza.
     fn record(&mut self, key: StanzaKey, is_response: bool, time: TrackerTime) -> bool {
         let failovers = key.failovers;
-        let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.number);
+        let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.watermark);
         let is_repeated = failovers == StanzaKey::REPEATED;
         if failovers > self.failovers && !is_repeated {
             (self.before_failover, self.failovers) = (self.all.clone(), failovers);
@@ -70,7 +70,7 @@ mod tests {
             WrittenKeys::default(),
             TrackerTime { now: Default::default(), retention_seconds: 660, fans_out: false },
         );
-        let key = |failovers, number| StanzaKey { source: 1, number, failovers };
+        let key = |failovers, number| StanzaKey { source: 1, number, watermark: number, failovers };
         let mut record = |(failovers, number)| keys.record(key(failovers, number), false, time);
         assert_eq!([(0, 1), (0, 100), (0, 100), (0, 2)].map(&mut record), [false; 4], "one owner");
         assert_eq!([(1, 1), (1, 100), (1, 101), (1, 101)].map(&mut record), [true, true, false, false]);

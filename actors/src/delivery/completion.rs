@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jid::Jid;
 use muster_cluster::{hash64, simulation};
-use muster_proto::machine::{Arrival, SocketId};
+use muster_proto::machine::{Arrival, SocketId, StanzaKey};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,11 @@ impl IdempotencyKey {
     /// The earliest time at which a receiver can have got the message, in seconds. `None`: this is the first attempt.
     pub fn first_sent(self) -> Option<u32> {
         self.first_sent
+    }
+
+    /// The form of this key that a socket gets: see [`StanzaKey::failovers`].
+    pub fn for_socket(self, failovers: u32) -> StanzaKey {
+        StanzaKey { source: self.source, number: self.number, watermark: self.watermark(), failovers }
     }
 
     /// The key of a message that is the only one of its source.

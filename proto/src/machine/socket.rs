@@ -127,6 +127,8 @@ pub struct StanzaKey {
     pub source: u64,
     /// The number of the input at its source.
     pub number: u32,
+    /// All inputs of that source with lower numbers are safe.
+    pub watermark: u32,
     /// The number of failovers that the sending entity has had. It distinguishes the owners. See also [`Self::REPEATED`].
     pub failovers: u32,
 }

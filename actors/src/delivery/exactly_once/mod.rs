@@ -187,8 +187,7 @@ pub fn keyed_responses<M: Machine>(
         Effect::Socket(socket, ToSocket::Stanza(stanza)) if is_response(stanza) => {
             let key = names.stanza_key(entity, delivery, (*socket, stanza), StanzaKey::REPEATED);
             let key = key.filter(|_| !has_open_request).unwrap_or_else(|| {
-                let IdempotencyKey { source, number, .. } = IdempotencyKey::single(random ^ index as u64);
-                StanzaKey { source, number, failovers: StanzaKey::REPEATED }
+                IdempotencyKey::single(random ^ index as u64).for_socket(StanzaKey::REPEATED)
             });
             Some((index, Effect::Socket(*socket, ToSocket::KeyedStanza(key, stanza.clone()))))
         }
@@ -296,17 +295,12 @@ impl EffectNumbering {
             name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
             name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
         }
-        let IdempotencyKey { source, number, .. } =
-            key.derive(KeySource::Effect { actor: entity, name: self.count(name) });
+        let key = key.derive(KeySource::Effect { actor: entity, name: self.count(name) });
         // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
         let has_unique_key =
             delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
         let is_repeated = delivery.is_request && delivery.is_repeated && has_unique_key;
-        Some(StanzaKey {
-            source,
-            number,
-            failovers: if is_repeated { StanzaKey::REPEATED } else { failovers },
-        })
+        Some(key.for_socket(if is_repeated { StanzaKey::REPEATED } else { failovers }))
     }
 
     /// The name plus the number of its earlier uses.

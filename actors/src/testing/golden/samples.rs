@@ -163,7 +163,7 @@ pub(super) fn items() -> Vec<Item> {
                 ),
             ],
         })),
-        Item::Response(SOCKET, StanzaKey { source: 1, number: 2, failovers: 3 }, iq()),
+        Item::Response(SOCKET, StanzaKey { source: 1, number: 2, watermark: 1, failovers: 3 }, iq()),
     ]);
     items
 }
@@ -410,7 +410,10 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::ReportWritten(7),
         ToSocket::SlowDown(8),
         ToSocket::Received(9),
-        ToSocket::KeyedStanza(machine::StanzaKey { source: 10, number: 11, failovers: 1 }, iq()),
+        ToSocket::KeyedStanza(
+            machine::StanzaKey { source: 10, number: 11, watermark: 9, failovers: 1 },
+            iq(),
+        ),
         ToSocket::Unreplicated(Box::new(machine::UnreplicatedOutput {
             replicated: 9,
             receipt: Some((300, true)),
