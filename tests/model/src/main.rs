@@ -1,5 +1,5 @@
 //! A model checker for the state machines [`Handover`](muster_cluster::handover::Handover) and
-//! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`].
+//! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`]. [`Duplicates`] is a separate model.
 //!
 //! The state machines are those of the server. The model supplies their surroundings: views, links, one entity and one sender.
 //! It has no clock. Each event can take any time, and a view can remove any node at any moment, as a timeout can.
@@ -7,11 +7,16 @@
 //! The model assumes two things that other tests check. All nodes get the same views in the same order.
 //! A node has stopped when the view that removes it is written. The second assumption is the lease, which needs clocks of similar speed.
 
+mod duplicates;
 mod node;
 mod world;
 
+use std::fmt::Debug;
+use std::hash::Hash;
+
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
+use crate::duplicates::Duplicates;
 use crate::world::{Event, World};
 
 /// The bounds of one exploration.
@@ -50,28 +55,24 @@ pub enum Fence {
     FirstEpoch,
 }
 
-/// The result of an exploration.
-#[derive(Debug)]
-pub struct Verdict {
-    /// The number of different states.
-    pub states: usize,
-    /// A violated property, with the shortest sequence of events that violates it.
-    pub counterexample: Option<String>,
+/// Explores all states, or stops at the first violation. Panics unless the model has a violation exactly if it `lacks_fence`.
+fn check<M>(model: M, lacks_fence: bool)
+where
+    M: Model<State: Hash + Debug + Clone + PartialEq + Send + Sync, Action: Debug + Clone + PartialEq>
+        + Debug
+        + Send
+        + Sync
+        + 'static,
+{
+    let checker = model.checker().finish_when(HasDiscoveries::Any).spawn_bfs().join();
+    let discovery = checker.discoveries().into_iter().next();
+    let violated = discovery.as_ref().map(|(property, _)| property);
+
+    println!("{:?}: {} states, violated: {violated:?}", checker.model(), checker.unique_state_count());
+    assert_eq!(discovery.is_some(), lacks_fence, "{discovery:#?}");
 }
 
 impl Scenario {
-    /// Explores all states, or stops at the first violation.
-    pub fn check(self) -> Verdict {
-        let checker = self.checker().finish_when(HasDiscoveries::Any).spawn_bfs().join();
-        let discovery = checker.discoveries().into_iter().next();
-        let counterexample = discovery.map(|(property, path)| {
-            let first_view = path.last_state().views[0].clone();
-            format!("{property}: from {first_view:?}, {:?}", path.into_actions())
-        });
-
-        Verdict { states: checker.unique_state_count(), counterexample }
-    }
-
     fn has(&self, fence: Fence) -> bool {
         self.without != Some(fence)
     }
@@ -127,8 +128,11 @@ fn main() {
     ];
 
     for scenario in scenarios {
-        let verdict = scenario.check();
-        println!("{scenario:?}: {} states", verdict.states);
-        assert_eq!(verdict.counterexample.is_some(), scenario.without.is_some(), "{verdict:?}");
+        check(scenario, scenario.without.is_some());
     }
+
+    for step in [1, 32, 65] {
+        check(Duplicates { messages: 5, step, has_watermark: true }, false);
+    }
+    check(Duplicates { messages: 5, step: 32, has_watermark: false }, true);
 }
