@@ -72,7 +72,7 @@ pub(super) fn bytes_of(writes: &[Write]) -> usize {
 
 fn payload(write: &Write) -> usize {
     match write {
-        Write::Put(_, value) | Write::Append(_, _, value) => value.len(),
+        Write::Put(_, value) | Write::Require(_, value) | Write::Append(_, _, value) => value.len(),
         Write::SetField(_, field, value) => field.len() + value.len(),
         Write::Swap(swap) => swap.expected.as_ref().map_or(0, Vec::len) + swap.value.len(),
         Write::RemoveField(_, field) => field.len(),

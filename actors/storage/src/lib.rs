@@ -75,7 +75,7 @@ pub trait Storage: Send + Sync + 'static {
     /// Writes a batch atomically. The answer means that it is durable.
     ///
     /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster, Citus), the slot of the fence is
-    /// written first, and the others only if the fence holds.
+    /// written first, and the others only if the fence holds. The same applies to the slot of each [`Write::Require`].
     fn write(&self, batch: Batch) -> Pending<()>;
 
     /// The register that holds the view of the cluster.
@@ -217,6 +217,19 @@ impl Batch {
     /// Writes of an administrator.
     pub fn unfenced(writes: Vec<Write>) -> Self {
         Self { fence: None, writes, retry: Retry::UntilTimeout }
+    }
+
+    /// The document and the value of each [`Write::Require`].
+    fn conditions(&self) -> impl Iterator<Item = (&muster_store::Key, &Vec<u8>)> {
+        debug_assert!(self.writes.is_sorted_by_key(|write| !write.is_condition()), "conditions come first");
+        self.writes.iter().map_while(|write| match write {
+            Write::Require(key, value) => Some((key, value)),
+            _ => None,
+        })
+    }
+
+    fn is_conditional(&self) -> bool {
+        self.conditions().next().is_some()
     }
 
     /// Whether the batch only archives accepted messages. Their delivery does not wait for it.

@@ -180,6 +180,10 @@ impl State {
             }
             *seen = fence.epoch;
         }
+        if batch.conditions().any(|(key, value)| self.documents.get(&record_key(key.clone())) != Some(value))
+        {
+            return Err(StoreError::Stale);
+        }
         batch.writes.into_iter().for_each(|write| self.apply(write));
         if let Some(batch_id) = batch_id {
             self.batch_numbers.extend(touched.iter().map(|slot| ((*slot, batch_id.writer), batch_id.number)));
@@ -213,6 +217,7 @@ impl State {
             Write::RemoveEntry(key, id) => {
                 self.logs.entry(record_key(key)).or_default().remove(&id);
             }
+            Write::Require(..) => {}
             Write::Remove(key) => {
                 let place = record_key(key);
                 self.documents.remove(&place);

@@ -21,6 +21,18 @@ impl SplitStorage {
     pub fn new(main: Arc<dyn Storage>, archive: Arc<dyn Storage>) -> Self {
         Self { main, archive }
     }
+
+    /// Writes to the archives only after the main store has checked the conditions.
+    fn write_in_turn(&self, main: Batch, archive: Batch) -> Pending<()> {
+        let store = self.archive.clone();
+        let (answer, pending) = Pending::channel();
+
+        self.main.write(main).then(move |written| match written {
+            Ok(()) => store.write(archive).then(move |archived| answer.send(archived)),
+            Err(error) => answer.send(Err(error)),
+        });
+        pending
+    }
 }
 
 fn is_archive(write: &Write) -> bool {
@@ -62,6 +74,9 @@ impl Storage for SplitStorage {
             return self.main.write(batch);
         }
         let (archive, main): (Vec<_>, Vec<_>) = batch.writes.into_iter().partition(is_archive);
+        if main.first().is_some_and(Write::is_condition) {
+            return self.write_in_turn(Batch { writes: main, ..batch }, Batch { writes: archive, ..batch });
+        }
         let archived = self.archive.write(Batch { writes: archive, ..batch });
         if main.is_empty() {
             return archived;

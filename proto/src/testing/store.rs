@@ -171,6 +171,14 @@ impl MemoryStore {
     /// [`StoreError::Unavailable`] if it was told to fail.
     pub fn write(&mut self, writes: &[Write]) -> Result<Reply, StoreError> {
         self.check_available()?;
+        for write in writes {
+            if let Write::Require(key, value) = write
+                && self.query(&Query::Document(key.clone()))?.document() != Some(value)
+            {
+                return Err(StoreError::Stale);
+            }
+        }
+
         self.persist(writes);
         Ok(Reply::Done)
     }
@@ -211,6 +219,7 @@ impl MemoryStore {
                     self.values.insert(key, StoredValue::Document(swap.value.clone()));
                 }
             }
+            Write::Require(..) => {}
             Write::Remove(_) => {
                 self.values.remove(&key);
             }

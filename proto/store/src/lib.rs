@@ -256,6 +256,10 @@ pub enum Write {
     Remove(Key),
     /// Sets a document if it has the expected value. The other writes of the batch take effect in both cases.
     Swap(Box<Swap>),
+    /// A condition: the batch fails with [`StoreError::Stale`] unless the document has this value.
+    /// Conditions precede the other writes of their batch. They do not cross links.
+    #[serde(skip)]
+    Require(Key, Vec<u8>),
 }
 
 /// An atomic compare-and-set of a document. The writer reads the document afterwards to learn the result.
@@ -275,6 +279,11 @@ impl Write {
         Self::Swap(Box::new(Swap { key, expected, value }))
     }
 
+    /// Whether this is a [`Write::Require`].
+    pub fn is_condition(&self) -> bool {
+        matches!(self, Self::Require(..))
+    }
+
     /// The key that the write changes.
     pub fn key(&self) -> &Key {
         match self {
@@ -284,6 +293,7 @@ impl Write {
             | Self::Append(key, ..)
             | Self::Trim(key, _)
             | Self::RemoveEntry(key, _)
+            | Self::Require(key, _)
             | Self::Remove(key) => key,
             Self::Swap(swap) => &swap.key,
         }
@@ -315,7 +325,7 @@ pub enum StoreError {
     /// The store cannot be reached, or its queue is full. Trying again later may help.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// A newer owner of the slot has written. The writer is no longer the owner and must stop.
+    /// A newer owner of the slot has written, or a [`Write::Require`] has failed. The writer must stop.
     #[error("the slot has a newer owner")]
     Stale,
     /// The store answered with an error.

@@ -271,6 +271,11 @@ impl<V: 'static> Document<V> {
         Write::Put(self.key(owner), (self.encode)(value))
     }
 
+    /// The condition that the document has this value: see [`Write::Require`].
+    pub fn require(self, owner: impl AsRef<str>, value: &V) -> Write {
+        Write::Require(self.key(owner), (self.encode)(value))
+    }
+
     /// Changes the value by compare-and-set, and returns the stored value. `change` returns `None` to write nothing.
     ///
     /// `change` runs again if the store has another value afterwards, which can already include the change. Two writers of equal

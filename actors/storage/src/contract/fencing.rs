@@ -1,6 +1,6 @@
-//! A node that no longer owns a slot cannot write to it.
+//! A node that no longer owns a slot cannot write to it. Neither can a writer whose condition fails.
 
-use muster_store::{StoreError, Write};
+use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 
 use super::super::{Batch, slots};
 use super::{StoreUnderTest, document, map};
@@ -10,6 +10,8 @@ pub(super) async fn play(store: &StoreUnderTest) {
     a_stale_batch_leaves_nothing_behind(store).await;
     the_fence_of_one_slot_is_not_that_of_another(store).await;
     an_administrator_is_not_fenced(store).await;
+    a_batch_needs_all_its_conditions(store).await;
+    a_condition_applies_only_to_its_own_batch(store).await;
 }
 
 fn put(owner: &str, value: &str) -> Write {
@@ -81,4 +83,46 @@ async fn an_administrator_is_not_fenced(store: &StoreUnderTest) {
         Err(StoreError::Stale),
         "and leaves the fence as it was"
     );
+}
+
+fn require(owner: &str, value: &str) -> Write {
+    Write::Require(document(owner), value.into())
+}
+
+async fn a_batch_needs_all_its_conditions(store: &StoreUnderTest) {
+    let owner = "data@conditions.lit";
+    let archive = Key::new(collection::ARCHIVE, owner);
+    let attempt = async |outer, inner| {
+        let conditions = [require("outer.lit", outer), require("inner.lit", inner)];
+        let writes = [put(owner, "x"), Write::Remove(archive.clone())];
+        store.try_write(Batch::unfenced([conditions, writes].concat())).await
+    };
+    assert_eq!(attempt("1", "2").await, Err(StoreError::Stale), "the documents do not exist");
+
+    store
+        .write([put("outer.lit", "1"), put("inner.lit", "2"), Write::Append(archive.clone(), 1, vec![1])])
+        .await;
+    assert_eq!(attempt("0", "2").await, Err(StoreError::Stale));
+    assert_eq!(attempt("1", "0").await, Err(StoreError::Stale));
+    assert_eq!(store.document(owner).await, None);
+    assert_eq!(store.0.query(Query::Count(archive.clone())).await, Ok(Reply::Count(1)));
+
+    assert_eq!(attempt("1", "2").await, Ok(()));
+    assert_eq!(store.document(owner).await.as_deref(), Some(&b"x"[..]));
+    assert_eq!(store.0.query(Query::Count(archive.clone())).await, Ok(Reply::Count(0)));
+}
+
+async fn a_condition_applies_only_to_its_own_batch(store: &StoreUnderTest) {
+    let owner = "queue@conditions.lit";
+    let batches = [
+        vec![put(owner, "1")],
+        vec![require(owner, "0"), put(owner, "stale")],
+        vec![put(owner, "2")],
+        vec![require(owner, "2"), Write::Remove(document(owner))],
+    ];
+
+    let sent = batches.map(|writes| store.0.write(Batch::unfenced(writes)));
+
+    assert_eq!(futures_util::future::join_all(sent).await, [Ok(()), Err(StoreError::Stale), Ok(()), Ok(())]);
+    assert_eq!(store.document(owner).await, None);
 }

@@ -1,7 +1,8 @@
 //! The SQL of each write. One statement checks the fencing tokens and the ids of many batches, and writes those that pass.
 //!
 //! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, the counters of changes
-//! of access, and then records.
+//! of access, and then records. The exception is the document of a condition, which is locked after the fencing tokens.
+//! If another node replaces it at that moment, the server can abort one transaction, which is then repeated.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +42,13 @@ statements! {
             PERFORM FROM marks WHERE slot = _slot[n] AND writer = _writer[n] AND number >= _id[n];
             IF NOT FOUND THEN RETURN QUERY SELECT _slot[n], NULL::BIGINT; END IF;
         END LOOP; END IF";
+    // The row lock keeps the document unchanged until the commit.
+    Require = "PERFORM FROM documents WHERE $key AND value = _value[i] FOR UPDATE;
+        IF NOT FOUND THEN
+            skipped := skipped || _request[i];
+            PERFORM FROM marks WHERE slot = _request[i] AND writer = _writer[i] AND number >= _id[i];
+            IF NOT FOUND THEN RETURN QUERY SELECT _request[i], NULL::BIGINT; END IF;
+        END IF";
     // The row lock blocks a retry until the first attempt has ended. The first slot of a batch decides whether it is new.
     Mark = "WITH changed AS (INSERT INTO marks AS stored (slot, writer, number, at)
             SELECT _slot[k], _writer[k], _id[k], now() FROM $run
@@ -121,7 +129,9 @@ pub(super) async fn write(
     let number = |slot: u16| Some((slot, (*rows.get(&slot.into())?)?.unsigned_abs()));
     let mut outcomes = Vec::with_capacity(batches.len());
     for (batch, id) in batches {
-        if batch.fence.is_some_and(|fence| rows.get(&fence.slot.into()) == Some(&None)) {
+        let of_condition = batch.conditions().next().map(|(key, _)| slots::slot(key));
+        let first_slot = batch.fence.map(|fence| fence.slot).or(of_condition);
+        if first_slot.is_some_and(|slot| rows.get(&slot.into()) == Some(&None)) {
             outcomes.push(Err(StoreError::Stale));
             continue;
         }
@@ -165,7 +175,12 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         let number =
             |slot| Call { writer: batch_id.map(access_log::receipt_writer), ..check(Sql::Number, slot) };
         calls.extend(numbered.into_iter().map(number));
-        records.extend(batch.writes.iter().map(|write| Call { request, ..call(write) }));
+        for write in &batch.writes {
+            match write.is_condition() {
+                true => calls.push(Call { request, writer, id, ..call(write) }),
+                false => records.push(Call { request, ..call(write) }),
+            }
+        }
     }
     calls.sort_unstable_by_key(|call| (call.statement, call.slot));
     // Both sorts are stable, so the writes to one row keep their order. No write passes a removal of several rows.
@@ -212,5 +227,6 @@ fn call(write: &Write) -> Call<'_> {
         Write::Trim(_, id) => Call { id: signed(*id), ..call(Sql::Trim) },
         Write::RemoveEntry(_, id) => Call { id: signed(*id), ..call(Sql::RemoveEntry) },
         Write::Remove(_) => call(Sql::Remove),
+        Write::Require(_, value) => Call { value, ..call(Sql::Require) },
     }
 }

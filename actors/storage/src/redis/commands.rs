@@ -157,6 +157,9 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         arguments.push(parts.len().to_string().into_bytes());
         arguments.extend(parts.iter().map(|part| part.to_vec()));
     };
+    for (key, value) in batch.conditions() {
+        add(&redis_key(prefix, key), "REQUIRE", &[value]);
+    }
     if let Some((id, first)) = repeated_change.zip(batch.writes.first()) {
         let counter = mark_key(prefix, slots::slot(first.key()), ACCESS_WRITER);
         add(&counter, "RAISE", &[id.number.to_string().as_bytes()]);
@@ -202,6 +205,7 @@ fn of_write(write: &Write, mut command: impl FnMut(&str, &[&[u8]])) {
             command("ZREMRANGEBYSCORE", &[&score, &score]);
         }
         Write::Remove(_) => command("DEL", &[]),
+        Write::Require(..) => {}
     }
 }
 

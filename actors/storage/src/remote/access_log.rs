@@ -78,7 +78,8 @@ impl AccessLog {
 fn is_access(write: &Write) -> bool {
     let (table, is_removal) =
         (write.key().collection, matches!(write, Write::Remove(_) | Write::RemoveField(..)));
-    has_flag(table, Flag::Access) || (is_removal && has_flag(table, Flag::Revocable))
+    (has_flag(table, Flag::Access) && !write.is_condition())
+        || (is_removal && has_flag(table, Flag::Revocable))
 }
 
 /// The writes of a batch that change access, and the removals of records that accompany the removal of their owner's access.
@@ -233,7 +234,8 @@ impl AccessChanges {
         let uncovered = |write: &Write| {
             let is_logged =
                 [Flag::Access, Flag::Revocable].iter().any(|it| has_flag(write.key().collection, *it));
-            match is_logged && is_covered(write) {
+            // The condition has held when the server acknowledged the batch.
+            match write.is_condition() || is_logged && is_covered(write) {
                 true => Write::RemoveEntry(Key::new("no-table", &*write.key().owner), 0),
                 false => write.clone(),
             }

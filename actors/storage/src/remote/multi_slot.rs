@@ -12,7 +12,7 @@ use super::{RequestBody, WorkerPool};
 
 type Part = (u16, Batch);
 
-/// Writes the slot of the fence first, and the others if the fence holds. Without a fence all slots are written at once.
+/// Writes the slots with a fence or a condition one after the other. If none is stale, writes all other slots at once.
 pub(super) fn write(
     runtime: &Handle,
     workers: &WorkerPool,
@@ -21,21 +21,29 @@ pub(super) fn write(
     answer: AnswerSender<()>,
     permit: Permit,
 ) {
-    let fenced = batch.fence.is_some();
-    let mut now = split(batch, touched);
-    let later = if fenced { now.split_off(1) } else { vec![] };
+    let mut later = split(batch, touched);
+    let now = take_next(&mut later);
     // These parts are sent before the task is spawned, so they keep the order of the calls.
     let sent: Vec<_> = now.into_iter().map(|part| send(workers, batch_id, part)).collect();
     let workers = workers.clone();
     runtime.spawn(async move {
         let _permit = permit;
         let mut outcome = join_all(sent).await.into_iter().collect::<Result<Vec<()>, _>>().map(drop);
-        if outcome.is_ok() {
-            let sent: Vec<_> = later.into_iter().map(|part| send(&workers, batch_id, part)).collect();
+        while outcome.is_ok() && !later.is_empty() {
+            let sent: Vec<_> =
+                take_next(&mut later).into_iter().map(|part| send(&workers, batch_id, part)).collect();
             outcome = join_all(sent).await.into_iter().collect::<Result<Vec<()>, _>>().map(drop);
         }
         answer.send(outcome);
     });
+}
+
+/// Takes the parts that can be written at once.
+fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
+    match parts.first().is_some_and(|(_, part)| part.fence.is_some() || part.is_conditional()) {
+        true => vec![parts.remove(0)],
+        false => std::mem::take(parts),
+    }
 }
 
 fn send(workers: &WorkerPool, batch_id: Option<BatchId>, (slot, part): Part) -> Pending<()> {

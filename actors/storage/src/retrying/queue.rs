@@ -196,7 +196,9 @@ impl Queue {
             answer.send(Ok(()));
             return Ok(());
         }
-        self.push(slots, bytes, now, RequestBody::Write { batch: Arc::new(batch), answer, alone: false })
+        // A condition must not apply to the writes of another batch.
+        let alone = batch.is_conditional();
+        self.push(slots, bytes, now, RequestBody::Write { batch: Arc::new(batch), answer, alone })
     }
 
     fn push(

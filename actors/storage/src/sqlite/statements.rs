@@ -184,6 +184,19 @@ pub(super) fn check_fence(connection: &Connection, fence: FencingToken) -> rusql
     Ok(seen.is_none_or(|seen| seen <= epoch))
 }
 
+/// Whether all conditions of the batch hold.
+pub(super) fn check_conditions(connection: &Connection, batch: &crate::Batch) -> rusqlite::Result<bool> {
+    for (key, value) in batch.conditions() {
+        let holds = connection
+            .prepare_cached("SELECT 1 FROM documents WHERE owner = ?1 AND collection = ?2 AND value = ?3")?
+            .exists(params![key.owner, key.collection, value])?;
+        if !holds {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Records the batch id in every slot of the batch. Returns whether the id is new.
 pub(super) fn record_batch_id(
     connection: &Connection,
@@ -228,6 +241,7 @@ pub(super) fn apply(connection: &Connection, write: &Write) -> rusqlite::Result<
             "INSERT OR REPLACE INTO documents (owner, collection, value) VALUES (?1, ?2, ?3)",
             params![key.owner, key.collection, value],
         ),
+        Write::Require(..) => Ok(()),
         Write::Swap(swap) => match &swap.expected {
             None => run(
                 connection,

@@ -201,7 +201,8 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
             queries.execute(connection).map(RequestResult::Replies)
         }
         Request::Write { batch, batch_id, slots, .. } => {
-            let held = batch.fence.map_or(Ok(true), |fence| statements::check_fence(connection, fence))?;
+            let held = batch.fence.map_or(Ok(true), |fence| statements::check_fence(connection, fence))?
+                && statements::check_conditions(connection, batch)?;
             let first = match batch_id {
                 Some(batch_id) if held => statements::record_batch_id(connection, *batch_id, slots)?,
                 // The retry of a batch still succeeds if the batch was written before the owner changed.
