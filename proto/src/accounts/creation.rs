@@ -11,7 +11,7 @@ use crate::invitations::{GRACE, INVITATIONS, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::Credentials;
 use crate::session::roster::{Item, ROSTER};
-use crate::store::Write;
+use crate::store::{Store, Write};
 
 /// Creates an account together with further writes.
 pub(super) async fn create(
@@ -23,6 +23,7 @@ pub(super) async fn create(
     check_spelling(host, address).await?;
     let lock = Lock::take(host, address.as_str()).await?;
     let created = async {
+        let host = &lock.fence(host);
         if host.exists(address).await?.is_some() {
             return Err(AccountError::Exists);
         }
@@ -30,7 +31,6 @@ pub(super) async fn create(
         let generation = removal::removed_at(host, address).await?;
         let credentials = Credentials { generation, ..credentials.clone() };
         lock.check(host)?;
-        // A slow write can outlast the lock. Then the provider decides.
         let notice = mirror::change_notice(address, credentials.external.as_ref());
         let writes = records::creation_writes(address).into_iter().chain(more).chain(notice).collect();
         host.change(address, Change::Create(&credentials), writes).await
@@ -88,6 +88,7 @@ pub async fn register(
 ) -> Result<bool, AccountError> {
     let lock = lock(host, token).await?;
     let created = async {
+        let host = &lock.fence(host);
         let invitation = invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
         lock.check(host)?;
         let writes = invitation.usage_writes(token, address);
@@ -136,6 +137,7 @@ pub async fn create_invited(
 pub(super) async fn redeem(host: &impl AccountEnvironment, contact: &BareJid, token: &Token) -> Outcome {
     let lock = lock(host, token).await?;
     let used = async {
+        let host = &lock.fence(host);
         let invitation = invitation(host, token, host.now()).await?;
         Ok(host.write(invitation.usage_writes(token, contact)).await?)
     }

@@ -120,8 +120,11 @@ pub async fn set_source(
     writes.extend(records::login_removals(address));
     writes.extend([old, new].iter().find_map(|it| change_notice(address, it.external.as_ref())));
     // The lock excludes a retirement and a removal.
-    super::with_lock(host, address.as_str(), host.change(address, Change::Mirror(new, Some(old)), writes))
-        .await??;
+    let change = async |condition| {
+        writes.insert(0, condition);
+        host.change(address, Change::Mirror(new, Some(old)), writes).await
+    };
+    super::with_lock(host, address.as_str(), change).await??;
     revocation.enforce(host, address).await
 }
 
@@ -157,6 +160,7 @@ async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &Ex
     address.check_strict().map_err(|_| AccountError::Unknown)?;
     let lock = Lock::take(host, address.as_str()).await?;
     let created = async {
+        let host = &lock.fence(host);
         if read(host, address).await?.is_some() {
             return Ok(());
         }

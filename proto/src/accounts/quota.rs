@@ -4,10 +4,10 @@ use jid::BareJid;
 
 use super::{AccountEnvironment, AccountError, Outcome, with_lock};
 use crate::domains::DomainState;
-use crate::store::StoreError;
+use crate::store::{StoreError, Write};
 
 /// Runs the creation of an account if its domain can have one more. A lock keeps simultaneous creations within the quota.
-/// `count` asks the provider for the number of accounts. It runs only under that lock.
+/// `count` asks the provider for the number of accounts. It runs only under that lock. `creation` gets the lock's condition.
 ///
 /// # Errors
 /// [`AccountError::Domain`], or the error of the creation.
@@ -15,7 +15,7 @@ pub async fn within_quota(
     host: &impl AccountEnvironment,
     address: &BareJid,
     count: impl Future<Output = Result<u64, StoreError>>,
-    creation: impl Future<Output = Outcome>,
+    creation: impl AsyncFnOnce(Option<Write>) -> Outcome,
 ) -> Outcome {
     let name = address.domain().as_str();
     let accounts_max = match host.options().domain(name) {
@@ -24,15 +24,13 @@ pub async fn within_quota(
         }
         domain => domain.and_then(|domain| domain.quota.accounts_max),
     };
-    let Some(accounts_max) = accounts_max else { return creation.await };
-    let counted = async {
-        match count.await? {
-            count if count >= accounts_max => Err(AccountError::Domain(format!(
-                "{name} has reached its quota of {accounts_max} accounts. \
+    let Some(accounts_max) = accounts_max else { return creation(None).await };
+    let counted = async |condition| match count.await? {
+        count if count >= accounts_max => Err(AccountError::Domain(format!(
+            "{name} has reached its quota of {accounts_max} accounts. \
                  An administrator must remove an account or raise the quota."
-            ))),
-            _ => creation.await,
-        }
+        ))),
+        _ => creation(Some(condition)).await,
     };
     with_lock(host, &format!("{name}/quota"), counted).await?
 }

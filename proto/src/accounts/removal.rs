@@ -23,7 +23,7 @@ use crate::session::roster::{REQUESTS, ROSTER};
 use crate::site::Location;
 use crate::site::homes::HomeState;
 use crate::stanza::{PresenceType, Stanza};
-use crate::store::{Map, StoreError, Write, table};
+use crate::store::{Map, Store, StoreError, Write, table};
 
 table! {
     /// The accounts whose removal is not complete. An account of another site has the version of its home record.
@@ -67,6 +67,7 @@ pub(super) async fn close(host: &impl AccountEnvironment, address: &BareJid) -> 
     }
     let lock = Lock::take(host, address.as_str()).await?;
     let closed = async {
+        let host = &lock.fence(host);
         let found = host.exists(address).await?.ok_or(AccountError::Unknown)?;
         record_and_close(host, address, &found).await
     }
@@ -107,8 +108,8 @@ pub async fn is_recorded(host: &impl AccountEnvironment, address: &BareJid) -> R
 pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
     let purged = match host.has_cluster() {
-        true => complete(host, address, &lock).await,
-        false => erase_without_cluster(host, address).await,
+        true => complete(&lock.fence(host), address, &lock).await,
+        false => erase_without_cluster(&lock.fence(host), address).await,
     };
     if purged.is_ok() && lock.check(host).is_ok() {
         host.release_name(address).await;
@@ -128,6 +129,7 @@ pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> 
 pub async fn remove_lost(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
     let recorded = async {
+        let host = &lock.fence(host);
         if host.exists(address).await?.is_some() {
             return Err(AccountError::Exists);
         }
@@ -152,8 +154,8 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
                 Err(_) => continue,
             };
             let outcome = match name.ends_with(ELSEWHERE) {
-                true => complete_elsewhere(host, &address, &lock).await,
-                false => complete(host, &address, &lock).await,
+                true => complete_elsewhere(&lock.fence(host), &address, &lock).await,
+                false => complete(&lock.fence(host), &address, &lock).await,
             };
             if let Err(error) = outcome {
                 tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
@@ -235,7 +237,7 @@ pub async fn forget_removed(
     let record = REMOVALS.set(address.domain().as_str(), &elsewhere_field(address), &version);
     host.write(vec![TOMBSTONE.put(tombstone(address), &removed_at.0), record]).await?;
     let Ok(lock) = Lock::try_take(host, address.as_str()).await else { return Ok(()) };
-    if let Err(error) = complete_elsewhere(host, address, &lock).await {
+    if let Err(error) = complete_elsewhere(&lock.fence(host), address, &lock).await {
         tracing::warn!(?error, "the rights of a removed account of another site will be removed later");
     }
     lock.release(host).await;

@@ -11,8 +11,8 @@ use super::files::UPLOADS;
 use super::lock::Lock;
 use super::{AccountEnvironment, AccountError, Change, Outcome, PAGE_SIZE, mirror, removal};
 use crate::sasl::{Credentials, External, ExternalState, Hash};
-use crate::store::Page;
 use crate::store::catalogue::{self, Removal, Shape, Table};
+use crate::store::{Page, Store};
 
 /// The characters of a name that its retired address keeps.
 const NAME_CHARS_MAX: usize = 200;
@@ -32,6 +32,7 @@ pub fn retired_address(address: &BareJid, previous: &Credentials) -> Option<Bare
 pub(super) async fn retire(host: &impl AccountEnvironment, address: &BareJid, id: &str) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
     let retired = async {
+        let host = &lock.fence(host);
         let Some(old) = mirror::read(host, address).await? else { return Ok(()) };
         let Some(known) = old.external.as_ref().filter(|known| known.id == id) else { return Ok(()) };
         let removed = External { state: ExternalState::Removed, ..known.clone() };

@@ -9,7 +9,7 @@ use super::{AccountEnvironment, AccountError, Message, Outcome};
 use crate::groups;
 use crate::revisions::{Revision, Stored, Subject};
 use crate::runtime_settings::{NodeBroadcast, SETTINGS};
-use crate::store::{Codec, StoreError};
+use crate::store::{Codec, Store, StoreError, Write};
 
 /// Stores or removes a field of the settings of a domain, completes the draft of its revision, and tells the nodes of all sites.
 pub async fn configure(
@@ -21,7 +21,7 @@ pub async fn configure(
 ) -> Outcome {
     (draft.subject, draft.domain) = (Subject::Commands, Some(domain.to_owned()));
     let is_tenant = draft.is_tenant;
-    let write = async {
+    let mut write = async |condition: Option<Write>| {
         let old = SETTINGS.raw().get(domain, field).read(host).await?;
         let value =
             |json| (field.to_owned(), Stored::Plain(serde_json::from_slice(json).unwrap_or_default()));
@@ -30,12 +30,15 @@ pub async fn configure(
         let mut writes = draft.writes(host, domain, values).await?;
         if !writes.is_empty() {
             writes.push(SETTINGS.set_or_remove(domain, field, json.as_ref()));
-            host.write(writes).await?;
+            host.write(condition.into_iter().chain(writes).collect()).await?;
         }
         Outcome::Ok(())
     };
     // With the lock, a tenant competes only once for the number of the next revision.
-    if is_tenant { with_lock(host, domain, write).await? } else { write.await }?;
+    match is_tenant {
+        true => with_lock(host, domain, async |condition| write(Some(condition)).await).await??,
+        false => write(None).await?,
+    }
     announce(host, domain, field, json).await
 }
 
@@ -90,6 +93,7 @@ async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid,
     }
     let lock = Lock::take(host, domain).await?;
     let removed = async {
+        let host = &lock.fence(host);
         let Some(json) = others().await? else { return Ok(()) };
         // This makes no revision, because an undo would give the role to the next user of the name.
         host.write(vec![SETTINGS.set(domain, FIELD, &json)]).await?;

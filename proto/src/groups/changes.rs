@@ -15,7 +15,7 @@ use crate::accounts::stored::ACCOUNTS;
 use crate::accounts::{AccountEnvironment, Lock, Message};
 use crate::events::{self, EventKind};
 use crate::profile::USER_SEARCH;
-use crate::store::{FieldRange, StoreError, Write};
+use crate::store::{FieldRange, Store, StoreError, Write};
 
 /// The number of members in one query or one batch of writes.
 const BATCH_SIZE: usize = 512;
@@ -279,6 +279,7 @@ async fn replace(
     quota::check(host, &id.domain, bytes(old.as_ref()), bytes(new))?;
     let lock = Lock::take(host, &lock_name(id)).await?;
     let written = async {
+        let host = &lock.fence(host);
         if new.is_some() && stored::get(host, id).await?.is_none() {
             if GROUPS.count(&id.domain).read(host).await? >= GROUPS_MAX {
                 return Err(GroupError::Invalid(format!("A domain may have {GROUPS_MAX} groups.")));
@@ -387,7 +388,7 @@ pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
             && let Ok(lock) = Lock::try_take(host, &lock_name(&id)).await
         {
             let purged = match stored::get(host, &id).await {
-                Ok(None) => purge(host, &id).await,
+                Ok(None) => purge(&lock.fence(host), &id).await,
                 other => other.map(drop),
             };
             lock.release(host).await;

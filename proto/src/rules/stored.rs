@@ -34,13 +34,13 @@ pub async fn store(host: &impl AccountEnvironment, list: &RuleList) -> Result<()
 pub async fn replace(host: &impl AccountEnvironment, list: &RuleList, draft: &mut Revision) -> Outcome {
     let domain = Some(&*list.owner).filter(|owner| *owner != super::ALL_DOMAINS);
     (draft.subject, draft.domain) = (Subject::Rules, domain.map(str::to_owned));
-    let write = async {
+    let write = async |condition| {
         let old = match RULES.get(CLUSTER, &list.owner).read(host).await {
             Err(StoreError::Damaged(_)) => vec![],
             old => old?.unwrap_or_default(),
         };
         let history = draft.writes(host, domain.unwrap_or(CLUSTER), [snapshot(&old), snapshot(&list.rules)]);
-        Ok(host.write([history.await?, writes(host, list)].concat()).await?)
+        Ok(host.write([vec![condition], history.await?, writes(host, list)].concat()).await?)
     };
     with_lock(host, &format!("rules of {}", list.owner), write).await?
 }

@@ -326,7 +326,7 @@ pub enum StoreError {
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
     /// A newer owner of the slot has written, or a [`Write::Require`] has failed. The writer must stop.
-    #[error("the slot has a newer owner")]
+    #[error("the slot or the lock has a newer owner")]
     Stale,
     /// The store answered with an error.
     #[error("the store failed: {0}")]

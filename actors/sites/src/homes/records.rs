@@ -147,8 +147,18 @@ impl Homes {
     ///
     /// `decide` runs again if another change came first. A new record is published. After a crash, the check that is written with
     /// the decision publishes it.
-    pub(super) async fn decide(
+    pub(super) fn decide(
         self: &Arc<Self>,
+        address: &BareJid,
+        decide: impl FnMut(&StoredHome) -> Option<Decision>,
+    ) -> impl Future<Output = Result<StoredHome, HomeError>> {
+        self.decide_if(None, address, decide)
+    }
+
+    /// As [`Homes::decide`]. The store refuses the decision unless the condition holds.
+    pub(super) async fn decide_if(
+        self: &Arc<Self>,
+        condition: Option<Write>,
         address: &BareJid,
         mut decide: impl FnMut(&StoredHome) -> Option<Decision>,
     ) -> Result<StoredHome, HomeError> {
@@ -162,7 +172,8 @@ impl Homes {
                 let decision = Decision { nonce: simulation::random(), ..decision };
                 nonce = Some(decision.nonce);
                 let check = stored::check(address, Timestamp(now().0 + RETRY));
-                self.write_unfenced(vec![found.swap(address, &decision), check]).await?;
+                let writes = [found.swap(address, &decision), check];
+                self.write_unfenced(condition.iter().cloned().chain(writes).collect()).await?;
             }
             found = self.read_home(address).await?;
         }

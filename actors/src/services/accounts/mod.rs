@@ -175,7 +175,9 @@ impl AccountEnvironment for AccountService {
         if is_removal && !self.has_cluster() {
             crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
         }
-        let changed = self.providers.change(address, change, related);
+        let apply = async |condition: Option<Write>| {
+            self.providers.change(address, change, condition.into_iter().chain(related).collect()).await
+        };
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;
@@ -183,7 +185,7 @@ impl AccountEnvironment for AccountService {
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
             let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
             let count = self.providers.count(address.domain().as_str(), Selection::All);
-            within_quota(self, address, count, changed).await?;
+            within_quota(self, address, count, apply).await?;
             if !self.has_cluster() {
                 crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
             }
@@ -194,7 +196,7 @@ impl AccountEnvironment for AccountService {
                 Ok(())
             };
         }
-        changed.await?;
+        apply(None).await?;
         if let (true, Process::Node(context)) = (is_removal, &self.process) {
             context.diagnostics.erase_logins(address);
         }

@@ -114,7 +114,7 @@ pub async fn set_state_in_store(
     if read_site_table(storage).await?.is_some_and(|table| table.me != SiteId::PRIMARY) {
         return Err(AccountError::Site("only the primary site changes domains".into()));
     }
-    let write = async {
+    let write = async |condition| {
         let mut all = record::read(storage, None).await?;
         let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
         let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
@@ -122,6 +122,7 @@ pub async fn set_state_in_store(
         let mut draft = Revision::by(&crate::author::of_command());
         let mut writes = revisions::writes(host, name, &mut draft, [old.as_ref(), Some(&new)]).await?;
         writes.extend(all.position.writes(name, Some(&new))?);
+        writes.insert(0, condition);
         Ok(storage.write(Batch::unfenced(writes)).await?)
     };
     with_lock(host, LOCK, write).await?
@@ -303,7 +304,7 @@ impl StoredDomains {
             return Err(AccountError::Site(why).into());
         }
         let _turn = self.turn.acquire(name.into()).await;
-        let write = async {
+        let write = async |condition| {
             let position = self.read_changes().await.map_err(AccountError::from)?;
             let old = self.record(name);
             let new = edit(old.as_deref().cloned())?;
@@ -315,6 +316,7 @@ impl StoredDomains {
                             .await?,
                     );
                 }
+                writes.insert(0, condition);
                 system.storage().write(Batch::unfenced(writes)).await.map_err(AccountError::from)?;
             }
             Ok::<_, E>(())

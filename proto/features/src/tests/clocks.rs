@@ -1,8 +1,10 @@
 //! A wrong wall clock changes no limit and no timer, and no date that is written after its correction.
 
-use muster_proto::accounts::{AccountError, with_lock};
+use jid::BareJid;
+use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, Operation, with_lock};
 use muster_proto::datetime::stamp;
 use muster_proto::ns;
+use muster_proto::store::Store;
 use muster_proto::testing::accounts::finish;
 
 use crate::testing::{Client, World, new_world};
@@ -104,12 +106,37 @@ fn the_lock_of_a_dead_holder_lasts_one_minute_on_any_clock() {
         let mut world = new_world();
         {
             let (host, mut cx) = (world.host(), std::task::Context::from_waker(std::task::Waker::noop()));
-            let mut holder = Box::pin(with_lock(&host, "name", std::future::pending::<()>()));
+            let mut holder = Box::pin(with_lock(&host, "name", async |_| std::future::pending::<()>().await));
             (0..20).for_each(|_| assert!(holder.as_mut().poll(&mut cx).is_pending()));
         }
         world.step_clock(seconds);
-        assert!(matches!(finish(with_lock(&world.host(), "name", async {})), Err(AccountError::Busy)));
+        assert!(matches!(finish(with_lock(&world.host(), "name", async |_| ())), Err(AccountError::Busy)));
         world.wait(60);
-        assert!(finish(with_lock(&world.host(), "name", async {})).is_ok());
+        assert!(finish(with_lock(&world.host(), "name", async |_| ())).is_ok());
+    }
+}
+
+#[test]
+fn a_holder_that_has_lost_its_lock_neither_changes_the_account_nor_releases_the_lock() {
+    let juliet = BareJid::new(JULIET).unwrap();
+    let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
+
+    for requests in 0.. {
+        let mut world = new_world();
+        world.account(JULIET);
+        let host = world.host();
+        let mut holder = Box::pin(Operation::Close.run(&host, &juliet));
+        if (0..requests).any(|_| holder.as_mut().poll(&mut cx).is_ready()) {
+            break;
+        }
+
+        let Some((date, time, number)) = finish(LOCK.get(JULIET).read(&host)).unwrap() else { continue };
+        let next_holder = (date, time, !number);
+        finish(host.write(vec![LOCK.put(JULIET, &next_holder)])).unwrap();
+        let existed = finish(host.exists(&juliet)).unwrap().is_some();
+
+        assert_eq!(finish(holder).is_err(), existed, "after {requests} requests");
+        assert_eq!(finish(host.exists(&juliet)).unwrap().is_some(), existed);
+        assert_eq!(finish(LOCK.get(JULIET).read(&host)).unwrap(), Some(next_holder));
     }
 }

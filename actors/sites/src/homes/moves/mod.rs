@@ -147,11 +147,11 @@ impl Homes {
             })
         };
         // The lock excludes the creation and the removal of the account.
-        let begun = accounts::with_lock(&self.accounts.service(), address.as_str(), async {
+        let begun = accounts::with_lock(&self.accounts.service(), address.as_str(), async |condition| {
             if !found.is_room() && self.providers.exists(address).await?.is_none() {
                 return Err(HomeError::Busy(format!("The account {address} does not exist.")));
             }
-            self.decide(address, begin).await
+            self.decide_if(Some(condition), address, begin).await
         })
         .await;
         let found = begun.map_err(|error| error.to_string())??;
