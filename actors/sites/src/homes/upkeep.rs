@@ -200,7 +200,7 @@ impl Homes {
         self.write_changes(HomeChanges { forgotten: vec![removed], ..HomeChanges::default() }, writes).await
     }
 
-    /// Removes a decision, unless it has changed since `seen`. The store has no compare-and-remove, so a mark excludes other changes.
+    /// Removes a decision, unless it has changed since `seen`. A mark delays other changes meanwhile.
     async fn remove_decision(&self, address: &BareJid, seen: &StoredHome) -> Result<(), HomeError> {
         if seen.decision == Decision::default() {
             return Ok(());
@@ -209,11 +209,9 @@ impl Homes {
             (Timestamp(now().0 + REMOVAL_TIME_MAX), muster_cluster::simulation::random());
         let mark = Decision { removing_until, nonce, ..Decision::default() };
         self.write_unfenced(vec![seen.swap(address, &mark)]).await?;
-        if self.read_home(address).await?.decision != mark
-            || now().0 + REMOVAL_TIME_MAX / 2 > removing_until.0
-        {
+        if self.read_home(address).await?.decision != mark {
             return Err(HomeError::busy("Another change of this name is in progress."));
         }
-        Ok(self.write_unfenced(vec![HOME.clear(address)]).await?)
+        Ok(self.write_unfenced(vec![HOME.require(address, &mark), HOME.clear(address)]).await?)
     }
 }
