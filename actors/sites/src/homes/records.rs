@@ -298,8 +298,20 @@ impl Homes {
     }
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
-    pub(super) async fn store_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
-        let (mut writes, me) = (vec![], self.options.sites.me());
+    pub(super) fn store_records(
+        self: &Arc<Self>,
+        kept: Vec<HomeEntry>,
+    ) -> impl Future<Output = Result<(), HomeError>> {
+        self.store_records_with(kept, vec![])
+    }
+
+    /// As [`Homes::store_records`], in one batch with these writes.
+    pub(super) async fn store_records_with(
+        self: &Arc<Self>,
+        kept: Vec<HomeEntry>,
+        mut writes: Vec<Write>,
+    ) -> Result<(), HomeError> {
+        let me = self.options.sites.me();
         for entry in &kept {
             let known = self.options.sites.homes().get(entry.address.as_str());
             if known < Some(entry.record) {
@@ -330,7 +342,9 @@ impl Homes {
                     (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
                 }
                 let appended = changes.append(writer, end, now());
-                self.storage.write(Batch::unfenced(appended.into_iter().chain(writes).collect()))
+                let mut writes = Vec::from_iter(appended.into_iter().chain(writes));
+                writes.sort_by_key(|write| !write.is_condition());
+                self.storage.write(Batch::unfenced(writes))
             };
             written.await?;
         }

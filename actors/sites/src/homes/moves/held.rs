@@ -2,6 +2,9 @@
 //!
 //! The site first delivers most of its log. Then every node *pauses*: it keeps new stanzas in memory for a moment. The site
 //! delivers the rest and marks the record as active. Each node then sends what it has kept, before it routes anything directly.
+//!
+//! A pause has a time limit, because the delivery of the log can wait for a paused stanza. So the site stores a token before the
+//! pause, and the store accepts the active record only with that token. A node removes the token before it writes to the log again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +16,8 @@ use muster_actors::extension::{
     Call, Completion, DeliveryContext, IdempotencyKey, KeySource, count_dropped, until_safe,
 };
 use muster_actors::{EntityKind, now};
-use muster_cluster::hash64;
+use muster_cluster::{hash64, simulation};
+use muster_proto::accounts::LOCK;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::room::Room;
 use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
@@ -23,7 +27,7 @@ use muster_proto::site::link::Cursor;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::Page;
+use muster_proto::store::{Codec, Page, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -38,8 +42,10 @@ use crate::{Homes, LocalSite};
 const ENTRIES_PER_PAGE: usize = 64;
 /// The usual size of the entries of one notice, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// A node that has not heard of the end of a move for this time writes to the log again.
+/// A node that has not heard of the end of a move for this time makes that attempt fail, and writes to the log again.
 const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
+/// The interval at which a node tries to end a pause while the store fails.
+const CANCEL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of stanzas for one address that a paused node keeps.
 const PAUSED_MAX: usize = 16_384;
 /// The interval at which a paused node checks whether its earlier stanzas are stored.
@@ -55,6 +61,11 @@ pub(in crate::homes) struct Gate {
     paused: Vec<(Content, DeliveryContext)>,
     /// A thread is sending the paused inputs.
     is_opening: bool,
+}
+
+/// The owner of the token of a pause in [`LOCK`].
+fn token_name(address: &BareJid) -> String {
+    format!("{address}/pause")
 }
 
 /// Held stanzas and orders for the home of their receiver. Their senders have one partition.
@@ -239,26 +250,45 @@ impl Homes {
 
     /// Keeps new stanzas for an address in memory. Returns whether the earlier ones are in the log.
     pub(in crate::homes) async fn pause_holding(self: &Arc<Self>, address: &BareJid) -> bool {
-        // Repeated attempts would otherwise keep the same stanzas in memory, and unconfirmed, for any time.
-        let previous = self.gates.lock().get(address).and_then(|gate| gate.paused_until);
-        previous.into_iter().for_each(|until| self.end_pause(address, until));
-        let until = Instant::now() + PAUSE_TIME_MAX;
-        let writing = {
+        let began = Instant::now();
+        let (until, writing) = {
             let mut gates = self.gates.lock();
             let gate = gates.entry(address.clone()).or_default();
-            gate.paused_until = Some(until);
-            Arc::downgrade(&gate.writing)
+            // A repeated attempt keeps the time limit, so no stanza stays unconfirmed for longer.
+            let until = *gate.paused_until.get_or_insert_with(|| {
+                let until = began + PAUSE_TIME_MAX;
+                actix_rt::spawn(self.clone().expire_pause(address.clone(), until));
+                until
+            });
+            (until, Arc::downgrade(&gate.writing))
         };
-        let (homes, address) = (self.clone(), address.clone());
-        actix_rt::spawn(async move {
-            sleep_until(until).await;
-            homes.end_pause(&address, until);
-        });
+
         // The gate itself has one clone.
-        while writing.strong_count() > 1 && Instant::now() + PAUSE_TIME_MAX / 2 < until {
+        while writing.strong_count() > 1 && began.elapsed() < PAUSE_TIME_MAX / 2 {
             sleep(WRITE_CHECK_INTERVAL).await;
         }
-        writing.strong_count() <= 1
+
+        // An expired pause can have removed an earlier token, and would then end without making this attempt fail.
+        writing.strong_count() <= 1 && began < until
+    }
+
+    /// Cancels the pause with this time limit, if it lasts so long.
+    async fn expire_pause(self: Arc<Self>, address: BareJid, until: Instant) {
+        let lasts = || self.gates.lock().get(&address).is_some_and(|gate| gate.paused_until == Some(until));
+
+        sleep_until(until).await;
+        while lasts() && self.cancel_pause(&address, until).await.is_err() {
+            sleep(CANCEL_INTERVAL).await;
+        }
+    }
+
+    /// Ends a pause. Afterwards the move has either ended before, or needs another pause.
+    async fn cancel_pause(self: &Arc<Self>, address: &BareJid, until: Instant) -> Result<(), StoreError> {
+        self.write_unfenced(vec![LOCK.clear(token_name(address))]).await?;
+        self.read_home(address).await?.listed.iter().for_each(|entry| self.learn_record(entry));
+
+        self.end_pause(address, until);
+        Ok(())
     }
 
     /// Writes the paused stanzas to the log, if the pause with this time limit still lasts.
@@ -316,15 +346,38 @@ impl Homes {
         }
         while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
         let Some(releasing) = releasing else { return Ok(()) };
-        let paused_at = Instant::now();
+
+        let members = self.membership.others();
+        let condition = self.store_pause_token(address).await?;
         self.ask_all_nodes(&NodeRequest::Pause(address.clone())).await?;
         while self.release_page(address, &entry).await? > 0 {}
-        // After the pause, nodes write to the log again. Newer stanzas would overtake these entries.
-        if paused_at.elapsed() > PAUSE_TIME_MAX / 2 {
-            return Err(HomeError::busy("The held stanzas were delivered too slowly."));
+
+        if self.membership.others().iter().any(|node| !members.contains(node)) {
+            return Err(HomeError::busy("A node has joined, which can hold further stanzas."));
         }
-        self.store_records(vec![releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record })])
-            .await
+        self.activate(releasing, condition).await
+    }
+
+    /// Stores a new token. Returns the condition that no node has cancelled its pause since.
+    async fn store_pause_token(&self, address: &BareJid) -> Result<Write, StoreError> {
+        let tokens = LOCK.with(Codec::JSON);
+        let token: u64 = simulation::random();
+
+        self.write_unfenced(vec![tokens.put(token_name(address), &token)]).await?;
+        Ok(tokens.require(token_name(address), &token))
+    }
+
+    /// Marks the record as active, if the condition of the pause holds.
+    async fn activate(self: &Arc<Self>, releasing: &HomeEntry, condition: Write) -> Result<(), HomeError> {
+        let active = releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record });
+        let writes = vec![condition, LOCK.clear(token_name(&releasing.address))];
+
+        match self.store_records_with(vec![active], writes).await {
+            Err(HomeError::Store(StoreError::Stale)) => {
+                Err(HomeError::busy("The held stanzas were delivered too slowly."))
+            }
+            stored => stored,
+        }
     }
 
     /// Passes on the first entries of the log, and removes them. Returns the number of entries that were read.
@@ -461,18 +514,57 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    #[test]
-    fn a_repeated_pause_stores_the_stanzas_of_the_previous_one() {
+    /// Runs a test on a node that has paused with one stanza. The test gets the condition of the pause.
+    fn with_paused_stanza(test: impl AsyncFnOnce(&Arc<Homes>, HomeEntry, Write)) {
         actix_rt::System::new().block_on(async {
-            let (local, juliet) = (testing::site().await, BareJid::new("juliet@capulet.lit").unwrap());
+            let local = testing::site().await;
+            let address = BareJid::new("juliet@capulet.lit").unwrap();
             let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Releasing };
-            local.options.sites.homes().merge(juliet.as_str(), record);
-            assert!(local.homes.pause_holding(&juliet).await);
+            local.options.sites.homes().merge(address.as_str(), record);
+            tokio::time::pause();
+
+            let condition = local.homes.store_pause_token(&address).await.unwrap();
+            assert!(local.homes.pause_holding(&address).await);
             let xml = b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>";
             local.router.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());
-            assert!(!local.homes.has_held(&juliet).await.unwrap());
-            assert!(local.homes.pause_holding(&juliet).await);
-            assert!(local.homes.has_held(&juliet).await.unwrap());
+
+            test(&local.homes, HomeEntry { address, is_room: false, record }, condition).await;
+        });
+    }
+
+    #[test]
+    fn a_move_does_not_end_after_a_node_has_written_to_the_log_again() {
+        with_paused_stanza(async |homes, entry, condition| {
+            sleep(PAUSE_TIME_MAX + CANCEL_INTERVAL).await;
+
+            assert!(homes.has_held(&entry.address).await.unwrap());
+            assert!(homes.activate(&entry, condition).await.is_err());
+            assert_eq!(homes.record_in_use(&entry.address), Some(entry.record));
+        });
+    }
+
+    #[test]
+    fn a_node_that_has_missed_the_end_of_a_move_does_not_write_to_the_log() {
+        with_paused_stanza(async |homes, entry, _| {
+            let active = entry.with(HomeRecord { state: HomeState::Active, ..entry.record });
+            homes.write_unfenced(vec![active.write()]).await.unwrap();
+
+            sleep(PAUSE_TIME_MAX + CANCEL_INTERVAL).await;
+
+            assert!(!homes.has_held(&entry.address).await.unwrap());
+            assert_eq!(homes.record_in_use(&entry.address), Some(active.record));
+        });
+    }
+
+    #[test]
+    fn a_repeated_pause_keeps_the_stanzas_and_the_time_limit() {
+        with_paused_stanza(async |homes, entry, _| {
+            sleep(PAUSE_TIME_MAX / 2).await;
+            assert!(homes.pause_holding(&entry.address).await);
+            assert!(!homes.has_held(&entry.address).await.unwrap());
+
+            sleep(PAUSE_TIME_MAX / 2 + CANCEL_INTERVAL).await;
+            assert!(homes.has_held(&entry.address).await.unwrap());
         });
     }
 }
