@@ -98,7 +98,6 @@ impl cluster::Handle {
     forward! {
         fn now() -> muster_proto::machine::ClusterTime;
         fn is_fenced() -> bool;
-        fn grace() -> std::time::Duration;
         fn is_congested() -> bool;
         fn broadcast(what: NodeBroadcast) -> impl Future<Output = usize>;
         fn announce_group(id: GroupId) -> impl Future<Output = ()>;

@@ -1,6 +1,6 @@
 //! The connection of an inbox: it reads the entries of one partition, routes them, and confirms the stored cursor.
 //!
-//! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all nodes.
+//! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all active members.
 
 mod decode;
 mod notices;
@@ -19,7 +19,7 @@ use muster_actors::requests::Request;
 use muster_actors::storage::Batch;
 use muster_actors::{now, sabotage};
 use muster_cluster::map::HashMap;
-use muster_cluster::{Role, Slot};
+use muster_cluster::{Incarnation, Member, Role, Slot};
 use muster_proto::machine::{Arrival, Timestamp};
 use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
@@ -165,8 +165,12 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
 }
 
 fn can_run_inbox(local: &LocalSite) -> bool {
-    let has_owners = local.membership.table().owner(Role::Sessions, Slot(0)).is_some();
-    has_owners && local.homes.knows_homes() && !local.cluster.is_fenced()
+    let table = local.membership.table();
+    let has_owners = table.owner(Role::Sessions, Slot(0)).is_some();
+    // A joining member can lack a link for any time, so a new inbox does not wait for it.
+    let is_active = table.member_of(Incarnation(local.membership.me())).is_some_and(Member::is_active);
+
+    has_owners && is_active && local.homes.knows_homes() && !local.cluster.is_fenced()
 }
 
 fn is_draining(local: &LocalSite) -> bool {
@@ -182,10 +186,11 @@ pub(crate) fn wake_if_draining(local: &LocalSite) {
 
 impl InboxTask {
     async fn run(&self, connection: SiteConnection) -> io::Result<()> {
-        let (others, close) = (self.local.membership.others(), CloseInbox(self.site, self.partition));
+        let others = self.local.membership.active_others();
+        let close = CloseInbox(self.site, self.partition);
         let closed = self.local.requests.ask_each(others, &close).await;
-        // Without a grace, a node that has been silent for so long is removed.
-        if closed.iter().any(Result::is_err) && !self.local.cluster.grace().is_zero() {
+        // A silent node can still be a member, because pings use another connection. The outbox connects again.
+        if closed.iter().any(Result::is_err) {
             return Err(io::Error::other("a slow node may still run this inbox"));
         }
         let stored = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
@@ -467,6 +472,9 @@ impl InboxTask {
 
 #[cfg(test)]
 mod tests {
+    use muster_cluster::State;
+    use tokio::io::AsyncReadExt;
+
     use super::*;
 
     #[test]
@@ -478,5 +486,31 @@ mod tests {
         assert!(!handle.is_closed.load(Ordering::Acquire), "a part of the entry is still in progress");
         completion.settle();
         assert!(handle.is_closed.load(Ordering::Acquire));
+    }
+
+    #[test]
+    fn an_inbox_does_not_begin_while_an_active_member_is_silent() {
+        for (state, begins) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+            actix_rt::System::new().block_on(async {
+                let local = crate::testing::site().await;
+                let members = [("me", 7, State::Up), ("silent", 8, state)];
+                local.membership.set_table(Arc::new(muster_actors::testing::table(2, &members)));
+                let task = InboxTask {
+                    local,
+                    site: SiteId(1),
+                    partition: Partition(0),
+                    handle: Arc::default(),
+                    began: Instant::now(),
+                    incarnation: 7,
+                };
+                let (stream, mut outbox) = tokio::io::duplex(1_024);
+
+                // A closed inbox ends after its first frame.
+                task.handle.close();
+                _ = task.run(SiteConnection { peer: task.site, stream: Box::new(stream) }).await;
+
+                assert_eq!(outbox.read_u8().await.is_ok(), begins, "{state:?}");
+            });
+        }
     }
 }

@@ -35,7 +35,7 @@ use crate::LocalSite;
 use crate::homes::HomeError;
 use crate::repair::Resync;
 
-/// The time limit for another node to answer. A node that has not answered by then has lost its lease.
+/// The time limit for another node to answer.
 pub(crate) const NODE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The interval at which [`Logs::await_confirmed`] asks the outbox.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
