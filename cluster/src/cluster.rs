@@ -462,6 +462,12 @@ impl<M: Message> Cluster<M> {
         }
     }
 
+    /// Asks for a view in which this incarnation of the node is down. [`Liveness::Evicted`] follows.
+    pub fn resign(&self, incarnation: Incarnation) {
+        // An error means that the thread has ended already.
+        let _ = self.send_command(Command::Resign(incarnation));
+    }
+
     /// After [`Liveness::Evicted`]: enters the view again as a new incarnation, and returns it. If the old incarnation had
     /// joined, the new one goes up by itself.
     ///

@@ -45,6 +45,7 @@ const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum Command {
     DesiredState(DesiredState),
     Forget(NodeId),
+    Resign(Incarnation),
     Rejoin(oneshot::Sender<Incarnation>),
     Stop,
 }
@@ -231,6 +232,7 @@ impl<'a> MembershipDriver<'a> {
                         Some(Input::DesiredState(desired_state))
                     }
                     Some(Command::Forget(node)) => Some(Input::Forget(node)),
+                    Some(Command::Resign(incarnation)) => Some(Input::Resign(incarnation)),
                     Some(Command::Rejoin(reply)) => return self.end(ExitReason::Rejoin(reply, self.desired_state)),
                     Some(Command::Stop) | None => return self.end(ExitReason::Stop),
                 },

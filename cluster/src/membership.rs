@@ -102,6 +102,8 @@ pub(crate) enum Input {
     DesiredState(DesiredState),
     /// An operator removes a member from the view.
     Forget(NodeId),
+    /// This incarnation cannot continue, and must leave the view.
+    Resign(Incarnation),
     /// Time has passed.
     Tick,
 }
@@ -180,6 +182,8 @@ pub(crate) struct Membership {
     is_register_up: bool,
     load_at: Duration,
     forget: Option<NodeId>,
+    /// See [`Input::Resign`].
+    must_resign: bool,
     is_evicted: bool,
     /// This node left the cluster by its own decision.
     left: bool,
@@ -212,6 +216,7 @@ impl Membership {
             is_register_up: false,
             load_at: Duration::ZERO,
             forget: None,
+            must_resign: false,
             is_evicted: false,
             left: false,
         }
@@ -324,6 +329,7 @@ impl Membership {
             Input::Voted { .. } => {}
             Input::DesiredState(desired_state) => self.desired_state = desired_state,
             Input::Forget(node) => self.forget = Some(node),
+            Input::Resign(incarnation) => self.must_resign |= incarnation == self.me.incarnation,
             Input::Tick => {}
         }
         self.act(now, out);

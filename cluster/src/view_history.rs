@@ -1,6 +1,6 @@
 //! The changes that led to a view. New views can follow each other faster than a node reads them, and each handover is
 //! defined by two consecutive views. Therefore a view carries the last changes, and a node that missed some views
-//! applies each of them in order.
+//! applies each of them in order. An active member that has missed more [resigns](crate::Cluster::resign).
 
 use serde::{Deserialize, Serialize};
 

@@ -50,7 +50,7 @@ impl NodeContext {
 
 impl HandoverDriver<'_> {
     /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
-    /// tables.
+    /// tables. If they are no longer known, the node applies no table until it has left the view.
     pub fn apply_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
         // The next owners wait for the end of a node that stores its entities.
@@ -61,6 +61,19 @@ impl HandoverDriver<'_> {
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
         let before = std::iter::successors(new.view().before(), View::before);
         let missed: Vec<View> = before.take_while(is_missed).collect();
+
+        let me = Incarnation(self.membership.me());
+        let is_active = |view: &View| view.member_of(me).is_some_and(|member| member.is_active());
+        let oldest = missed.last().unwrap_or(new.view());
+        if oldest.epoch > acted + 1 && is_active(oldest) {
+            if !is_active(new.view()) {
+                return self.apply_next_table(new, handle);
+            }
+            tracing::warn!("this node has missed too many views; it leaves the cluster and joins again");
+            self.context.cluster().inspect(|cluster| cluster.resign(me));
+            return;
+        }
+
         reached!("missed-view", if acted > 0 && !missed.is_empty());
         missed
             .into_iter()

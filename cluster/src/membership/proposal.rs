@@ -94,6 +94,9 @@ impl Membership {
                 share.map(|_| self.view_with_self())
             };
         };
+        if self.must_resign {
+            return self.view.with_state(me, State::Down);
+        }
         if let (DesiredState::Up, Advice::Withdraw(state)) = (self.desired_state, self.advice) {
             return self.view.with_state(me, state);
         }

@@ -32,6 +32,18 @@ fn nodes_that_start_together_are_soon_up() {
 }
 
 #[test]
+fn a_member_resigns_only_for_its_own_incarnation() {
+    let mut world = three();
+
+    world.deliver(1, Input::Resign(Incarnation(9)));
+    world.deliver(2, Input::Resign(Incarnation(2)));
+    world.run(Duration::from_secs(1));
+
+    assert_eq!(world.state(2), Some(State::Down));
+    assert_eq!(world.acting(), [1, 3]);
+}
+
+#[test]
 fn a_dead_process_is_down_within_half_a_second() {
     let mut world = three();
     world.kill(2);

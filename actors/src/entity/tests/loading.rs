@@ -307,6 +307,27 @@ async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
 }
 
 #[test]
+fn a_member_that_has_missed_too_many_views_applies_only_its_removal() {
+    actix::System::new().block_on(async {
+        let context = Node::start().await.context;
+        let apply_after = |count, state| {
+            let mut view = context.membership.table().view().clone();
+            for _ in 1..count {
+                view = view.next(view.members.clone());
+            }
+            let last = view.with_state(muster_cluster::Incarnation(7), state).unwrap();
+            let table = Arc::new(context.membership.table().next(last));
+            context.handover().apply_table(table, NodeContext::handle_message);
+            context.membership.epoch()
+        };
+
+        assert_eq!(apply_after(17, State::Up), 18);
+        assert_eq!(apply_after(18, State::Up), 18);
+        assert_eq!(apply_after(19, State::Down), 37);
+    });
+}
+
+#[test]
 fn presence_waits_for_an_account_that_is_handed_over() {
     actix::System::new().block_on(async {
         let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
