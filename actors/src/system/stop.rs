@@ -128,8 +128,16 @@ pub(super) async fn write_as_member(
             written => return written,
         }
 
+        let cluster = context.cluster().ok_or(StoreError::Stale)?;
+        let mut tables = cluster.watch();
+        let mut liveness = cluster.liveness();
         while newest()? <= epoch {
-            sleep(STEP).await;
+            let changed = tokio::select! {
+                biased;
+                changed = tables.changed() => changed,
+                changed = liveness.changed() => changed,
+            };
+            changed.map_err(|_| StoreError::Stale)?;
         }
         epoch = newest()?;
     }
