@@ -125,6 +125,18 @@ pub fn is_record_of_stop(record: &Record<'_>) -> bool {
     [STOPS.name, SNAPSHOTS.name].contains(&record.collection)
 }
 
+/// Whether any member may write this fenced batch: it changes only records of stops, or raises the fence of one.
+pub fn is_batch_of_stop(batch: &Batch) -> bool {
+    let has_fence_of =
+        |owner: &str| batch.fence.is_some_and(|fence| fence.slot == Slot::of(owner.as_bytes()).0);
+    if batch.writes.is_empty() {
+        return has_fence_of(CLUSTER) || (0..PARTITIONS).any(|it| has_fence_of(&partition_name(it)));
+    }
+
+    let mut keys = batch.writes.iter().map(Write::key);
+    keys.all(|key| [STOPS.name, SNAPSHOTS.name].contains(&key.collection) && has_fence_of(&key.owner))
+}
+
 /// The part of a record that belongs in a backup. A snapshot keeps only its waiting messages, because its clients can have
 /// seen newer state before the backup is restored.
 pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
@@ -287,5 +299,17 @@ mod tests {
         let stop = Stop { time: ClusterTime::from_millis(500), date: Timestamp(9_000), ..Stop::default() };
         let times = [0, 9_100, u64::MAX].map(|date| stop.time_at(Timestamp(date)));
         assert_eq!(times, [500, 600, 500 + DOWNTIME_MILLIS_MAX].map(ClusterTime::from_millis));
+    }
+
+    #[test]
+    fn a_batch_of_a_stop_has_only_its_tables_and_their_fence() {
+        let is_of_stop = |owner: &str, writes| is_batch_of_stop(&fenced_batch(owner, 1, writes));
+        let similar = Write::Remove(muster_proto::store::Key::new("stop-words", CLUSTER));
+
+        assert!(is_of_stop(CLUSTER, vec![STOPS.clear(CLUSTER)]));
+        assert!(is_of_stop(&partition_name(3), vec![]));
+        assert!(!is_of_stop(CLUSTER, vec![similar]));
+        assert!(!is_of_stop("juliet@capulet.lit", vec![]));
+        assert!(!is_of_stop("juliet@capulet.lit", vec![STOPS.clear(CLUSTER)]));
     }
 }

@@ -227,9 +227,7 @@ impl Store {
     }
 
     async fn write(&self, by: HostId, batch: Batch) -> Result<(), StoreError> {
-        // All nodes write the records of stops, and raise their fences with empty batches.
-        let is_of_owner = batch.writes.iter().any(|write| !write.key().collection.starts_with("stop"));
-        let fence = batch.fence.filter(|_| is_of_owner);
+        let fence = batch.fence.filter(|_| !muster_actors::is_batch_of_stop(&batch));
         self.0.batches.fetch_add(1, Ordering::Relaxed);
         let written = self.0.memory.write(batch).await;
         if let (Some(fence), Ok(())) = (fence, &written) {
