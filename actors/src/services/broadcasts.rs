@@ -129,9 +129,14 @@ impl NodeContext {
     }
 
     /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
-    pub async fn await_nodes(self: &Arc<Self>) {
+    /// Returns `false` if a member that is still active has not answered.
+    pub async fn await_nodes(self: &Arc<Self>) -> bool {
+        let nodes = self.membership.others();
         let barrier = |node| self.requests.barrier(node, CONFIRM_TIME_MAX);
-        join_all(self.membership.others().into_iter().map(barrier)).await;
+        let answers = join_all(nodes.iter().copied().map(barrier)).await;
+
+        let active = self.membership.active_others();
+        nodes.iter().zip(answers).all(|(node, answer)| answer.is_ok() || !active.contains(node))
     }
 
     /// The online users of a domain on all nodes that answer in time.

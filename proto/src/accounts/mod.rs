@@ -123,6 +123,7 @@ pub enum Message {
     /// All other sites must remove the rights of this account, which was removed at this time.
     Removed(BareJid, Timestamp),
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
+    /// After a timeout they are sent nevertheless, and the delivery fails.
     Barrier,
 }
 

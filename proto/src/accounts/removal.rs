@@ -188,8 +188,8 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     groups::leave_all(host, address).await?;
     let mut is_complete = true;
     if host.has_cluster() {
-        host.deliver(vec![Message::Barrier]).await;
-        is_complete = notify(host, address, [address.to_string()].into(), lock).await?.is_empty();
+        is_complete = host.deliver(vec![Message::Barrier]).await;
+        is_complete &= notify(host, address, [address.to_string()].into(), lock).await?.is_empty();
     }
     files::discard(host, address).await?;
     let options = host.options();

@@ -257,7 +257,7 @@ impl AccountEnvironment for AccountService {
         let (mut routed, mut is_done) = (vec![], true);
         for message in messages {
             match message {
-                Message::Barrier => context.await_nodes().await,
+                Message::Barrier => is_done &= context.await_nodes().await,
                 Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
                 Message::GroupChanged(id) => {
                     context.sites.notify(NodeEvent::GroupChanged);
@@ -284,5 +284,27 @@ impl AccountEnvironment for AccountService {
             | Message::RemoveAdministrator(_) => Ok(()),
         };
         join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok) && is_done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State;
+    use muster_proto::hooks::Features;
+
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_barrier_fails_while_an_active_member_is_silent() {
+        actix::System::new().block_on(async {
+            let context = testing::context(Features::new(vec![]), Default::default()).await;
+
+            for (state, is_passed) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+                let members = [("me", 7, State::Up), ("silent", 8, state)];
+                context.membership.set_table(Arc::new(testing::table(2, &members)));
+                assert_eq!(context.accounts().deliver(vec![Message::Barrier]).await, is_passed);
+            }
+        });
     }
 }
