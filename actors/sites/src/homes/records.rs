@@ -147,8 +147,18 @@ impl Homes {
     ///
     /// `decide` runs again if another change came first. A new record is published. After a crash, the check that is written with
     /// the decision publishes it.
-    pub(super) async fn decide(
+    pub(super) fn decide(
         self: &Arc<Self>,
+        address: &BareJid,
+        decide: impl FnMut(&StoredHome) -> Option<Decision>,
+    ) -> impl Future<Output = Result<StoredHome, HomeError>> {
+        self.decide_if(None, address, decide)
+    }
+
+    /// As [`Homes::decide`]. The store refuses the decision unless the condition holds.
+    pub(super) async fn decide_if(
+        self: &Arc<Self>,
+        condition: Option<Write>,
         address: &BareJid,
         mut decide: impl FnMut(&StoredHome) -> Option<Decision>,
     ) -> Result<StoredHome, HomeError> {
@@ -162,7 +172,8 @@ impl Homes {
                 let decision = Decision { nonce: simulation::random(), ..decision };
                 nonce = Some(decision.nonce);
                 let check = stored::check(address, Timestamp(now().0 + RETRY));
-                self.write_unfenced(vec![found.swap(address, &decision), check]).await?;
+                let writes = [found.swap(address, &decision), check];
+                self.write_unfenced(condition.iter().cloned().chain(writes).collect()).await?;
             }
             found = self.read_home(address).await?;
         }
@@ -287,8 +298,20 @@ impl Homes {
     }
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
-    pub(super) async fn store_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
-        let (mut writes, me) = (vec![], self.options.sites.me());
+    pub(super) fn store_records(
+        self: &Arc<Self>,
+        kept: Vec<HomeEntry>,
+    ) -> impl Future<Output = Result<(), HomeError>> {
+        self.store_records_with(kept, vec![])
+    }
+
+    /// As [`Homes::store_records`], in one batch with these writes.
+    pub(super) async fn store_records_with(
+        self: &Arc<Self>,
+        kept: Vec<HomeEntry>,
+        mut writes: Vec<Write>,
+    ) -> Result<(), HomeError> {
+        let me = self.options.sites.me();
         for entry in &kept {
             let known = self.options.sites.homes().get(entry.address.as_str());
             if known < Some(entry.record) {
@@ -319,7 +342,9 @@ impl Homes {
                     (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
                 }
                 let appended = changes.append(writer, end, now());
-                self.storage.write(Batch::unfenced(appended.into_iter().chain(writes).collect()))
+                let mut writes = Vec::from_iter(appended.into_iter().chain(writes));
+                writes.sort_by_key(|write| !write.is_condition());
+                self.storage.write(Batch::unfenced(writes))
             };
             written.await?;
         }

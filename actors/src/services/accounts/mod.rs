@@ -175,7 +175,9 @@ impl AccountEnvironment for AccountService {
         if is_removal && !self.has_cluster() {
             crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
         }
-        let changed = self.providers.change(address, change, related);
+        let apply = async |condition: Option<Write>| {
+            self.providers.change(address, change, condition.into_iter().chain(related).collect()).await
+        };
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;
@@ -183,7 +185,7 @@ impl AccountEnvironment for AccountService {
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
             let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
             let count = self.providers.count(address.domain().as_str(), Selection::All);
-            within_quota(self, address, count, changed).await?;
+            within_quota(self, address, count, apply).await?;
             if !self.has_cluster() {
                 crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
             }
@@ -194,7 +196,7 @@ impl AccountEnvironment for AccountService {
                 Ok(())
             };
         }
-        changed.await?;
+        apply(None).await?;
         if let (true, Process::Node(context)) = (is_removal, &self.process) {
             context.diagnostics.erase_logins(address);
         }
@@ -255,7 +257,7 @@ impl AccountEnvironment for AccountService {
         let (mut routed, mut is_done) = (vec![], true);
         for message in messages {
             match message {
-                Message::Barrier => context.await_nodes().await,
+                Message::Barrier => is_done &= context.await_nodes().await,
                 Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
                 Message::GroupChanged(id) => {
                     context.sites.notify(NodeEvent::GroupChanged);
@@ -282,5 +284,27 @@ impl AccountEnvironment for AccountService {
             | Message::RemoveAdministrator(_) => Ok(()),
         };
         join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok) && is_done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State;
+    use muster_proto::hooks::Features;
+
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_barrier_fails_while_an_active_member_is_silent() {
+        actix::System::new().block_on(async {
+            let context = testing::context(Features::new(vec![]), Default::default()).await;
+
+            for (state, is_passed) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+                let members = [("me", 7, State::Up), ("silent", 8, state)];
+                context.membership.set_table(Arc::new(testing::table(2, &members)));
+                assert_eq!(context.accounts().deliver(vec![Message::Barrier]).await, is_passed);
+            }
+        });
     }
 }
