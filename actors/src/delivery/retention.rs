@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 /// The shortest retention, in seconds. A node repeats an unconfirmed message twice in this time.
 pub const RETENTION_SECONDS_MIN: u32 = 660;
-/// The time in which the loss of a connection is noticed, and a resumed client repeats its stanzas.
-const RESUMPTION_SECONDS: u64 = 60;
+/// Covers the failover, and the minute of jitter by which a session can outlast its limit.
+const RESUMPTION_SECONDS: u64 = 90;
 /// A longer time between two updates shows that the process was paused.
 const UPDATE_SECONDS_MAX: u32 = 2;
 
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn keys_outlast_the_longest_resumption() {
         let retention = KeyRetention::default();
-        for (setting, expected) in [(10, 660), (86_400, 86_460), (10, 86_460), (u64::MAX, u32::MAX)] {
+        for (setting, expected) in [(10, 660), (86_400, 86_490), (10, 86_490), (u64::MAX, u32::MAX)] {
             retention.update(0, setting, false);
             assert_eq!(retention.seconds(), expected);
         }
@@ -79,11 +79,11 @@ mod tests {
         for step in [1, 3_600] {
             let retention = KeyRetention::default();
             for now in (0..=3_600).step_by(step) {
-                retention.update(now, 600, step == 1);
+                retention.update(now, 10, step == 1);
             }
 
             for now in 3_601..4_300 {
-                retention.update(now, 600, false);
+                retention.update(now, 10, false);
                 assert_eq!(retention.seconds(), if now < 4_260 { 4_260 } else { 660 });
             }
         }

@@ -87,10 +87,11 @@ impl Invariant {
     pub fn demand(self) -> FaultTolerance {
         match self {
             Self::OneWriter | Self::Stored | Self::ChangeStays => FaultTolerance::Always,
-            Self::NotDoubled | Self::OncePerConnection | Self::OneOwner => FaultTolerance::SingleFault,
-            Self::Kept | Self::NotRefused | Self::NoGap => FaultTolerance::SingleFault,
+            Self::NotDoubled | Self::NoGap | Self::Archived => FaultTolerance::Always,
+            Self::PairOrder | Self::RoomOrder => FaultTolerance::Always,
+            Self::OncePerConnection | Self::OneOwner => FaultTolerance::SingleFault,
+            Self::Kept | Self::NotRefused => FaultTolerance::SingleFault,
             Self::SessionSurvives | Self::RoomSurvives => FaultTolerance::SingleFault,
-            Self::PairOrder | Self::RoomOrder | Self::Archived => FaultTolerance::SingleFault,
             Self::ExactCount => FaultTolerance::Always,
             Self::Membership | Self::ViewConverges | Self::ServiceReturns => FaultTolerance::Always,
             Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,

@@ -14,8 +14,8 @@ use crate::invariant::Invariant;
 use crate::oracle::Oracle;
 
 const RECEIVER: &str = "sessions";
-/// A session waits eleven minutes for its client. Its account then keeps its idempotency keys for as long.
-const QUIET_TIME_MAX: Duration = Duration::from_secs(1_400);
+/// A session waits eleven minutes for its client. Its account then keeps its idempotency keys a little longer.
+const QUIET_TIME_MAX: Duration = Duration::from_secs(1_430);
 
 /// Adds a receiver for the events of sessions. Without a sender, they stay in the store.
 pub(crate) fn configure(options: &mut Options) {

@@ -127,6 +127,35 @@ fn sessions_and_a_temporary_room_continue_after_two_restarts_with_other_nodes() 
     }
 }
 
+/// Without an archive, the sender's account replicates nothing for a message. So only the receiver can recognise the repetition.
+#[test]
+fn a_message_that_its_client_repeats_after_half_an_hour_is_stored_once() {
+    for place in 0..3 {
+        simulate(0, nodes(3), false, async move |scene, script, mut rng| {
+            scene.nodes.configure(|options| {
+                options.limits.resume_seconds_max = 3_600;
+                options.archive = muster_proto::archive::Preference::Never;
+            });
+            start(&scene, 2, script.slow, &mut rng).await;
+            let mut sender = Connection::open(&scene.network, place, "u0").await.unwrap();
+            ask(&mut sender, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+            sender.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await.unwrap();
+            let id = wait_for(&mut sender, "<enabled").await.attr("id").unwrap().to_owned();
+
+            sender.send(MESSAGE).await.unwrap();
+            sleep(Duration::from_millis(500)).await;
+            scene.nodes.kill(place, false);
+            sleep(Duration::from_secs(1_800)).await;
+
+            let (mut sender, resumed) = resume(&scene, (place + 1) % 3, "u0", &id).await;
+            let repeated = if resumed.attr("h") == Some("0") { MESSAGE } else { "" };
+            sender.send(&format!("{repeated}<r xmlns='{SM}'/>")).await.unwrap();
+            wait_for(&mut sender, "h='1'").await;
+            assert_eq!(scene.store.find("Hist!").len(), 1);
+        });
+    }
+}
+
 #[test]
 fn a_session_that_expires_while_the_server_is_down_stores_its_messages_without_a_login() {
     with_waiting_message(0, nodes(1), async |scene, ids| {

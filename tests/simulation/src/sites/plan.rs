@@ -174,7 +174,12 @@ impl Plan {
             Invariant::SessionSurvives if (0..HOMES.len()).any(can_expire) => false,
             Invariant::SessionSurvives | Invariant::RoomSurvives if (0..HOMES.len()).any(is_moved) => false,
             Invariant::NotRefused | Invariant::RoomSurvives if loses_room_traffic => false,
-            Invariant::Kept if loses_room_traffic && what.starts_with("r-") => false,
+            Invariant::Kept | Invariant::NoGap
+                if loses_room_traffic && what.split(' ').any(|word| word.starts_with("r-")) =>
+            {
+                false
+            }
+            Invariant::NotDoubled | Invariant::PairOrder | Invariant::NoGap => self.recovered().is_none(),
             Invariant::Archived | Invariant::RoomOrder => self.recovered().is_none(),
             _ => invariant.demand() == FaultTolerance::Always || !self.loses_a_site(),
         }
