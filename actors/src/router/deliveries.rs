@@ -17,7 +17,9 @@ use crate::message::call::Call;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::metrics::count_dropped;
 use crate::state::registry::Kinds;
-use crate::state::unconfirmed::{InFlight, RESEND_AFTER, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent};
+use crate::state::unconfirmed::{
+    DeliveryId, InFlight, RESEND_AFTER, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent,
+};
 
 /// Why a message was not sent.
 enum DeliveryError {
@@ -25,6 +27,27 @@ enum DeliveryError {
     Moved(RoutedMessage, DeliveryContext),
     /// The link is full, or the owner's version does not know the message.
     Refused(RoutedMessage, DeliveryContext, Condition),
+}
+
+/// A received message. If its completion is lost, this value is dropped, and the node takes the next repetition.
+struct OpenDelivery {
+    context: Arc<NodeContext>,
+    id: DeliveryId,
+}
+
+impl OpenDelivery {
+    fn confirm(self, is_urgent: bool) {
+        // The links of the next incarnation use the same numbers for other messages.
+        if self.context.membership.me() == self.id.to {
+            self.context.link(self.id.from).confirm(self.id.number, is_urgent);
+        }
+    }
+}
+
+impl Drop for OpenDelivery {
+    fn drop(&mut self) {
+        self.context.deliveries.open.remove(self.id);
+    }
 }
 
 impl NodeContext {
@@ -188,15 +211,15 @@ impl NodeContext {
         routed: RoutedMessage,
         arrival: Option<Box<Arrival>>,
     ) {
-        let context = self.clone();
+        let id = DeliveryId { number, from, to: self.membership.me() };
+        if !self.deliveries.open.insert(id) {
+            reached!("repetition-of-open-delivery");
+            return;
+        }
+
+        let open = OpenDelivery { context: self.clone(), id };
         let is_urgent = routed.is_awaited(&self.options.load()) || arrival.is_some();
-        let me = self.membership.me();
-        // The links of the next incarnation use the same numbers for other messages.
-        let completion = Completion::new(move || {
-            if context.membership.me() == me {
-                context.link(from).confirm(number, is_urgent);
-            }
-        });
+        let completion = Completion::new(move || open.confirm(is_urgent));
         self.route_message(
             routed,
             DeliveryContext {
@@ -232,8 +255,7 @@ impl NodeContext {
             let Some(unconfirmed) = nodes.get(&by) else { return };
             let mut unconfirmed = unconfirmed.lock();
             self.send_unsent(by, &mut unconfirmed);
-            let now = Instant::now();
-            numbers.filter_map(|number| unconfirmed.confirm(number, now)).collect()
+            numbers.filter_map(|number| unconfirmed.take(number)).collect()
         };
         messages.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
     }
@@ -252,8 +274,7 @@ impl NodeContext {
             let orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
-                .flat_map(|unconfirmed| unconfirmed.into_inner().into_ordered())
-                .flat_map(|in_flight| in_flight.repeated(self.now()).for_each_receiver())
+                .flat_map(|unconfirmed| unconfirmed.into_inner().into_repetitions(self.now()))
                 .collect();
             reached!("forwarded-message-is-repeated", if orphans.iter().any(|it| it.delivery.from_node.is_some()));
             let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {

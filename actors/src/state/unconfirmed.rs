@@ -1,6 +1,6 @@
 //! The messages that other nodes have not confirmed yet. The router sends and repeats them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use jid::Jid;
@@ -19,16 +19,14 @@ use crate::kinds::EntityKind;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::membership::Membership;
 
-// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER}; {SLOW_RESEND_AFTER} while the node confirms late | The sender gets `resource-constraint`.
+// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER} | The sender gets `resource-constraint`.
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_secs(30);
-/// The same for a node that confirms late. The receiver must still know the key: see [`crate::delivery::retention`].
-const SLOW_RESEND_AFTER: Duration = Duration::from_secs(300);
-/// A node counts as slow for this time after a late confirmation.
-const SLOW_TIME: Duration = Duration::from_secs(60);
+/// The number of locks of [`OpenDeliveries`].
+const OPEN_SHARDS: usize = 32;
 
 /// Unconfirmed messages to other nodes.
 #[derive(Default)]
@@ -39,6 +37,31 @@ pub struct Deliveries {
     pub(crate) last_outage: Mutex<Option<Instant>>,
     /// For how long receivers on this node recognise a repetition.
     pub(crate) retention: KeyRetention,
+    pub(crate) open: OpenDeliveries,
+}
+
+/// Names a message between two incarnations.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DeliveryId {
+    pub(crate) number: u64,
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+}
+
+/// The received messages on which this node still works. It ignores their repetitions.
+/// An entity would confirm such a duplicate, although an effect of the first attempt can still be on its way.
+#[derive(Default)]
+pub(crate) struct OpenDeliveries([Mutex<BTreeSet<DeliveryId>>; OPEN_SHARDS]);
+
+impl OpenDeliveries {
+    /// Returns `false` if the message is open already.
+    pub(crate) fn insert(&self, id: DeliveryId) -> bool {
+        self.0[id.number as usize % OPEN_SHARDS].lock().insert(id)
+    }
+
+    pub(crate) fn remove(&self, id: DeliveryId) {
+        self.0[id.number as usize % OPEN_SHARDS].lock().remove(&id);
+    }
 }
 
 /// Unconfirmed messages to one node.
@@ -50,8 +73,6 @@ pub(crate) struct UnconfirmedMessages {
     pub(crate) count: usize,
     /// The messages that wait for room on the link, in order.
     pub(crate) unsent: VecDeque<Unsent>,
-    /// When the node last confirmed a message after more than [`RESEND_AFTER`].
-    confirmed_late_at: Option<Instant>,
 }
 
 /// A message that waits for room on its link.
@@ -66,8 +87,6 @@ pub(crate) struct InFlight {
     pub(crate) routed: RoutedMessage,
     pub(crate) delivery: DeliveryContext,
     pub(crate) since: Instant,
-    /// The first number of the message on this link. A repetition gets a new number, and keeps this place in the order.
-    place: u64,
 }
 
 impl UnconfirmedMessages {
@@ -77,12 +96,7 @@ impl UnconfirmedMessages {
 
     /// Adds a message, and returns its number.
     pub(crate) fn push(&mut self, routed: RoutedMessage, delivery: DeliveryContext) -> u64 {
-        let place = self.first + self.messages.len() as u64;
-        self.append(InFlight { routed, delivery, since: Instant::now(), place })
-    }
-
-    fn append(&mut self, in_flight: InFlight) -> u64 {
-        self.messages.push_back(Some(in_flight));
+        self.messages.push_back(Some(InFlight { routed, delivery, since: Instant::now() }));
         self.count += 1;
         self.first + self.messages.len() as u64 - 1
     }
@@ -101,45 +115,30 @@ impl UnconfirmedMessages {
         Some(in_flight)
     }
 
-    /// Removes a message that the node has confirmed.
-    pub(crate) fn confirm(&mut self, number: u64, now: Instant) -> Option<InFlight> {
-        let in_flight = self.take(number);
-        if in_flight.as_ref().is_none_or(|it| now > it.since + RESEND_AFTER) {
-            self.confirmed_late_at = Some(now);
-        }
-        in_flight
-    }
-
     /// Queues the messages that must be repeated, the oldest first. Returns their number.
-    /// They go to the same node again. On another way, they could overtake older messages.
-    ///
-    /// A repetition gets a new number, so the confirmation of the original settles nothing. But it shows that the node is slow, and has lost nothing.
-    /// Such a node gets more time. Otherwise it would get each message again and again, and could confirm none.
+    /// They go to the same node again, and keep their numbers. On another way, they could overtake older messages.
     pub(crate) fn queue_late(&mut self, now: ClusterTime) -> usize {
-        let is_slow = self.confirmed_late_at.is_some_and(|at| at.elapsed() <= SLOW_TIME);
-        let wait = simulation::time_limit(if is_slow { SLOW_RESEND_AFTER } else { RESEND_AFTER });
-        let mut late = Vec::new();
         // A repeated message would wait behind the unsent ones, which are newer.
-        while self.unsent.is_empty()
-            && let Some(Some(oldest)) = self.messages.front()
-            && oldest.since.elapsed() > wait
-        {
-            late.extend(self.take(self.first));
+        if !self.unsent.is_empty() {
+            return 0;
         }
 
-        let count = late.len();
-        for in_flight in late {
-            let number = self.append(in_flight.repeated(now));
+        let wait = simulation::time_limit(RESEND_AFTER);
+        let numbered =
+            (self.first..).zip(&mut self.messages).filter_map(|(number, it)| Some((number, it.as_mut()?)));
+        for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait) {
+            in_flight.repeat(now);
             self.unsent.push_back(Unsent::Delivery(number));
         }
-        count
+        self.unsent.len()
     }
 
-    /// All messages, in the order in which they were first sent.
-    pub(crate) fn into_ordered(self) -> Vec<InFlight> {
-        let mut all = Vec::from_iter(self.messages.into_iter().flatten());
-        all.sort_by_key(|in_flight| in_flight.place);
-        all
+    /// The repetitions of all messages, in the order in which they were first sent.
+    pub(crate) fn into_repetitions(self, now: ClusterTime) -> impl Iterator<Item = InFlight> {
+        self.messages.into_iter().flatten().flat_map(move |mut in_flight| {
+            in_flight.repeat(now);
+            in_flight.for_each_receiver()
+        })
     }
 
     /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
@@ -202,11 +201,11 @@ impl Deliveries {
 }
 
 impl InFlight {
-    /// The next attempt to send this message.
-    pub(crate) fn repeated(mut self, now: ClusterTime) -> Self {
+    /// Prepares the next attempt to send this message.
+    fn repeat(&mut self, now: ClusterTime) {
         let sent = seconds(now).saturating_sub(self.since.elapsed().as_secs() as u32);
         self.delivery.key = self.delivery.key.map(|key| key.repeated(sent));
-        Self { since: Instant::now(), ..self }
+        self.since = Instant::now();
     }
 
     /// Whether [`Deliveries::expect_receipt`] has made this entry.
@@ -223,12 +222,7 @@ impl InFlight {
         let one = |receiver: Jid| {
             let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
             let input = Input::Stanza(stanza.clone().with_to(receiver));
-            Self {
-                routed: RoutedMessage::Input(Session::ID, address, input),
-                delivery,
-                since: self.since,
-                place: self.place,
-            }
+            Self { routed: RoutedMessage::Input(Session::ID, address, input), delivery, since: self.since }
         };
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();
@@ -242,35 +236,17 @@ mod tests {
 
     use super::*;
 
-    /// Sends a message in each of 100 seconds. The receiver confirms after `delay`, and loses the first message.
-    /// Returns the number of repetitions, and of the messages that stay unconfirmed.
-    async fn exchange(delay: u32) -> (usize, usize) {
-        let (mut link, mut confirmations, mut repeated) =
-            (UnconfirmedMessages::default(), VecDeque::new(), 0);
-        for second in 0..1_000 {
-            while let Some((_, number)) = confirmations.pop_front_if(|(at, _)| *at <= second) {
-                link.confirm(number, Instant::now());
-            }
-            repeated += link.queue_late(ClusterTime::default());
-            if second < 100 {
-                let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
-                let number = link.push(routed, DeliveryContext::default());
-                link.unsent.push_back(Unsent::Delivery(number));
-            }
-            while let Some(Unsent::Delivery(number)) = link.unsent.pop_front() {
-                confirmations.extend((second > 0).then_some((second + delay, number)));
-            }
-            tokio::time::advance(Duration::from_secs(1)).await;
-        }
-        (repeated, link.count)
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn a_slow_node_confirms_all_messages_and_gets_few_repetitions() {
-        assert_eq!(exchange(1).await, (1, 0));
-        for (delay, repeated_max) in [(35, 20), (45, 50), (120, 300)] {
-            let (repeated, unconfirmed) = exchange(delay).await;
-            assert!(repeated <= repeated_max && unconfirmed == 0, "{delay} s: {repeated}, {unconfirmed}");
-        }
+    async fn a_late_confirmation_settles_a_message_that_was_repeated() {
+        let mut link = UnconfirmedMessages::default();
+        let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
+        let late = link.push(routed.clone(), DeliveryContext::default());
+        tokio::time::advance(2 * RESEND_AFTER).await;
+        link.push(routed, DeliveryContext::default());
+
+        assert_eq!(link.queue_late(ClusterTime::default()), 1);
+        assert!(matches!(link.unsent.pop_front(), Some(Unsent::Delivery(number)) if number == late));
+        assert_eq!(link.queue_late(ClusterTime::default()), 0);
+        assert!(link.take(late).is_some());
     }
 }
