@@ -31,7 +31,7 @@ pub enum KeySource {
     Delivered { sid: u64 },
     /// The record that the replica has the response to a socket's request, or the request itself.
     Settled,
-    /// The record that this owner has got a routed request. Its successor ignores the record.
+    /// The record that this owner has got a routed input. Its successor ignores the record.
     Received { owner: u64 },
 }
 

@@ -7,7 +7,7 @@ use muster_cluster::reached;
 use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
 use muster_proto::machine::{Input, SocketId, Step, ToSocket};
-use muster_proto::stanza::{IqType, Kind, Stanza};
+use muster_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use muster_proto::stream::StreamError;
 
 use super::ack_requests::ACK_WAIT_MAX;
@@ -99,9 +99,9 @@ impl<M: EntityKind> EntityActor<M> {
             _ => false,
         };
         let time = tracker_time::<M>(&self.context);
-        // An external domain replicates each stanza.
-        let is_request = !M::SHARES_CONNECTIONS && input::stanza(&input).is_some_and(Stanza::is_request);
-        let owner = is_request.then(|| self.context.membership.me());
+        let owner = input::stanza(&input)
+            .is_some_and(|it| self.may_pass_on(it))
+            .then(|| self.context.membership.me());
         let (treatment, record) =
             exactly_once::treat_routed(key, owner, (&self.tracker, time), is_new_attempt);
         record.into_iter().for_each(|key| _ = self.tracker.record(key, time));
@@ -112,6 +112,24 @@ impl<M: EntityKind> EntityActor<M> {
         reached!("account-drops-repeated-room-message", if M::IS_ACCOUNT && input::is_groupchat(&input));
         reached!("duplicate-of-unsafe-input", if self.replica.is_in_flight() || self.writes.is_some());
         self.confirm_duplicate(delivery, ctx);
+    }
+
+    /// Whether the step of this stanza can pass it on or answer it without a change. Only this node has that effect then.
+    fn may_pass_on(&self, stanza: &Stanza) -> bool {
+        let State::Ready(machine) = &self.state else { return false };
+        match stanza.kind {
+            // An external domain replicates each stanza.
+            _ if M::SHARES_CONNECTIONS => false,
+            Kind::Iq(IqType::Result | IqType::Error) if M::IS_ACCOUNT => {
+                machine.session_ids().any(|sid| machine.queue(sid).is_none())
+            }
+            Kind::Iq(_) => true,
+            // The client of the API repeats its own message.
+            Kind::Message(MessageType::Chat | MessageType::Normal) => {
+                M::FANS_OUT && !stanza.trace.is_awaited()
+            }
+            Kind::Message(_) | Kind::Presence(_) => false,
+        }
     }
 
     /// Ends the streams of a moving account when all handled inputs are safe. Later inputs of clients wait behind the order.

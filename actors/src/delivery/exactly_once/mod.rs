@@ -109,7 +109,7 @@ pub fn treat_event(
 
 /// As [`treat_event`], for an input from another entity, node or site. The machine can ask for a new attempt.
 ///
-/// `owner` is this node, if the input is a request. A snapshot can bring the record to a successor while the response is only here.
+/// `owner` is this node, if the step can have effects without a change. A snapshot can bring the record to a successor while they are only here.
 pub fn treat_routed(
     key: IdempotencyKey,
     owner: Option<u64>,
@@ -299,7 +299,10 @@ impl EffectNumbering {
         // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
         let has_unique_key =
             delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
-        let is_repeated = delivery.is_request && delivery.is_repeated && has_unique_key;
+        // Each owner passes a repeated response on, also after a handover.
+        let is_passed_on =
+            !delivery.is_request && delivery.origin.is_none() && delivery.replies == 0 && is_response(stanza);
+        let is_repeated = is_passed_on || delivery.is_request && delivery.is_repeated && has_unique_key;
         Some(key.for_socket(if is_repeated { StanzaKey::REPEATED } else { failovers }))
     }
 
