@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 
-/// The shortest retention, in seconds. A node repeats an unconfirmed message many times in this time.
+/// The shortest retention, in seconds. A node repeats an unconfirmed message at least twice in this time.
 pub const RETENTION_SECONDS_MIN: u32 = 660;
 /// Covers the failover, and the minute of jitter by which a session can outlast its limit.
 const RESUMPTION_SECONDS: u64 = 90;

@@ -19,12 +19,14 @@ use crate::kinds::EntityKind;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::membership::Membership;
 
-// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER} | The sender gets `resource-constraint`.
+// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER}, doubling up to {WAIT_FACTOR_MAX} times that | The sender gets `resource-constraint`.
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_secs(30);
+/// The longest wait, in multiples of [`RESEND_AFTER`]. It is within the [retention](crate::delivery::retention) of keys.
+const WAIT_FACTOR_MAX: u32 = 8;
 /// The number of locks of [`OpenDeliveries`].
 const OPEN_SHARDS: usize = 32;
 
@@ -87,6 +89,8 @@ pub(crate) struct InFlight {
     pub(crate) routed: RoutedMessage,
     pub(crate) delivery: DeliveryContext,
     pub(crate) since: Instant,
+    /// Each repetition doubles the wait for the next one, so that a slow node gets few.
+    wait_factor: u32,
 }
 
 impl UnconfirmedMessages {
@@ -96,7 +100,7 @@ impl UnconfirmedMessages {
 
     /// Adds a message, and returns its number.
     pub(crate) fn push(&mut self, routed: RoutedMessage, delivery: DeliveryContext) -> u64 {
-        self.messages.push_back(Some(InFlight { routed, delivery, since: Instant::now() }));
+        self.messages.push_back(Some(InFlight { routed, delivery, since: Instant::now(), wait_factor: 1 }));
         self.count += 1;
         self.first + self.messages.len() as u64 - 1
     }
@@ -126,7 +130,7 @@ impl UnconfirmedMessages {
         let wait = simulation::time_limit(RESEND_AFTER);
         let numbered =
             (self.first..).zip(&mut self.messages).filter_map(|(number, it)| Some((number, it.as_mut()?)));
-        for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait) {
+        for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait * it.wait_factor) {
             in_flight.repeat(now);
             self.unsent.push_back(Unsent::Delivery(number));
         }
@@ -206,6 +210,7 @@ impl InFlight {
         let sent = seconds(now).saturating_sub(self.since.elapsed().as_secs() as u32);
         self.delivery.key = self.delivery.key.map(|key| key.repeated(sent));
         self.since = Instant::now();
+        self.wait_factor = WAIT_FACTOR_MAX.min(2 * self.wait_factor);
     }
 
     /// Whether [`Deliveries::expect_receipt`] has made this entry.
@@ -222,7 +227,12 @@ impl InFlight {
         let one = |receiver: Jid| {
             let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
             let input = Input::Stanza(stanza.clone().with_to(receiver));
-            Self { routed: RoutedMessage::Input(Session::ID, address, input), delivery, since: self.since }
+            Self {
+                routed: RoutedMessage::Input(Session::ID, address, input),
+                delivery,
+                since: self.since,
+                wait_factor: 1,
+            }
         };
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();
@@ -246,7 +256,8 @@ mod tests {
 
         assert_eq!(link.queue_late(ClusterTime::default()), 1);
         assert!(matches!(link.unsent.pop_front(), Some(Unsent::Delivery(number)) if number == late));
-        assert_eq!(link.queue_late(ClusterTime::default()), 0);
+        tokio::time::advance(2 * RESEND_AFTER).await;
+        assert_eq!(link.queue_late(ClusterTime::default()), 0, "a slow node gets more time");
         assert!(link.take(late).is_some());
     }
 }

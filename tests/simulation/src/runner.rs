@@ -410,7 +410,12 @@ async fn inject_and_time_drains(
     oracle: &Oracle,
     rng: &mut Rng,
 ) {
-    let (is_well, nodes) = (acts.iter().all(|act| act.fault.is_wanted()), &scene.nodes);
+    let nodes = &scene.nodes;
+    // The last node that stops waits for a drained one, which may be about to stop too.
+    let waits_for_drained =
+        nodes.count() == 2 && acts.iter().any(|act| matches!(act.fault, fault::Fault::DrainAndStay(_)));
+    let is_well = !waits_for_drained && acts.iter().all(|act| act.fault.is_wanted());
+
     inject_faults(acts, scene, rng).await;
     let has_steps = limits.handover_step_entities < Limits::default().handover_step_entities;
     if is_well && nodes.longest_drain() > if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX } {
