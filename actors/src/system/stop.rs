@@ -3,7 +3,6 @@
 //! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no input is on its way when the
 //! entities are stored. If a wait ends early, the snapshots are still as good as replicas: senders repeat what is unconfirmed.
 //! Only the entities of a moving slot can be missing then. Such a stop ends with an [`IncompleteStop`].
-//! So does each stop in which a time limit has ended one of these waits.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,9 +53,6 @@ pub enum IncompleteStop {
     /// A time limit or a second signal has ended the wait for moving slots.
     #[error("a handover was not finished")]
     Handover,
-    /// A time limit has ended the wait for the work of entities, or for another node without a successor.
-    #[error("work was not finished in time, or another drained node has not stopped")]
-    Unsettled,
     /// An entity has not produced its snapshot.
     #[error("a session or room has no snapshot")]
     Entity,
@@ -218,23 +214,19 @@ impl System {
         };
         timeout(STORE_TIME_MAX, announced).await.map_err(|_| IncompleteStop::Store)??;
 
-        let mut is_in_time = true;
-        let has_ended = tokio::select! {
+        let is_settled = tokio::select! {
             biased;
-            () = self.settle(&mut is_in_time) => true,
-            () = self.settle_deadline() => { is_in_time = false; false }
+            is_settled = self.settle() => is_settled,
+            () = self.settle_deadline() => false,
             () = hurry => false,
         };
-        let settled = match has_ended && is_in_time || moving_slots(context) == 0 {
-            true => is_in_time.then_some(()).ok_or(IncompleteStop::Unsettled),
-            false => Err(IncompleteStop::Handover),
-        };
+        let has_all_entities = is_settled || moving_slots(context) == 0;
 
         stops.stage.store(Stage::Frozen as u8, Ordering::Release);
         context.kinds.iter().for_each(|registry| registry.freeze());
         context.kinds.iter().for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
         let count = self.write_snapshots(me).await?;
-        self.write_stop(me, settled.is_ok()).await?;
+        self.write_stop(me, has_all_entities).await?;
         stops.stage.store(Stage::Stored as u8, Ordering::Release);
 
         // Otherwise this node could start again, and take slots whose snapshots are not written yet.
@@ -244,23 +236,21 @@ impl System {
             .wait_for_zero("other nodes that store sessions and rooms", storing)
             .await;
 
-        settled?;
+        if !has_all_entities {
+            return Err(IncompleteStop::Handover);
+        }
         tracing::info!(count, "this node has stored its sessions and rooms");
         Ok(())
     }
 
-    /// Waits until no slot moves and no input is on its way. Clears `is_in_time` when a time limit ends a wait.
-    async fn settle(&self, is_in_time: &mut bool) {
+    /// Waits until no slot moves and no input is on its way. Returns `false` if slots still move.
+    async fn settle(&self) -> bool {
         let slots = || moving_slots(&self.context);
-        let work = async || self.open_work().await;
-
-        *is_in_time &= Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
         let has_peers = self.reach(Stage::Closed, true).await;
-        *is_in_time &= has_peers;
-
-        *is_in_time &= Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", work).await;
-        *is_in_time &= self.reach(Stage::Quiet, has_peers).await;
-        *is_in_time &= Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", async || self.open_work().await).await;
+        self.reach(Stage::Quiet, has_peers).await;
+        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await
     }
 
     /// Completes after [`SETTLE_TIME_MAX`]. An unfinished handover that has made progress gets that time again.

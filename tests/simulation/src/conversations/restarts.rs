@@ -353,19 +353,6 @@ fn a_stop_during_a_handover_is_not_marked_complete() {
 }
 
 #[test]
-fn a_stop_that_gives_up_waiting_for_another_node_is_not_marked_complete() {
-    with_waiting_message(0, nodes(2), async |scene, _| {
-        scene.nodes.spawn(1, async |system| _ = system.drain(Duration::from_secs(20)).await);
-        sleep(Duration::from_secs(10)).await;
-
-        let outcome = signal_twice(&scene, 0, Duration::from_secs(3_600)).await;
-
-        assert_eq!(complete_stops(&scene), 0);
-        assert_eq!(outcome, Err(IncompleteStop::Unsettled));
-    });
-}
-
-#[test]
 fn the_store_refuses_the_late_snapshots_of_a_removed_node() {
     for (late, other) in [(0, 1), (1, 0)] {
         with_waiting_message(0, nodes(2), async move |scene, _| {
