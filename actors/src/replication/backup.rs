@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Role, RoutingTable, Slot, reached};
+use muster_cluster::{Incarnation, Role, RoutingTable, Slot, reached};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
@@ -46,13 +46,22 @@ impl NodeContext {
     ///
     /// If an owner in between has died, no entity knows of such a replica, and so none revokes it.
     /// The next death would promote it. An entity that has never left sends a new snapshot.
+    ///
+    /// A replica stays while its entity is on its way to this node. No owner has been in between, and the replica is the second copy.
     pub fn drop_replicas_of_returning_owners(&self, old: &RoutingTable, new: &RoutingTable) {
         for registry in self.kinds.iter() {
             let owns = |table: &RoutingTable, node, slot| {
                 table.owner(registry.kind.role, Slot(slot)).is_some_and(|owner| owner.incarnation.0 == node)
             };
-            for (address, replica) in
-                registry.replicas.take(|of, slot| !owns(old, of, slot) && owns(new, of, slot))
+            let is_awaited = |owner, slot| {
+                self.handovers
+                    .with_slot((registry.kind.role, slot), |it| it.handover.awaits_owner(Incarnation(owner)))
+                    == Some(true)
+            };
+
+            for (address, replica) in registry
+                .replicas
+                .take(|of, slot| !owns(old, of, slot) && owns(new, of, slot) && !is_awaited(of, slot))
             {
                 self.send_replica_error(
                     replica.owner,

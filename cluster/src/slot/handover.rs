@@ -284,6 +284,13 @@ impl Handover {
         self.moves.iter().any(Move::is_arrival)
     }
 
+    /// Whether this node waits for the entities of that live owner.
+    pub fn awaits_owner(&self, owner: Incarnation) -> bool {
+        self.moves.iter().any(
+            |it| matches!(it.direction, Direction::Arrival { source, .. } if source == Source::Owner(owner)),
+        )
+    }
+
     /// Whether a departure has not finished.
     pub fn is_leaving(&self) -> bool {
         !self.has_handed_over(u64::MAX)

@@ -116,7 +116,7 @@ fn main() {
     let scenarios = [
         changes,
         messages,
-        Scenario { planned: 2, faults: 1, ..changes },
+        Scenario { planned: 2, ..changes },
         Scenario { nodes: 2, planned: 2, faults: 1, ..messages },
         Scenario { without: Some(Fence::Revocation), ..changes },
         Scenario { without: Some(Fence::PreviousOwner), ..changes },

@@ -123,7 +123,10 @@ impl Step<'_> {
         let others = Vec::from_iter(self.world.others(me).map(incarnation));
         let is_moved = old.owner() != new.owner();
 
-        if is_moved && self.scenario.has(Fence::ReturningOwner) {
+        if is_moved
+            && self.scenario.has(Fence::ReturningOwner)
+            && !self.node().handover.awaits_owner(incarnation(new.owner()))
+        {
             self.node().replica.take_if(|(owner, _)| *owner == new.owner());
         }
 
