@@ -8,7 +8,7 @@ use muster_proto::machine::{Input, ToSocket};
 use muster_proto::stanza::Condition;
 use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind, EntitySnapshot, Exit, State};
+use super::{Call, CommitPipeline, EntityActor, EntityKind, EntitySnapshot, Exit, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::DeliveryTracker;
 use crate::message::NodeMessage;
@@ -44,10 +44,17 @@ impl<M: EntityKind> EntityActor<M> {
         ctx.run_later(wait, |owner, ctx| owner.after_step(ctx));
     }
 
-    /// Leaves, unless the entity must still wait. All its changes are committed, and all its queries are answered.
+    /// Leaves, unless the entity must still wait. All its queries are answered.
     pub(super) fn try_leave(&mut self, ctx: &mut Context<Self>) {
         let Exit::Handover(departure) = &self.exit else { return };
         let Departure { to, deadline } = **departure;
+        // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
+        // A snapshot with uncommitted changes is like a replica whose confirmation was lost.
+        let skips_commits = to == STORE && Instant::now() >= deadline;
+        if !self.commits.is_empty() && !skips_commits {
+            return;
+        }
+
         if to != STORE && self.context.membership.is_dead(to) {
             // The entity stays if its slot has returned. Otherwise another call names the next owner.
             if self.context.membership.owns(M::ROLE, Slot(self.slot)) {
@@ -66,7 +73,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.report_all_safe(ctx);
         if self.awaits_writes(to) || self.holds_local_input() {
             self.release_later(ctx);
-        } else if self.commits.is_empty() && (to == STORE || self.replica.is_quiet()) {
+        } else if skips_commits || self.commits.is_empty() && (to == STORE || self.replica.is_quiet()) {
             reached!("entity-leaves-with-unsafe-work", if !is_safe);
             self.leave(to, ctx);
         }
@@ -79,7 +86,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        debug_assert!(self.commits.is_empty(), "an entity moves only with committed changes");
+        debug_assert!(to == STORE || self.commits.is_empty(), "an entity moves only with committed changes");
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
         tracker.copies = None;
@@ -93,6 +100,7 @@ impl<M: EntityKind> EntityActor<M> {
                 let name = SnapshotName { kind: M::ID, address: self.address.clone() };
                 self.context.lifecycle.stops.unwritten.lock().push((name, value));
             }
+            self.commits = CommitPipeline::default();
             self.replica.end::<M>(&self.context, &self.address);
             return self.retire_and_forward(ctx);
         }

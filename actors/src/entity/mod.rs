@@ -415,12 +415,9 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         self.confirm_duplicates(ctx);
-        if !self.commits.is_empty() {
-            return;
-        }
         if self.exit.is_handover() {
             self.try_leave(ctx);
-        } else {
+        } else if self.commits.is_empty() {
             self.end_if_idle(ctx);
         }
     }
