@@ -20,7 +20,7 @@ use crate::delivery::tracker::TrackerTime;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
 use crate::runtime::mailbox::later;
 
-/// How long the end of the streams of a moving account waits for the inputs of its clients to become safe.
+/// How long the end of the streams of a moving account waits for the inputs of its clients to become safe. Then the streams continue.
 const RELOCATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// After this time without further inputs, the socket is told that all inputs were handled. Until then the socket keeps them.
@@ -147,6 +147,12 @@ impl<M: EntityKind> EntityActor<M> {
         } else if is_first {
             self.await_all();
             ctx.run_later(RELOCATION_WAIT_MAX, |owner, ctx| {
+                // The sender of the order finds that the account still has sessions, and tries again.
+                for (_, order) in
+                    owner.inbox.for_turn.extract_if(.., |(waiting, _)| input::is_relocation(waiting))
+                {
+                    order.completion.settle();
+                }
                 owner.release_waiting(ctx);
                 owner.after_step(ctx);
             });
