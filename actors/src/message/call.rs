@@ -14,6 +14,7 @@ use crate::message::ReplicaError;
 pub type Inspector = Arc<dyn Fn(&dyn Any) + Send + Sync>;
 
 /// A call to an entity.
+#[allow(clippy::large_enum_variant, reason = "nearly every call is an input")]
 pub enum Call {
     /// An input for its machine.
     Input(Input, DeliveryContext),

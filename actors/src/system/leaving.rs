@@ -86,7 +86,7 @@ impl System {
         // Unconfirmed messages may be lost when this node has ended.
         is_empty &= progress.wait_while("deliveries", || context.deliveries.count()).await;
         // The new owners may not have replicas yet.
-        is_empty &= progress.wait_while("copies", || self.needed_replicas() + self.needed_orphans()).await;
+        is_empty &= self.wait_for_replicas(&mut progress).await;
         // Otherwise the other nodes would take the end of this one for a death during a handover.
         if let Some(announcement) = context.handover().announce_handover_end() {
             announcement.await;
@@ -140,6 +140,35 @@ impl System {
         (!self.is_last()).then_some(Peers { connections, waiting, wait })
     }
 
+    /// Waits until no node needs a replica of this one. Returns `false` if the wait has made no progress.
+    ///
+    /// The time limit does not apply while this node can have the only replica of an entity.
+    /// That wait ends when the owner has another replica, or when a view removes one of the nodes.
+    async fn wait_for_replicas(&self, progress: &mut Progress) -> bool {
+        while !progress.wait_while("copies", || self.needed_replicas() + self.needed_orphans()).await {
+            let membership = &self.context.membership;
+            let state = membership.table().member_of(Incarnation(membership.me())).map(|member| member.state);
+            let is_needed =
+                !self.all_owners_report(|load| load.is_replicated(membership.epoch()) && load.arriving == 0);
+            if !is_needed || state != Some(State::Draining) || self.context.is_fenced() {
+                return false;
+            }
+
+            tracing::warn!(
+                "the drain continues, because other nodes still lack replicas; check the links between them"
+            );
+            progress.last = Instant::now();
+        }
+        true
+    }
+
+    /// Whether the last gossip of each other node that is up satisfies the condition.
+    fn all_owners_report(&self, condition: impl Fn(Load) -> bool) -> bool {
+        let status = self.cluster.status();
+        let mut owners = status.members.iter().filter(|it| self.is_other_up_member(&it.member));
+        owners.all(|owner| owner.gossip.as_ref().is_some_and(|gossip| condition(gossip.load)))
+    }
+
     /// The number of replicas on this node that others may need until they have their own.
     fn needed_replicas(&self) -> usize {
         let context = &self.context;
@@ -162,10 +191,7 @@ impl System {
     /// The number of replicas of dead owners for which their successors can still ask. Such a replica can be the only copy.
     fn needed_orphans(&self) -> usize {
         let membership = &self.context.membership;
-        let has_all_slots = |load: Load| load.epoch >= membership.epoch() && load.arriving == 0;
-        let status = self.cluster.status();
-        let mut owners = status.members.iter().filter(|it| self.is_other_up_member(&it.member));
-        if owners.all(|owner| owner.gossip.as_ref().is_some_and(|gossip| has_all_slots(gossip.load))) {
+        if self.all_owners_report(|load| load.epoch >= membership.epoch() && load.arriving == 0) {
             return 0;
         }
 

@@ -299,20 +299,22 @@ impl ScheduledFault {
                 start(nodes, place);
             }
             Fault::DrainAndStay(place) => nodes.drain_for(place, self.lasts).await,
-            Fault::Roll => {
-                for place in all {
-                    nodes.drain(place).await;
-                    sleep(rng.millis(100, 1_000)).await;
-                    start(nodes, place);
-                    wait_ready(nodes, place).await;
-                }
-            }
+            Fault::Roll => restart_in_turn(nodes, rng).await,
             Fault::StopAll(interval) => stop_all(nodes, interval, self.lasts, rng).await,
             Fault::WrongClock(place, seconds) => {
                 for_a_time(self.lasts, |is_on| set_clock_error(place, seconds * i64::from(is_on))).await;
             }
             Fault::Join => nodes.start(nodes.add()),
         }
+    }
+}
+
+async fn restart_in_turn(nodes: &Nodes, mut rng: Rng) {
+    for place in 0..nodes.count() {
+        nodes.drain(place).await;
+        sleep(rng.millis(100, 1_000)).await;
+        start(nodes, place);
+        wait_ready(nodes, place).await;
     }
 }
 

@@ -300,7 +300,7 @@ async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
         assert!(sessions.is_running(slot, &juliet) && !sessions.has_actor(slot, &juliet));
         assert_eq!(node.received.0.lock().len(), received);
     }
-    sleep(Duration::from_secs(crate::delivery::tracker::SILENT_SECONDS)).await;
+    sleep(Duration::from_secs(node.context.deliveries.retention.seconds().into())).await;
     sessions.activate_due();
     sleep(Duration::from_secs(20)).await;
     assert_eq!(node.accounts_in_memory(), 0);
