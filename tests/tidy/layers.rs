@@ -21,6 +21,7 @@ const ACTORS_LAYERS: &[&str] = &[
     "poison",
     "delivery/key_source",
     "delivery/completion",
+    "delivery/retention",
     "delivery/tracker",
     "delivery/input",
     "delivery/exactly_once",

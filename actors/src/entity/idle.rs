@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix::{ActorContext, AsyncContext, Context};
 use muster_cluster::Slot;
 use muster_proto::machine::ClusterTime;
+use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, Exit, State};
 use crate::delivery::tracker::{DeliveryTracker, seconds};
@@ -17,21 +18,26 @@ const LINGER: Duration = Duration::from_secs(10);
 /// The idempotency keys for which an idle entity stays in memory.
 #[derive(Clone, Copy, Default)]
 pub(super) struct NeededKeys {
-    /// The time of the newest one, in seconds.
-    newest_at: Option<u32>,
+    /// The time of the newest one.
+    newest_at: Option<Instant>,
     /// Whether one of their inputs may [outlast sessions](super::input::outlasts_sessions).
     pub(super) outlast_sessions: bool,
 }
 
 impl NeededKeys {
     /// All keys of an inherited tracker.
-    pub(super) fn of(tracker: &DeliveryTracker) -> Self {
-        Self { newest_at: tracker.last_input_at(), outlast_sessions: !tracker.is_empty() }
+    pub(super) fn of(tracker: &DeliveryTracker, now: ClusterTime) -> Self {
+        let age =
+            tracker.last_input_at().map(|at| Duration::from_secs(seconds(now).saturating_sub(at).into()));
+        Self {
+            newest_at: age.and_then(|age| Instant::now().checked_sub(age)),
+            outlast_sessions: !tracker.is_empty(),
+        }
     }
 
     /// An input with a key has changed the entity.
-    pub(super) fn add(&mut self, now: ClusterTime) {
-        self.newest_at = Some(seconds(now));
+    pub(super) fn add(&mut self) {
+        self.newest_at = Some(Instant::now());
     }
 
     pub(super) fn is_empty(self) -> bool {
@@ -55,7 +61,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The time until the next attempt to end an idle entity.
     pub(super) fn linger_time(&self) -> Duration {
-        self.keys.newest_at.map_or(LINGER, |at| self.context.tracker_time().remaining(at).max(LINGER))
+        self.remaining_retention().max(LINGER)
+    }
+
+    fn remaining_retention(&self) -> Duration {
+        let retention = Duration::from_secs(self.context.deliveries.retention.seconds().into());
+        self.keys.newest_at.map_or(Duration::ZERO, |at| retention.saturating_sub(at.elapsed()))
     }
 
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
@@ -96,11 +107,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only its ended sessions took.
     fn expects_repetitions(&self) -> bool {
-        let Some(newest_at) = self.keys.newest_at else { return false };
         let waits = self.keys.outlast_sessions
             || self.sessions.sleeping_devices == 0
             || self.context.store_outage.is_recent();
-        waits && !self.context.tracker_time().remaining(newest_at).is_zero()
+        waits && !self.remaining_retention().is_zero()
     }
 
     /// Removes the entity from the registry, unless a call waits. A sleeping account stays there as data.

@@ -125,7 +125,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn inherit(&mut self, EntitySnapshot { machine, tracker, old_holders }: EntitySnapshot) {
         let machine = machine.decompressed().unwrap_or(machine);
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
-        self.keys = idle::NeededKeys::of(&tracker);
+        self.keys = idle::NeededKeys::of(&tracker, self.context.now());
         (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
     }
 
@@ -380,7 +380,7 @@ impl<M: EntityKind> EntityActor<M> {
         if delivery.arrival.is_some() {
             if out.changed {
                 // Other sites repeat inputs even to a single node.
-                self.keys.add(now);
+                self.keys.add();
             }
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }

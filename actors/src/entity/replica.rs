@@ -53,7 +53,7 @@ impl<M: EntityKind> EntityActor<M> {
             delta.seen = exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
                 self.tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
-                self.keys.add(now);
+                self.keys.add();
             }
             delta.pending = match is_only_request {
                 true => self.tracker.add_pending_of_request(&out.effects, now),

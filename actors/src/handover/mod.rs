@@ -298,7 +298,7 @@ impl HandoverDriver<'_> {
             drop(ahead);
             for (from, message) in waiting {
                 match message.epoch() {
-                    Some(epoch) if epoch > self.handovers.handled_epoch_max(&self.membership, &message) => {
+                    Some(epoch) if epoch > self.handovers.handled_epoch_max(self.membership, &message) => {
                         later.push_back((from, message))
                     }
                     Some(_) | None => handle(self.context, from, message),

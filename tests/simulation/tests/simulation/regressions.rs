@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_cluster::{Fitness, Limits};
 use muster_simulation::races::{self, crowded, script};
-use muster_simulation::{Fault, Outcome, ScheduledFault, Script, play_script};
+use muster_simulation::{Fault, Outcome, ScheduledFault, Script, Stall, play_script};
 
 /// The number of histories that must reach the mark of a test. A defect does not show in each of them.
 const REACHING_HISTORIES: usize = 4;
@@ -454,4 +454,12 @@ fn a_drained_node_brings_back_no_old_state() {
     for seed in 0..3 {
         hold(seed, races::last_owner_dies());
     }
+}
+
+/// Regression: a cancelled drain dropped the only replica, and a stalled drain left with it.
+#[test]
+fn sessions_keep_a_replica_until_a_stalled_link_removes_their_owner() {
+    let stall = |from, to| Fault::Stall(Stall { from, to, is_mutual: false, is_persistent: true });
+    scenes_of(0..3, 3, &[(1_700, 40_000, stall(1, 0)), (2_000, 2_000, Fault::DrainAndStay(1))]);
+    scenes_of(0..3, 3, &[(1_700, 40_000, stall(2, 1)), (2_000, 10_000, Fault::Drain(0))]);
 }
