@@ -101,7 +101,8 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn continue_ending(&mut self, ctx: &mut Context<Self>) {
         if matches!(self.exit, Exit::Idle) {
             self.exit = Exit::None;
-            self.try_end(ctx);
+            // The mailbox counts the present call until it is handled.
+            ctx.run_later(Duration::ZERO, |owner, ctx| _ = owner.try_end(ctx));
         }
     }
 

@@ -571,7 +571,12 @@ impl System {
     fn update_key_retention(&self) {
         let context = &self.context;
         // The cluster time jumps when a starting node learns it.
-        if context.lifecycle.started.load(Ordering::Relaxed) {
+        if context
+            .membership
+            .table()
+            .member_of(self.cluster.incarnation())
+            .is_some_and(|member| member.is_active())
+        {
             let has_fault =
                 context.store_outage.is_ongoing() || context.is_fenced() || context.handovers.has_moves();
             let resume_seconds_max = context.options.load().limits.resume_seconds_max;
