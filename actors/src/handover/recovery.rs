@@ -17,6 +17,7 @@ use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
 use crate::runtime::metrics::count_dropped;
 use crate::state::moving_slots::SlotKey;
+use crate::state::registry::EntityRegistry;
 use crate::state::replicas::{EntityName, slot_of};
 
 impl HandoverDriver<'_> {
@@ -92,8 +93,12 @@ impl HandoverDriver<'_> {
 
         let mut replicas = Vec::new();
         for registry in self.context.kinds.iter() {
-            let is_eligible = |owner, slot| slots.get(&(registry.kind.role, slot)) == Some(&owner);
-            for (address, replica) in registry.replicas.take(is_eligible) {
+            // An entity that has moved on can have returned to the dead owner. Then a later arrival needs its replica.
+            let eligible = registry.replicas.take_if(|address, replica| {
+                slots.get(&(registry.kind.role, replica.slot)) == Some(&replica.owner)
+                    && !self.has_moved_on(registry, address)
+            });
+            for (address, replica) in eligible {
                 replicas.push(((registry.kind.id, address), replica.snapshot));
             }
         }
@@ -120,19 +125,23 @@ impl HandoverDriver<'_> {
     fn promote_replica(&self, kind: KindId, address: &BareJid, snapshot: EntitySnapshot) -> bool {
         let Some(registry) = self.context.kinds.get(kind) else { return false };
         let slot = slot_of(address);
-        let entity = (kind, address.clone());
-
-        // A leaving entity is in one of both lists at any moment.
-        let has_moved = self.handovers.with_slot((registry.kind.role, slot), |moving| {
-            moving.leaving.contains(&entity) || moving.passed.contains(&entity)
-        });
-        if has_moved == Some(true) || registry.is_running(slot, address) {
+        if self.has_moved_on(registry, address) || registry.is_running(slot, address) {
             reached!("replica-of-surviving-entity");
             return false;
         }
 
         registry.inherit(slot, address, snapshot);
         true
+    }
+
+    fn has_moved_on(&self, registry: &EntityRegistry, address: &BareJid) -> bool {
+        let entity = (registry.kind.id, address.clone());
+
+        // A leaving entity is in one of both lists at any moment.
+        let has_moved = self.handovers.with_slot((registry.kind.role, slot_of(address)), |moving| {
+            moving.leaving.contains(&entity) || moving.passed.contains(&entity)
+        });
+        has_moved == Some(true)
     }
 
     /// Lets promoted entities repeat the pending effects of their previous owner, by the current table.

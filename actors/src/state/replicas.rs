@@ -209,9 +209,17 @@ impl Replicas {
 
     /// Removes and returns replicas, selected by owner and slot.
     pub(crate) fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
+        self.take_if(|_, replica| wanted(replica.owner, replica.slot))
+    }
+
+    /// Removes and returns the replicas that satisfy the condition.
+    pub(crate) fn take_if(
+        &self,
+        mut wanted: impl FnMut(&BareJid, &Replica) -> bool,
+    ) -> Vec<(BareJid, Replica)> {
         let mut taken = Vec::new();
         for shard in &self.shards {
-            taken.extend(shard.machines().extract_if(|_, replica| wanted(replica.owner, replica.slot)));
+            taken.extend(shard.machines().extract_if(|address, replica| wanted(address, replica)));
         }
         taken
     }

@@ -221,7 +221,8 @@ impl Step<'_> {
     }
 
     fn promote(&mut self, dead_owner: usize) {
-        let replica = self.take_replica(self.me, dead_owner).or(self.node().orphan.take());
+        let own = if self.node().has_passed { None } else { self.take_replica(self.me, dead_owner) };
+        let replica = own.or(self.node().orphan.take());
         let node = self.node();
         if let Some(changes) = replica.filter(|_| node.entity.is_none() && !node.has_passed) {
             self.start(changes, vec![]);

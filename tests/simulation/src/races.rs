@@ -56,7 +56,7 @@ pub fn sender_dies() -> Script {
     crowded(4, 10, 300, &faults)
 }
 
-/// As [`sender_dies`], but the report of the old owner reaches the new owner before the view does.
+/// As [`sender_dies`], but the flush of the old owner reaches the new owner before the view does.
 pub fn new_owner_learns_of_death_late() -> Script {
     let delay = Duration::from_millis(200);
     let faults = [
@@ -126,9 +126,9 @@ fn two_nodes_die() -> Script {
     script(5, &[(1_000, 4_000, Kill(1, false)), (1_030, 4_000, Kill(2, false))])
 }
 
-/// No connection from the room's node to another node carries messages, for longer than every limit. A node joins meanwhile.
+/// No connection from another node to the room's node carries messages, for longer than every limit. A node joins meanwhile.
 pub fn link_carries_only_pings() -> Script {
-    let stall = Stall { from: 0, to: 1, is_mutual: false, is_persistent: true };
+    let stall = Stall { from: 1, to: 0, is_mutual: false, is_persistent: true };
     crowded(3, 4, 2_000, &[(700, 40_000, Fault::Stall(stall)), (1_000, 1_000, Join)])
 }
 

@@ -240,7 +240,9 @@ fn a_node_that_rejoins_has_no_old_deliveries() {
 /// last messages of the dead node for handled.
 #[test]
 fn a_handover_brings_the_view_that_caused_it() {
-    reach("slots-moved-before-view-of-death", &races::new_owner_learns_of_death_late());
+    for seed in 0..4 {
+        hold(seed, races::new_owner_learns_of_death_late());
+    }
 }
 
 /// Regression: a repeated message was confirmed at once because it was known, while the first copy was not replicated
