@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{DesiredState, Effect, Membership, RETRY_AFTER};
 use crate::health::Advice;
+use crate::lease::PROMISE;
 use crate::{Identity, Incarnation, Member, NodeId, State, View, reached};
 
 /// After this time without an answer, the register counts as unreachable.
@@ -171,7 +172,9 @@ impl Membership {
     /// higher name. While the view changes, no node leaves: many nodes that start at once on a busy machine are
     /// silent at times, and leaving would add load.
     fn should_leave(&self, state: State, now: Duration) -> bool {
-        let missed_after = self.suspicion.broken_after();
+        // All nodes may miss the same dead peer, whose last gossip has reported a missing link. The vote must come first.
+        let vote_time = if self.suspicion.do_all_lack_links(now) { PROMISE } else { Duration::ZERO };
+        let missed_after = self.suspicion.broken_after() + vote_time;
         if now.saturating_sub(self.view_received_at) < missed_after {
             return false;
         }

@@ -269,6 +269,16 @@ impl Suspicion {
         })
     }
 
+    /// Whether this node hears some peers, and each of them lacks a link too.
+    pub(super) fn do_all_lack_links(&self, now: Duration) -> bool {
+        let is_heard = |peer: &&PeerState| {
+            !peer.is_new
+                && matches!(peer.link, Link::Up { heard } if now.saturating_sub(heard) < MISSING_AFTER)
+        };
+        let reported = self.peers.values().filter(is_heard).filter_map(|peer| Some(peer.gossiped?.missing));
+        reported.min().is_some_and(|missing| missing > 0)
+    }
+
     /// Whether this node has lost the peer and has no promise to it. A node outside of the view is lost.
     pub(super) fn agrees(&self, suspect: Incarnation, now: Duration) -> bool {
         self.peers.get(&suspect).is_none_or(|state| self.has_no_promise(state, now))
