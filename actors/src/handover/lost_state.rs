@@ -17,6 +17,7 @@ use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
 use crate::state::moving_slots::SlotKey;
 use crate::state::moving_slots::table_diff::TableDiff;
+use crate::state::registry::EntityRegistry;
 
 fn hash_of(address: &BareJid) -> u64 {
     hash64(address.as_str().as_bytes())
@@ -79,6 +80,18 @@ impl HandoverDriver<'_> {
         self.handle_lost_state(lost);
     }
 
+    /// Tells an entity that has started from a replica or from the store about the losses that it has missed.
+    pub(crate) fn repeat_losses(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+        let losses = self.handovers.with_slot((registry.kind.role, slot), |moving| moving.losses.clone());
+        for is_lost in losses.unwrap_or_default() {
+            registry.call_if_running(
+                slot,
+                address,
+                Call::Input(Input::AddressesLost(is_lost), DeliveryContext::default()),
+            );
+        }
+    }
+
     /// Tells the entities of this node which sessions and rooms are lost.
     pub fn handle_lost_state(&self, lost: LostState) {
         let slots: HashSet<SlotKey> = lost.slots.into_iter().collect();
@@ -94,6 +107,12 @@ impl HandoverDriver<'_> {
             }
             let (role, slot) = context.slot_of(address);
             slots.contains(&(role, slot.0)) && !survivors.contains(&hash_of(address))
+        });
+
+        self.handovers.with(|moves| {
+            for (_, moving) in moves.slots.iter_mut().filter(|(_, it)| it.handover.is_arriving()) {
+                moving.losses.push(is_lost.clone());
+            }
         });
         let call =
             |_: &_| Some(Call::Input(Input::AddressesLost(is_lost.clone()), DeliveryContext::default()));

@@ -149,6 +149,7 @@ impl HandoverDriver<'_> {
         for (kind, address) in promoted {
             let Some(registry) = self.context.kinds.get(*kind) else { continue };
             let slot = slot_of(address);
+            self.repeat_losses(registry, slot, address);
             self.forward_entity(registry, slot, address);
             registry.call_if_running(slot, address, Call::Resume);
         }

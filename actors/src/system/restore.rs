@@ -332,6 +332,7 @@ impl Restore<'_> {
                 Call::Input(Input::NodeLost(node), DeliveryContext::default()),
             );
         }
+        self.context.handover().repeat_losses(registry, slot, address);
         self.context.handover().forward_entity(registry, slot, address);
     }
 

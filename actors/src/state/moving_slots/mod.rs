@@ -12,7 +12,7 @@ use jid::BareJid;
 use muster_cluster::Role;
 use muster_cluster::handover::{Action, Conditions, Handover, Route};
 use muster_cluster::map::HashSet;
-use muster_proto::machine::Input;
+use muster_proto::machine::{Input, LostAddresses};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -92,6 +92,8 @@ pub(crate) struct MovingSlot {
     pub(crate) passed: Vec<EntityName>,
     /// The replicas of a dead owner that other nodes have sent.
     pub(crate) orphans: Vec<(EntityName, EntitySnapshot)>,
+    /// The losses that were reported while the slot arrived. An entity that starts later must still learn of them.
+    pub(crate) losses: Vec<LostAddresses>,
 }
 
 impl MovingSlot {
