@@ -54,8 +54,8 @@ struct HeldInput {
     identity: u64,
     /// The names of the asked filters.
     asked: Vec<String>,
-    /// Whether the archive has answered.
-    is_searched: bool,
+    /// Whether the archive has an equal message. `None`: it has not answered.
+    is_archived: Option<bool>,
     /// Whether a question has no answer yet.
     is_open: bool,
 }
@@ -91,7 +91,7 @@ impl<M: EntityKind> EntityActor<M> {
             identity: identity(input, delivery).unwrap_or_else(simulation::random),
             envelope,
             asked: vec![],
-            is_searched: false,
+            is_archived: None,
             is_open: false,
         };
 
@@ -125,17 +125,12 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends the next question about an input, if there is one.
     fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut Shares, ctx: &mut Context<Self>) {
         let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else { return };
-        if !held.is_searched
+        if held.is_archived.is_none()
             && let Some((message, first_sent)) = self.uncertain_message(&held.answered, delivery)
         {
-            let key = delivery.key;
             let answer = self.search_archive(message.clone(), first_sent);
-            return self.await_answer(sender, held, answer, ctx, move |owner, held, _, is_archived| {
-                held.is_searched = is_archived.is_some();
-                if let Some(key) = key.filter(|_| is_archived == Some(true)) {
-                    owner.tracker.record(key, owner.context.tracker_time());
-                }
-            });
+            return self
+                .await_answer(sender, held, answer, ctx, |_, held, _, found| held.is_archived = found);
         }
 
         let Some(question) = self.question(&held.answered, delivery, &held.asked) else { return };
@@ -203,12 +198,21 @@ impl<M: EntityKind> EntityActor<M> {
                 all.queues.insert(sender, queue);
                 break;
             }
-            if let Call::Input(input, _) = &mut held.envelope.body {
-                *input = held.answered;
-            }
-            self.receive_answered(held.envelope, ctx);
+            self.release_held(held, ctx);
         }
         self.inbox.for_answer = Some(all).filter(|all| !all.queues.is_empty());
+    }
+
+    fn release_held(&mut self, mut held: HeldInput, ctx: &mut Context<Self>) {
+        if let Call::Input(input, delivery) = &mut held.envelope.body {
+            // A client can send equal messages. A source keeps its order, so the tracker lacks none after the first that it has.
+            let is_unknown = delivery.key.is_some_and(|key| !self.tracker.has_source(key));
+            if held.is_archived == Some(true) && is_unknown {
+                return self.confirm_duplicate(std::mem::take(delivery), ctx);
+            }
+            *input = held.answered;
+        }
+        self.receive_answered(held.envelope, ctx);
     }
 
     /// Whether a held input cannot be forwarded to another node.

@@ -451,6 +451,11 @@ impl DeliveryTracker {
         source.is_some_and(|it| it.numbers.contains(key.number)) && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
+    /// Whether any input from the source of this key is recorded.
+    pub fn has_source(&self, key: IdempotencyKey) -> bool {
+        self.source(key.source).is_some()
+    }
+
     /// Whether the tracker knows the input only by a watermark of its source.
     pub fn is_confirmed(&self, key: IdempotencyKey) -> bool {
         self.source(key.source).is_some_and(|source| source.numbers.is_confirmed(key.number))
