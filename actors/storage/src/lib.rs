@@ -6,6 +6,7 @@
 mod budget;
 mod clock;
 mod compression;
+mod condition_tokens;
 mod config;
 #[cfg(test)]
 mod contract;
@@ -76,6 +77,7 @@ pub trait Storage: Send + Sync + 'static {
     ///
     /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster, Citus), the slot of the fence is
     /// written first, and the others only if the fence holds. The same applies to the slot of each [`Write::Require`].
+    /// A late part of a batch with a condition never follows a later batch with a condition on the same document.
     fn write(&self, batch: Batch) -> Pending<()>;
 
     /// The register that holds the view of the cluster.
@@ -148,6 +150,11 @@ pub trait Backend: Storage {
     /// The time in which the caller should collect messages for archives. `None`: each write is sent at once.
     fn commit_delay(&self) -> Option<&CommitDelay> {
         None
+    }
+
+    /// Whether the slots are on several servers.
+    fn is_sharded(&self) -> bool {
+        false
     }
 }
 

@@ -8,6 +8,7 @@ use muster_cluster::ViewRegister;
 use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{Query, QueueState, Reply, Write};
 
+use super::condition_tokens::{locks_of, require_tokens};
 use super::{Batch, Pending, Storage};
 
 /// Two stores that act as one.
@@ -23,16 +24,21 @@ impl SplitStorage {
     }
 
     /// Writes to the archives only after the main store has checked the conditions.
-    fn write_in_turn(&self, main: Batch, archive: Batch) -> Pending<()> {
-        let store = self.archive.clone();
-        let (answer, pending) = Pending::channel();
-
-        self.main.write(main).then(move |written| match written {
-            Ok(()) => store.write(archive).then(move |archived| answer.send(archived)),
-            Err(error) => answer.send(Err(error)),
-        });
-        pending
+    fn write_in_turn(&self, main: Batch, mut archive: Batch) -> Pending<()> {
+        let tokens = self.archive.write(require_tokens(&locks_of(&main), &mut archive));
+        let checked = write_after(tokens, self.main.clone(), main);
+        write_after(checked, self.archive.clone(), archive)
     }
+}
+
+/// Writes a batch when an earlier one has succeeded.
+fn write_after(earlier: Pending<()>, store: Arc<dyn Storage>, batch: Batch) -> Pending<()> {
+    let (answer, pending) = Pending::channel();
+    earlier.then(move |written| match written {
+        Ok(()) => store.write(batch).then(move |written| answer.send(written)),
+        Err(error) => answer.send(Err(error)),
+    });
+    pending
 }
 
 fn is_archive(write: &Write) -> bool {

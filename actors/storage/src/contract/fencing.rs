@@ -107,6 +107,11 @@ async fn a_batch_needs_all_its_conditions(store: &StoreUnderTest) {
     assert_eq!(store.document(owner).await, None);
     assert_eq!(store.0.query(Query::Count(archive.clone())).await, Ok(Reply::Count(1)));
 
+    assert_eq!(
+        store.try_write(Batch::unfenced(vec![require("outer.lit", "0")])).await,
+        Err(StoreError::Stale)
+    );
+    assert_eq!(store.try_write(Batch::unfenced(vec![require("outer.lit", "1")])).await, Ok(()));
     assert_eq!(attempt("1", "2").await, Ok(()));
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"x"[..]));
     assert_eq!(store.0.query(Query::Count(archive.clone())).await, Ok(Reply::Count(0)));

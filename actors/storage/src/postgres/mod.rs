@@ -27,6 +27,7 @@ mod writes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Backend;
 use super::config::Config;
 use super::remote::recent_writes::RecentWrites;
 use super::remote::worker::Workers;

@@ -105,11 +105,6 @@ pub(super) enum RequestBody {
 }
 
 impl RemoteStore {
-    /// Whether the slots are on several servers.
-    pub(super) fn is_sharded(&self) -> bool {
-        !self.workers.allows_multi_slot
-    }
-
     /// Sets the time for [`Backend::commit_delay`].
     pub(super) fn with_commit_delay(mut self, time: Duration) -> Self {
         self.commit_delay = Some(CommitDelay { time, runtime: self.runtime.clone() });
@@ -234,6 +229,10 @@ impl Backend for RemoteStore {
 
     fn commit_delay(&self) -> Option<&CommitDelay> {
         self.commit_delay.as_ref()
+    }
+
+    fn is_sharded(&self) -> bool {
+        !self.workers.allows_multi_slot
     }
 }
 

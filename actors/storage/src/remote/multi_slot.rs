@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use tokio::runtime::Handle;
 
 use super::super::budget::Permit;
+use super::super::condition_tokens::locks_of;
 use super::super::pending::AnswerSender;
 use super::super::{Batch, BatchId, Pending, slots};
 use super::{RequestBody, WorkerPool};
@@ -40,7 +41,7 @@ pub(super) fn write(
 
 /// Takes the parts that can be written at once.
 fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
-    match parts.first().is_some_and(|(_, part)| part.fence.is_some() || part.is_conditional()) {
+    match parts.first().is_some_and(|(_, part)| part.fence.is_some() || !locks_of(part).is_empty()) {
         true => vec![parts.remove(0)],
         false => std::mem::take(parts),
     }

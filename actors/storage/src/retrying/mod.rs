@@ -21,6 +21,7 @@ use muster_store::{Query, QueueState, Reply, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::condition_tokens::{locks_of, require_tokens};
 use super::{Backend, Batch, Pending, StartError, Storage, query_each, slots};
 use queue::{Queue, SentRequest};
 
@@ -97,11 +98,17 @@ impl Storage for RetryingStorage {
         if passes { self.0.store.query_all(queries) } else { query_each(self, queries) }
     }
 
-    fn write(&self, batch: Batch) -> Pending<()> {
+    fn write(&self, mut batch: Batch) -> Pending<()> {
+        // The queue keeps both batches in order, because they share slots. If the tokens are missing, the second one fails.
+        let tokens = (batch.is_conditional() && self.0.store.is_sharded())
+            .then(|| require_tokens(&locks_of(&batch), &mut batch));
+
         let (answer, pending) = Pending::channel();
         let sent = {
             let mut queue = self.0.queue();
-            if let Err(error) = queue.push_write(batch, answer, Instant::now()) {
+            let stored = tokens
+                .map_or(Ok(()), |tokens| queue.push_write(tokens, Pending::channel().0, Instant::now()));
+            if let Err(error) = stored.and_then(|()| queue.push_write(batch, answer, Instant::now())) {
                 return Pending::ready(Err(error));
             }
             self.0.start(&mut queue)

@@ -1,0 +1,77 @@
+//! Extends the [conditions](Write::Require) of a batch to its parts on other servers.
+//!
+//! A writer can pause between the check of its lock and the other parts, until another writer has that lock.
+//! So it stores a random *token* in each other slot before the check, and each part requires its token.
+//! The next holder of the lock replaces the token before it writes to that slot. The late part then fails.
+
+use std::collections::BTreeSet;
+
+use muster_cluster::simulation;
+use muster_store::{Key, Write, collection};
+
+use super::{Batch, slots};
+
+/// The slot of a token, which its key names. `None`: the key belongs to another record.
+pub(super) fn slot_of_token(key: &Key) -> Option<u16> {
+    let name = key.owner.strip_prefix('/').filter(|_| key.collection == collection::LOCK)?;
+    name.split_once('/')?.0.parse().ok().filter(|slot| usize::from(*slot) < slots::SLOTS)
+}
+
+/// The documents of the conditions that are no tokens.
+pub(super) fn locks_of(batch: &Batch) -> Vec<Key> {
+    batch.conditions().map(|(key, _)| key).filter(|key| slot_of_token(key).is_none()).cloned().collect()
+}
+
+/// Lets the batch require and remove a token of each lock, in each slot that does not check the lock itself.
+/// Returns the batch that stores these tokens. The store must have it before it checks the locks.
+pub(super) fn require_tokens(locks: &[Key], batch: &mut Batch) -> Batch {
+    let checked = locks_of(batch);
+    let count = batch.conditions().count();
+    let written: BTreeSet<_> = batch.writes[count..].iter().map(|write| slots::slot(write.key())).collect();
+
+    let mut keys = Vec::new();
+    for lock in locks {
+        let others = written.iter().filter(|slot| **slot != slots::slot(lock) || !checked.contains(lock));
+        keys.extend(
+            others.map(|slot| Key::new(collection::LOCK, format!("/{slot}/{}", lock.owner).as_str())),
+        );
+    }
+
+    let token = simulation::random().to_string().into_bytes();
+    batch.writes.splice(count..count, keys.iter().map(|key| Write::Require(key.clone(), token.clone())));
+    batch.writes.extend(keys.iter().cloned().map(Write::Remove));
+
+    let writes = keys.into_iter().map(|key| Write::Put(key, token.clone())).collect();
+    Batch { fence: None, writes, retry: batch.retry }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_store::{Query, Reply, StoreError};
+
+    use super::*;
+    use crate::{Memory, Storage, contract};
+
+    #[test]
+    fn a_late_part_does_not_overwrite_that_of_the_next_holder() {
+        let other_server = Memory::default();
+        let record = Key::new("vcard", "capulet.lit");
+        let prepare = async |value: u8| {
+            let mut part = Batch::unfenced(vec![Write::Put(record.clone(), vec![value])]);
+            let tokens = require_tokens(&[Key::new(collection::LOCK, "juliet@capulet.lit")], &mut part);
+            assert_eq!(slots::of_batch(&part), [slots::slot(&record)]);
+            other_server.write(tokens).await.unwrap();
+            part
+        };
+
+        contract::run(async {
+            let late = prepare(1).await;
+            assert_eq!(other_server.write(prepare(2).await).await, Ok(()));
+            assert_eq!(other_server.write(late).await, Err(StoreError::Stale));
+            assert_eq!(
+                other_server.query(Query::Document(record.clone())).await,
+                Ok(Reply::Document(Some(vec![2])))
+            );
+        });
+    }
+}
