@@ -154,13 +154,12 @@ impl Owners {
 
     fn pick(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
         let state = |i: u16| view.members[usize::from(i)].state;
+        // A member that drains before it has been up has no vote. Alone, it would get no lease.
+        let is_last_resort = |i: &u16| state(*i) == State::Draining && view.members[usize::from(*i)].voter;
         let mut up = PreferenceIter::new(seeds, slot).filter(|i| state(*i) == State::Up);
         match up.next() {
             Some(owner) => (owner, up.next().unwrap_or(NO_MEMBER)),
-            None => (
-                PreferenceIter::new(seeds, slot).find(|i| state(*i) == State::Draining).unwrap_or(NO_MEMBER),
-                NO_MEMBER,
-            ),
+            None => (PreferenceIter::new(seeds, slot).find(is_last_resort).unwrap_or(NO_MEMBER), NO_MEMBER),
         }
     }
 
@@ -174,22 +173,26 @@ impl Owners {
     /// The two members with the highest hashes. None if there are no members, or if their hashes are too close to decide
     /// without the general version.
     fn highest<'a>(seeds: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
-        let (mut first, mut second) = (None, None);
+        // Each entry is a hash with its member in the lowest bits. So the sorting needs no branches, which random hashes make slow.
+        let mut best = [0_u64; 3];
+        let mut count = 0;
         for seed in seeds {
-            let hash = seed.hash(slot);
-            // Hashes that are this close may have the same logarithm.
-            let near =
-                |best: Option<(u64, u16)>| best.is_some_and(|(best, _)| best.abs_diff(hash) >> 20 == 0);
-            if near(first) || near(second) {
-                return None;
+            let mut entry = seed.hash(slot) & !u64::from(u16::MAX) | u64::from(seed.member);
+            for place in &mut best {
+                let lower = entry.min(*place);
+                *place = entry.max(*place);
+                entry = lower;
             }
-            if first.is_none_or(|(best, _)| hash > best) {
-                (first, second) = (Some((hash, seed.member)), first);
-            } else if second.is_none_or(|(best, _)| hash > best) {
-                second = Some((hash, seed.member));
-            }
+            count += 1;
         }
-        first.map(|(_, owner)| (owner, second.map_or(NO_MEMBER, |(_, backup)| backup)))
+
+        // Hashes that are this close may have the same logarithm.
+        let is_near = |place: usize| (best[place] - best[place + 1]) >> 21 == 0;
+        match count {
+            0 => None,
+            1 => Some((best[0] as u16, NO_MEMBER)),
+            _ => (!is_near(0) && !is_near(1)).then_some((best[0] as u16, best[1] as u16)),
+        }
     }
 }
 

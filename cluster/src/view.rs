@@ -222,7 +222,9 @@ impl View {
 
     /// Whether that member owns slots, and no other member is up that could take them.
     pub fn is_last_owner(&self, incarnation: Incarnation) -> bool {
-        let Some(member) = self.member_of(incarnation).filter(|it| it.is_active()) else { return false };
+        let Some(member) = self.member_of(incarnation).filter(|it| it.is_active() && it.voter) else {
+            return false;
+        };
         Role::ALL.into_iter().any(|role| {
             let can_own = |it: &Member| it.can_own() && it.roles.contains(role.flag());
             let is_successor =

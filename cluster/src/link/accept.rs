@@ -162,7 +162,8 @@ async fn serve(
         let mut awaiting = context.expected_lanes.expect(&hello.node);
         let ask = Control::Lane { key: awaiting.key };
         connection::write_control(&mut control_stream.stream, &[welcome, ask]).await?;
-        (&mut awaiting.lane).await.map_err(|_| LinkError::UnexpectedLane)
+        let lane = (&mut awaiting.lane).await.map_err(|_| LinkError::UnexpectedLane)?;
+        connection::test_lane(lane).await
     };
     let lane = tokio::select! {
         biased;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
@@ -19,6 +19,8 @@ use crate::wire::{Control, codec};
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 2 << 10;
+/// The padding with which a new lane is tested. It fills a jumbo frame.
+const PADDING_BYTES: usize = 9_000;
 /// How long the last bytes of an ended peer are read.
 const LAST_READ_MAX: Duration = Duration::from_millis(200);
 
@@ -36,6 +38,25 @@ pub(super) async fn read_control(begun: &mut BufferedStream, max: usize) -> Resu
             Some((Kind::Message(_) | Kind::Part(_), _)) => return Err(LinkError::UnexpectedFrame),
             None => fill(&mut begun.stream, &mut begun.buffer, READ_BYTES).await?,
         };
+    }
+}
+
+/// Ends the handshake: both nodes send padding over the lane, and confirm that of the other node.
+///
+/// A network that drops large packets still passes pings. This test keeps such a link closed, so that one of its nodes stays without slots.
+pub(super) async fn test_lane(mut lane: BufferedStream) -> Result<BufferedStream, LinkError> {
+    lane.stream.write_all(&[0; PADDING_BYTES]).await?;
+    lane.stream.flush().await?;
+
+    while lane.buffer.len() < PADDING_BYTES {
+        fill(&mut lane.stream, &mut lane.buffer, PADDING_BYTES).await?;
+    }
+    lane.buffer.advance(PADDING_BYTES);
+
+    write_control(&mut lane.stream, &[Control::Ack { received: 0 }]).await?;
+    match read_control(&mut lane, READ_BYTES).await? {
+        Control::Ack { .. } => Ok(lane),
+        _ => Err(LinkError::UnexpectedFrame),
     }
 }
 

@@ -89,7 +89,7 @@ pub enum Action {
     Promote(Incarnation),
     /// Start the entities from their snapshots in the store.
     RestoreSnapshots,
-    /// Tell all nodes which entities exist, so that they give up the others.
+    /// Tell all nodes which entities exist, so that they give up the others. Wait until they have received that.
     ReportLoss,
     /// Pass on the parked messages that were first routed before this epoch, the oldest epoch first.
     Release {
