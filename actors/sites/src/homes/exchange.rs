@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::HomeError;
-use super::records::HomesChanged;
 use crate::Homes;
 
 /// The owner of this name fetches the records.
@@ -157,8 +156,7 @@ impl Homes {
         self.write_unfenced(vec![progress.write()]).await?;
         self.set_progress(progress);
         let changes = HomeChanges { progress: Some(progress), ..HomeChanges::default() };
-        self.requests.ask_each(self.membership.others(), &HomesChanged(changes)).await;
-        Ok(())
+        self.tell_nodes(changes).await
     }
 
     async fn fetch_records(self: &Arc<Self>, site: SiteId) -> Result<(), HomeError> {

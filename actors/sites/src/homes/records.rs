@@ -19,6 +19,7 @@ use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{StoreError, Write};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{HomeError, POLL};
 use crate::logs::SiteNotice;
@@ -26,8 +27,10 @@ use crate::{Homes, LocalSite};
 
 /// The number of attempts to change a record that other nodes change at the same time.
 const ATTEMPTS_MAX: usize = 20;
-/// The time limit for the answer of another node. A node that misses a change reads it from the store.
+/// The time limit for the answer of another node.
 const NODE_TIME_MAX: Duration = Duration::from_secs(3);
+/// A change returns an error if an active member has neither confirmed it nor left the view after this time.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Tells a node of this site that the store has these changes.
 #[derive(Serialize, Deserialize)]
@@ -87,13 +90,14 @@ impl Request for NodeRequest {
             Self::FlushTo(site) => homes.flush_routes(site).await,
             Self::Flush(entry) => {
                 homes.learn_record(&entry);
+                homes.expect_pause(&entry.address);
                 homes.flush_routes(entry.record.home).await
             }
             Self::Pause(address) => homes.pause_holding(&address).await,
             Self::Evict(entry) => {
-                homes.evict(&entry);
+                let has_ended = homes.evict(&entry).await;
                 homes.providers.evict(&entry.address);
-                true
+                has_ended
             }
         })
     }
@@ -349,8 +353,28 @@ impl Homes {
             written.await?;
         }
         self.apply_home_changes(&changes);
-        self.requests.ask_each(self.membership.others(), &HomesChanged(changes)).await;
-        Ok(())
+        self.tell_nodes(changes).await
+    }
+
+    /// Waits until each other active member knows these stored changes. A joining member that misses them reads them from the store.
+    pub(super) async fn tell_nodes(&self, changes: HomeChanges) -> Result<(), HomeError> {
+        let request = HomesChanged(changes);
+        let until = Instant::now() + CONFIRM_TIME_MAX;
+        let mut untold = self.membership.others();
+
+        loop {
+            let mut answers = self.requests.ask_each(untold.clone(), &request).await.into_iter();
+            let active = self.membership.active_others();
+            untold.retain(|node| answers.next().is_some_and(|it| it.is_err()) && active.contains(node));
+
+            if untold.is_empty() {
+                return Ok(());
+            }
+            if Instant::now() >= until {
+                return Err(HomeError::busy("A node of this site has not confirmed the change."));
+            }
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
@@ -375,5 +399,29 @@ impl Homes {
     pub(super) fn record_in_use(&self, address: &BareJid) -> Option<HomeRecord> {
         let table = self.options.sites.table()?;
         self.options.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State;
+
+    use super::*;
+
+    #[test]
+    fn a_record_is_not_confirmed_while_an_active_member_is_silent() {
+        for (state, is_confirmed) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+            actix_rt::System::new().block_on(async {
+                let local = crate::testing::site().await;
+                let members = [("me", 7, State::Up), ("silent", 8, state)];
+                local.membership.set_table(Arc::new(muster_actors::testing::table(2, &members)));
+                let address = BareJid::new("nurse@capulet.lit").unwrap();
+                let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Active };
+                let entry = HomeEntry { address, is_room: false, record };
+                tokio::time::pause();
+
+                assert_eq!(local.homes.store_records(vec![entry]).await.is_ok(), is_confirmed, "{state:?}");
+            });
+        }
     }
 }

@@ -110,7 +110,7 @@ impl Homes {
             Upkeep::Done => {}
             Upkeep::Wait(until) => return Ok(Some(until)),
             Upkeep::Renew => self.replace_record(address, &found, found.record()).await?,
-            Upkeep::Release(removed) => self.replace_record(address, &found, Some(removed)).await?,
+            Upkeep::Release(removed) => self.release_unused(address, &found, removed).await?,
             Upkeep::Forget(removed) => {
                 self.confirm_record(&entry(removed)).await?;
                 let forget = |site| self.sites.ask(site, ForgetRecord(entry(removed)));
@@ -144,6 +144,27 @@ impl Homes {
         Ok(if is_needed { Usage::Temporary } else { Usage::Unused })
     }
 
+    /// Releases a name that was unused after `seen` was read.
+    ///
+    /// A creation that has claimed the name before `seen` cannot write after this node has had the lock of the account.
+    /// A later claim changes the decision, and so prevents the release.
+    async fn release_unused(
+        self: &Arc<Self>,
+        address: &BareJid,
+        seen: &StoredHome,
+        removed: HomeRecord,
+    ) -> Result<(), HomeError> {
+        if !seen.is_room() {
+            let locked = accounts::with_lock(&self.accounts.service(), address.as_str(), async |_| ()).await;
+            locked.map_err(|error| HomeError::Busy(error.to_string()))?;
+        }
+
+        if self.usage_of(address, seen.is_room()).await? != Usage::Unused {
+            return Err(HomeError::busy("This name is in use again."));
+        }
+        self.replace_record(address, seen, Some(removed)).await
+    }
+
     /// Stores a record with the present time, unless anything has changed since `seen`.
     pub(super) async fn replace_record(
         self: &Arc<Self>,
@@ -168,7 +189,7 @@ impl Homes {
 
     /// Frees the name of a purged account at once, if all sites can be reached. Otherwise a check does it later.
     ///
-    /// The caller holds the lock of the account.
+    /// The caller must not hold the lock of the account.
     pub(crate) async fn release_account(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
         let (found, me) = (self.read_home(address).await?, self.options.sites.me());
         let own = found.record().filter(|record| (record.home, record.state) == (me, HomeState::Active));
@@ -176,7 +197,7 @@ impl Homes {
         if self.is_cut() || self.usage_of(address, false).await? != Usage::Unused {
             return Ok(());
         }
-        self.replace_record(address, &found, Some(removed)).await?;
+        self.release_unused(address, &found, removed).await?;
         match self.read_home(address).await?.record() == Some(removed) {
             true => {
                 self.confirm_record(&HomeEntry { address: address.clone(), is_room: false, record: removed })
@@ -213,5 +234,36 @@ impl Homes {
             return Err(HomeError::busy("Another change of this name is in progress."));
         }
         Ok(self.write_unfenced(vec![HOME.require(address, &mark), HOME.clear(address)]).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::accounts::LOCK;
+    use muster_proto::machine::ClusterTime;
+    use muster_proto::site::{Site, SiteTable};
+    use muster_proto::store::StoreError;
+
+    use super::*;
+
+    #[test]
+    fn a_paused_creation_cannot_write_after_the_release_of_its_name() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::node().await;
+            let sites = vec![Site { name: "verona".into(), ..Site::default() }];
+            local.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
+            let nurse = BareJid::new("nurse@capulet.lit").unwrap();
+            let record = HomeRecord { version: 2, home: SiteId::PRIMARY, state: HomeState::Active };
+            let claim = Decision { record: Some(record), ..Decision::default() };
+            let expired = (Timestamp(0), ClusterTime::from_millis(0), 1);
+            let writes = vec![LOCK.put(&nurse, &expired), HOME.put(&nurse, &claim)];
+            local.homes.write_unfenced(writes).await.unwrap();
+
+            local.homes.check_name(&nurse).await.unwrap();
+
+            assert_eq!(local.homes.record_in_use(&nurse), None);
+            let late = vec![LOCK.require(&nurse, &expired), LOCK.clear(&nurse)];
+            assert_eq!(local.homes.write_unfenced(late).await, Err(StoreError::Stale));
+        });
     }
 }

@@ -52,6 +52,11 @@ fn index(bucket: u8) -> String {
     format!("{CLUSTER}/{bucket}")
 }
 
+/// The record owner of the part of the index that has this address.
+pub fn index_of(address: &BareJid) -> String {
+    index(bucket_of(address.as_str()))
+}
+
 /// The records of one bucket, in pages of `limit`.
 pub fn pages(bucket: u8, limit: usize) -> Pages<HomeEntry, ()> {
     HOMES.pages(index(bucket), limit)
@@ -186,6 +191,11 @@ impl StoredHome {
     /// The decided record, if the index does not have it yet. Then the other sites can lack it, too.
     pub fn unpublished(&self) -> Option<HomeRecord> {
         self.decision.record.filter(|record| self.listed.iter().all(|entry| entry.record < *record))
+    }
+
+    /// The condition that the decision has not changed. `None`: the store has no decision.
+    pub fn condition(&self, address: &BareJid) -> Option<Write> {
+        self.document.clone().map(|document| Write::Require(HOME.key(address), document))
     }
 
     /// The compare-and-set that replaces the decision.

@@ -20,7 +20,7 @@ use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::Page;
+use muster_proto::store::{Page, Write};
 use serde::{Deserialize, Serialize};
 
 use crate::homes::HomeError;
@@ -167,10 +167,11 @@ impl Homes {
             return Ok(());
         }
         if found.decision.incoming < begun {
-            self.erase_copy(&entry).await?;
+            let condition = self.require_incoming(address, found.decision.incoming).await?;
+            self.erase_copy(&entry, condition).await?;
             self.set_incoming(&entry, begun).await?;
         }
-        self.store_rows(from, address, rows).await?;
+        self.store_rows(from, address, begun, rows).await?;
         if is_last {
             let room = self.read_moved_room(address).await?;
             let index =
@@ -195,6 +196,7 @@ impl Homes {
         self: &Arc<Self>,
         from: SiteId,
         address: &BareJid,
+        incoming: IncomingCopy,
         mut rows: Vec<Row>,
     ) -> Result<(), HomeError> {
         let (parts, is_trusted) = (Part::all(address), self.options.load().trusts(from));
@@ -220,9 +222,29 @@ impl Homes {
             self.refuse_site(from, "moved row");
         }
         if !writes.is_empty() {
-            self.write_unfenced(writes).await?;
+            let condition = self.require_incoming(address, incoming).await?;
+            self.write_unfenced(condition.into_iter().chain(writes).collect()).await?;
         }
         Ok(())
+    }
+
+    /// The condition that the copy is still in this state. While this node pauses, another one can finish the move.
+    async fn require_incoming(
+        self: &Arc<Self>,
+        address: &BareJid,
+        incoming: IncomingCopy,
+    ) -> Result<Option<Write>, HomeError> {
+        // A condition needs a stored decision.
+        let first = |found: &StoredHome| {
+            let is_missing = found.condition(address).is_none();
+            is_missing.then(|| Decision { is_room: found.is_room(), ..found.decision.clone() })
+        };
+        let found = self.decide(address, first).await?;
+
+        if found.decision.incoming != incoming {
+            return Err(HomeError::busy("Another node has continued the copy."));
+        }
+        Ok(found.condition(address))
     }
 
     async fn set_incoming(
@@ -273,10 +295,14 @@ impl Homes {
         Ok(try_join_all(sizes).await?.into_iter().filter(|(_, size)| *size > 0).collect())
     }
 
-    /// Removes the data of an address that this site does not run.
-    pub(super) async fn erase_copy(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
-        self.write_unfenced(Part::all(&entry.address).into_iter().filter_map(Part::removal).collect())
-            .await?;
+    /// Removes the data of an address that this site does not run, if the condition holds.
+    pub(super) async fn erase_copy(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        condition: Option<Write>,
+    ) -> Result<(), HomeError> {
+        let removals = Part::all(&entry.address).into_iter().filter_map(Part::removal);
+        self.write_unfenced(condition.into_iter().chain(removals).collect()).await?;
         self.forget_loaded(entry).await
     }
 
@@ -286,11 +312,17 @@ impl Homes {
     }
 
     /// Stores a room with its occupants, so that its next home can continue with them.
-    pub(super) async fn store_moved_room(&self, address: &BareJid, json: &[u8]) -> Result<(), HomeError> {
+    pub(super) async fn store_moved_room(
+        &self,
+        address: &BareJid,
+        seen: &StoredHome,
+        json: &[u8],
+    ) -> Result<(), HomeError> {
         let chunks = (1..)
             .zip(json.chunks(ROOM_CHUNK_BYTES))
             .map(|(id, chunk)| MOVED_ROOM.append(address, id, &chunk.to_vec()));
-        Ok(self.write_unfenced([MOVED_ROOM.clear(address)].into_iter().chain(chunks).collect()).await?)
+        let writes = seen.condition(address).into_iter().chain([MOVED_ROOM.clear(address)]).chain(chunks);
+        Ok(self.write_unfenced(writes.collect()).await?)
     }
 
     /// The room that a move has stored. It is valid only until this site has released the held stanzas.
@@ -318,8 +350,26 @@ impl Homes {
 mod tests {
     use muster_proto::accounts::files::UPLOADS;
     use muster_proto::archive::HISTORY;
+    use muster_proto::site::homes::HomeRecord;
 
     use super::*;
+
+    #[test]
+    fn a_late_cleanup_keeps_the_data_of_an_address_that_has_returned() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let juliet = BareJid::new("juliet@capulet.lit").unwrap();
+            let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Active };
+            let entry = HomeEntry { address: juliet.clone(), is_room: false, record };
+            let seen = local.homes.decide(&juliet, |_| Some(Decision::default())).await.unwrap();
+
+            local.homes.set_incoming(&entry, IncomingCopy { version: 4, is_complete: true }).await.unwrap();
+
+            assert!(local.homes.erase_copy(&entry, seen.condition(&juliet)).await.is_err());
+            assert!(local.homes.require_incoming(&juliet, seen.decision.incoming).await.is_err());
+            assert!(local.providers.exists(&juliet).await.unwrap().is_some());
+        });
+    }
 
     #[test]
     fn a_branch_fills_only_moved_tables_and_only_up_to_the_limit() {
@@ -337,7 +387,10 @@ mod tests {
                 [(UPLOADS.table, 1, 0), (MOVED_ROOM.table, 3, 2), (HISTORY.table, 3, 3)]
             {
                 for id in 1..=sent {
-                    homes.store_rows(SiteId(1), &hall, vec![row(table.name, id)]).await.unwrap();
+                    homes
+                        .store_rows(SiteId(1), &hall, IncomingCopy::default(), vec![row(table.name, id)])
+                        .await
+                        .unwrap();
                 }
                 let count = table.map().count(&hall).read(&*homes.storage).await.unwrap();
                 assert_eq!(count, stored, "{}", table.name);

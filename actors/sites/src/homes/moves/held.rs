@@ -5,6 +5,7 @@
 //!
 //! A pause has a time limit, because the delivery of the log can wait for a paused stanza. So the site stores a token before the
 //! pause, and the store accepts the active record only with that token. A node removes the token before it writes to the log again.
+//! A node that has joined during the move can have missed the pause, so it also removes the token before its first write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use muster_actors::extension::{
     Call, Completion, DeliveryContext, IdempotencyKey, KeySource, count_dropped, until_safe,
 };
 use muster_actors::{EntityKind, now};
-use muster_cluster::{hash64, simulation};
+use muster_cluster::{Slot, hash64, simulation};
 use muster_proto::accounts::LOCK;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::room::Room;
 use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas, MOVE_HELD};
+use muster_proto::site::homes::stored::index_of;
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::link::Cursor;
 use muster_proto::site::trust::Senders;
@@ -61,11 +63,16 @@ pub(in crate::homes) struct Gate {
     paused: Vec<(Content, DeliveryContext)>,
     /// A thread is sending the paused inputs.
     is_opening: bool,
+    /// The incarnation of this node that has missed no pause, or has cancelled it.
+    incarnation: Option<u64>,
 }
 
-/// The owner of the token of a pause in [`LOCK`].
+/// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is atomic only within a slot.
 fn token_name(address: &BareJid) -> String {
-    format!("{address}/pause")
+    let slot = Slot::of(index_of(address).as_bytes());
+    let mut names = (0..u64::MAX).map(|number| format!("{address}/pause/{number}"));
+
+    names.find(|name| Slot::of(name.as_bytes()) == slot).expect("the hash reaches every slot")
 }
 
 /// Held stanzas and orders for the home of their receiver. Their senders have one partition.
@@ -154,6 +161,7 @@ impl Homes {
             return self.pass_content(location, content, delivery);
         }
         let gate = gates.entry(address.clone()).or_default();
+        self.cancel_missed_pause(address, gate);
         if gate.paused_until.is_none() {
             let writing = gate.writing.clone();
             drop(gates);
@@ -167,6 +175,30 @@ impl Homes {
             }
             content => gate.paused.push((content, delivery)),
         }
+    }
+
+    /// Notes that this node is a member at the start of a move. So the site will ask it to pause.
+    pub(in crate::homes) fn expect_pause(&self, address: &BareJid) {
+        let mut gates = self.gates.lock();
+        if self.options.load().is_moving(address) {
+            gates.entry(address.clone()).or_default().incarnation = Some(self.membership.me());
+        }
+    }
+
+    /// If this node can have missed a pause, begins one that expires at once.
+    fn cancel_missed_pause(self: &Arc<Self>, address: &BareJid, gate: &mut Gate) {
+        let incarnation = Some(self.membership.me());
+        if gate.paused_until.is_some() || gate.incarnation == incarnation {
+            return;
+        }
+
+        let until = Instant::now();
+        gate.incarnation = incarnation;
+        gate.paused_until = Some(until);
+
+        let homes = self.clone();
+        let address = address.clone();
+        self.spawn_home_task(move || homes.expire_pause(address, until));
     }
 
     fn append_held(
@@ -361,16 +393,18 @@ impl Homes {
     /// Stores a new token. Returns the condition that no node has cancelled its pause since.
     async fn store_pause_token(&self, address: &BareJid) -> Result<Write, StoreError> {
         let tokens = LOCK.with(Codec::JSON);
+        let name = token_name(address);
         let token: u64 = simulation::random();
 
-        self.write_unfenced(vec![tokens.put(token_name(address), &token)]).await?;
-        Ok(tokens.require(token_name(address), &token))
+        self.write_unfenced(vec![tokens.put(&name, &token)]).await?;
+        Ok(tokens.require(&name, &token))
     }
 
     /// Marks the record as active, if the condition of the pause holds.
     async fn activate(self: &Arc<Self>, releasing: &HomeEntry, condition: Write) -> Result<(), HomeError> {
         let active = releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record });
-        let writes = vec![condition, LOCK.clear(token_name(&releasing.address))];
+        let removal = Write::Remove(condition.key().clone());
+        let writes = vec![condition, removal];
 
         match self.store_records_with(vec![active], writes).await {
             Err(HomeError::Store(StoreError::Stale)) => {
@@ -553,6 +587,30 @@ mod tests {
 
             assert!(!homes.has_held(&entry.address).await.unwrap());
             assert_eq!(homes.record_in_use(&entry.address), Some(active.record));
+        });
+    }
+
+    #[test]
+    fn a_move_does_not_end_after_a_node_without_a_pause_has_written_to_the_log() {
+        with_paused_stanza(async |homes, entry, condition| {
+            // A node that has just joined has no gate.
+            let gate = homes.gates.lock().remove(&entry.address).unwrap();
+            for (content, delivery) in gate.paused {
+                homes.hold_for_move(&entry.address, content, delivery);
+            }
+            sleep(CANCEL_INTERVAL).await;
+
+            assert!(homes.has_held(&entry.address).await.unwrap());
+            assert!(homes.activate(&entry, condition).await.is_err());
+        });
+    }
+
+    #[test]
+    fn the_token_of_a_pause_has_the_slot_of_the_record() {
+        with_paused_stanza(async |_, entry, condition| {
+            let slot = |write: Write| Slot::of(write.key().owner.as_bytes());
+
+            assert_eq!(slot(condition), slot(entry.write()));
         });
     }
 

@@ -155,7 +155,8 @@ impl Homes {
                 self.set_move(address, &found, record, moving).await?;
             }
             _ => {
-                self.erase_copy(&entry).await?;
+                // While this node pauses, another one can finish the move, and the address can return.
+                self.erase_copy(&entry, found.condition(address)).await?;
                 self.set_move(address, &found, None, None).await?;
             }
         }
@@ -186,12 +187,14 @@ impl Homes {
             }
             MoveStep::Saving => {
                 if let Some(json) = self.bring_to_rest(entry).await?.filter(|_| entry.is_room) {
-                    self.store_moved_room(address, &json).await?;
+                    self.store_moved_room(address, found, &json).await?;
                 }
                 (None, next(MoveStep::Copying))
             }
             _ => {
-                self.evict(entry);
+                if !self.evict(entry).await || !self.holds_address(address) {
+                    return Err(HomeError::busy("A node can still have the account or room in memory."));
+                }
                 if let Some(position) = self.send_rows(entry, moving.to, moving.position.clone()).await? {
                     (None, Some(Move { position, problem: None, ..moving }))
                 } else {
@@ -312,10 +315,17 @@ impl Homes {
         Err(HomeError::busy("The account or room has not finished its work."))
     }
 
-    /// Removes the entity of an address from the memory of this node, and ends its replica.
-    pub(in crate::homes) fn evict(&self, entry: &HomeEntry) {
+    /// Removes the entity of an address from the memory of this node. Returns whether it has ended, together with its replicas.
+    pub(in crate::homes) async fn evict(&self, entry: &HomeEntry) -> bool {
         let (registry, slot) = self.registry_of(entry);
+        // An arriving slot can still bring the entity.
+        let is_arriving = self.handovers.awaits(self.router.slot_of(&entry.address).0, slot);
+
+        let (answer, ended) = oneshot::channel();
         registry.call_if_running(slot, &entry.address, Call::Evict);
+        registry.call_if_running(slot, &entry.address, Call::ReportRest(answer));
         registry.forget_sleeping(slot, &entry.address);
+
+        timeout(REST_TIME_MAX, ended).await.is_ok() && !is_arriving
     }
 }
