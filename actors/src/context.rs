@@ -41,9 +41,9 @@ use crate::runtime::clock::now;
 use crate::runtime::executor::Executor;
 use crate::runtime::live_options::LiveOptions;
 use crate::runtime::membership::Membership;
-use crate::runtime::metrics::count_dropped;
 use crate::runtime::redacted::Redacted;
 use crate::runtime::sabotage;
+use crate::state::lock_messages::LockMessages;
 use crate::state::moving_slots::Handovers;
 use crate::state::registry::Kinds;
 use crate::state::replicas::ReplicaRepair;
@@ -132,6 +132,7 @@ pub struct NodeContext {
     pub lifecycle: Lifecycle,
     /// The work outside this crate that the removal of an account needs.
     pub(crate) removal_hooks: RemovalHooks,
+    pub(crate) lock_messages: LockMessages,
     pub(crate) clients: ServiceClients,
     cluster: OnceLock<Cluster<NodeMessage>>,
     pub(crate) log_jids: bool,
@@ -243,6 +244,7 @@ impl NodeContext {
                 repair: ReplicaRepair::new(parts.copies_min),
                 lifecycle: Lifecycle::default(),
                 removal_hooks: RemovalHooks::default(),
+                lock_messages: LockMessages::default(),
                 clients: ServiceClients::default(),
                 cluster: OnceLock::new(),
                 log_jids: parts.log_jids,
@@ -328,9 +330,7 @@ impl NodeContext {
         self.providers.cache.on_change(move |account| {
             let Some(context) = context.upgrade() else { return };
             for node in context.membership.others() {
-                if context.send(node, NodeMessage::KeysChanged { account: account.to_owned() }).is_err() {
-                    count_dropped("keys_changed");
-                }
+                context.send_essential(node, NodeMessage::KeysChanged { account: account.to_owned() });
             }
         });
     }

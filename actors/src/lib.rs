@@ -36,6 +36,7 @@ pub use connection::certificate_selection::select_certificates;
 pub use connection::dialer::Federation;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use connection::tls_info::server_end_point;
+pub use delivery::retention::key_retention_seconds;
 pub use diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use diagnostics::push_failures::FailingAppServer;
 pub use diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};

@@ -48,7 +48,7 @@ pub trait OtherSites: Any + Send + Sync {
     /// Finds the site that may run an entity. The error is for the senders of its stanzas.
     async fn locate(&self, address: &BareJid, lookup: Lookup) -> Result<Residence, StanzaError>;
 
-    /// Changes the use of an account's name. The caller holds the lock of the account.
+    /// Changes the use of an account's name. The caller holds the lock of the account, except for a release.
     async fn change_name(&self, account: &BareJid, change: NameChange) -> Outcome;
 
     /// Reads from the store of a site. `None`: reads a list of all sites, or the data of an account at its home.

@@ -14,6 +14,12 @@ const RESUMPTION_SECONDS: u64 = 90;
 /// A longer time between two updates shows that the process was paused.
 const UPDATE_SECONDS_MAX: u32 = 2;
 
+/// The retention without faults, for that value of `limits.resume_seconds_max`.
+pub fn key_retention_seconds(resume_seconds_max: u64) -> u32 {
+    let for_clients = resume_seconds_max.saturating_add(RESUMPTION_SECONDS);
+    u32::try_from(for_clients).unwrap_or(u32::MAX).max(RETENTION_SECONDS_MIN)
+}
+
 /// The retention of idempotency keys on one node.
 #[derive(Default)]
 pub struct KeyRetention {
@@ -48,8 +54,7 @@ impl KeyRetention {
             history.faults.push_back(ongoing.map_or(last, |fault| fault.start)..now);
         }
 
-        let for_clients = history.resume_seconds_max.saturating_add(RESUMPTION_SECONDS);
-        let mut seconds = u32::try_from(for_clients).unwrap_or(u32::MAX).max(RETENTION_SECONDS_MIN);
+        let mut seconds = key_retention_seconds(history.resume_seconds_max);
         for fault in history.faults.iter().rev() {
             if now.saturating_sub(fault.end) < seconds {
                 seconds = seconds.saturating_add(fault.end - fault.start);

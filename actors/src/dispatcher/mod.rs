@@ -5,7 +5,7 @@ mod unreadable;
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable, simulation};
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Role, Slot, Unreadable, simulation};
 use muster_proto::machine::ToSocket;
 
 use crate::context::NodeContext;
@@ -173,6 +173,10 @@ impl NodeContext {
 
         simulation::adopts(registry.kind.name, address.as_str());
         registry.adopt(slot, address, snapshot);
+        // The entity may know these losses already. A session tells its client in any case, but a room would drop new occupants silently.
+        if registry.kind.role == Role::Sessions {
+            self.handover().repeat_losses(registry, slot, address);
+        }
         self.handover().forward_entity(registry, slot, address);
         registry.call_if_running(slot, address, Call::Resume);
     }

@@ -5,6 +5,8 @@
 use std::time::Duration;
 
 use jid::BareJid;
+use muster_backoff::Backoff;
+use muster_cluster::simulation;
 use muster_proto::archive::{ARCHIVE, conversation, next_id};
 use muster_proto::classify::classify;
 use muster_proto::machine::{Input, SKEW_MILLIS_MAX, Timestamp};
@@ -15,10 +17,12 @@ use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::storage::{Retry, Storage};
 
+// queue: Repeated messages that wait for a search of the archive | the mailbox; one search for each sender | FIFO for each sender | {RETRY} | Senders get errors.
+
 /// The number of entries that one query reads.
 const PAGE_ENTRIES: usize = 100;
-/// The pause after a failed search.
-const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a failed search. It grows with the age of the message.
+const RETRY: Backoff = Backoff::millis(250, 2_000);
 
 impl<M: EntityKind> EntityActor<M> {
     /// The message that the archive may have already, with the cluster time of its first attempt in seconds.
@@ -43,10 +47,9 @@ impl<M: EntityKind> EntityActor<M> {
         first_sent: u32,
     ) -> impl Future<Output = Option<bool>> + use<M> {
         let clocks = self.context.clocks();
-        let age_millis =
-            clocks.now.since_origin().saturating_sub(Duration::from_secs(first_sent.into())).as_millis()
-                as u64;
-        let after = next_id(0, Timestamp(clocks.date.0.saturating_sub(age_millis + SKEW_MILLIS_MAX)));
+        let age = clocks.now.since_origin().saturating_sub(Duration::from_secs(first_sent.into()));
+        let after =
+            next_id(0, Timestamp(clocks.date.0.saturating_sub(age.as_millis() as u64 + SKEW_MILLIS_MAX)));
 
         // After this write, the store refuses the late writes of the former owner.
         let fence = self.write(Vec::new(), Retry::UntilTimeout);
@@ -58,7 +61,7 @@ impl<M: EntityKind> EntityActor<M> {
             {
                 return Some(found);
             }
-            tokio::time::sleep(FAILURE_PAUSE).await;
+            tokio::time::sleep(RETRY.pause_after(age, simulation::random())).await;
             None
         }
     }

@@ -37,6 +37,13 @@ pub(super) struct UncommittedEffects<M: EntityKind> {
     pub(super) _reserved: Option<ByteReservation>,
 }
 
+impl<M: EntityKind> UncommittedEffects<M> {
+    /// Effects that wait only for the earlier changes, up to `lsn`.
+    pub(super) fn without_change(lsn: Lsn, effects: Vec<Effect<M>>, delivery: DeliveryContext) -> Self {
+        Self { lsn, effects, delivery, pending: None, commits: false, _reserved: None }
+    }
+}
+
 /// The steps whose effects wait.
 pub(super) struct CommitPipeline<M: EntityKind> {
     steps: VecDeque<UncommittedEffects<M>>,

@@ -1,6 +1,7 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ use muster_proto::store::{Reply, Write};
 use tokio::time::Instant;
 
 use super::socket_copies::REQUEST_RETRY;
-use super::writes::AfterWrite;
+use super::writes::{AfterWrite, WriteCompletion};
 use super::{Call, EntityActor, EntityKind, Exit, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::exactly_once::{EffectNumbering, has_continuation};
 use crate::delivery::input::is_response;
-use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long, writes_of};
+use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
 use crate::runtime::mailbox::later;
@@ -33,6 +34,14 @@ use crate::storage::Retry;
 
 /// The pause before an inherited machine checks again whether its slot has arrived.
 const VIEW_WAIT: Duration = Duration::from_millis(500);
+
+/// The data that the writes of one step share.
+struct StepWrites {
+    /// The tracker keeps all effects of the step until its writes are done. The first write accounts for that memory.
+    held_bytes: usize,
+    /// See [`WriteCompletion::step`].
+    number: Option<Rc<u32>>,
+}
 
 /// Whether the effect sends a message that its receiver may store.
 fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
@@ -138,10 +147,10 @@ impl<M: EntityKind> EntityActor<M> {
                 .then(|| delivery.completion.clone());
             self.pending_delivery(number, input.unwrap_or_default())
         });
-        // The tracker keeps all effects of the step until its writes are done.
-        let mut held_bytes = pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum());
-        let writes = pending.zip(own.as_ref()).filter(|_| effects.iter().any(overwrites));
-        let writes = writes.map(|(number, own)| self.part_delivery(writes_of(number), own));
+        let mut writes = StepWrites {
+            held_bytes: pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum()),
+            number: pending.filter(|_| effects.iter().any(overwrites)).map(Rc::new),
+        };
         let mut fanouts = None;
         let mut names = EffectNumbering::default();
         let is_first_response = !delivery.has_responded;
@@ -154,9 +163,8 @@ impl<M: EntityKind> EntityActor<M> {
             }
             let effect_delivery = match (&effect, pending.zip(own.as_ref())) {
                 (Effect::Fanout { stanza, to }, Some((number, own))) if is_long(stanza, to) => {
-                    &*fanouts.get_or_insert_with(|| self.part_delivery(fanouts_of(number), own))
+                    &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, own))
                 }
-                (Effect::Store(..) | Effect::Persist(..), Some((_, own))) => writes.as_ref().unwrap_or(own),
                 _ => own.as_ref().unwrap_or(&delivery),
             };
             let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
@@ -169,11 +177,11 @@ impl<M: EntityKind> EntityActor<M> {
                     return self.context.route(stanza, delivery.into_effect(source));
                 }
                 effect => {
-                    self.perform(effect, effect_delivery.for_effect(source), &delivery, &mut held_bytes, ctx)
+                    self.perform(effect, effect_delivery.for_effect(source), &delivery, &mut writes, ctx)
                 }
             }
         }
-        fanouts.into_iter().chain(writes).chain(own).for_each(|own| own.completion.settle());
+        fanouts.into_iter().chain(own).for_each(|own| own.completion.settle());
         delivery.completion.settle();
     }
 
@@ -218,9 +226,9 @@ impl<M: EntityKind> EntityActor<M> {
         DeliveryContext::new(completion, Some(self.tracker.key_of(self.name_hash, number)))
     }
 
-    /// The context of the long fan-outs or the writes among pending effects. A new owner does not repeat a part that is safe.
-    fn part_delivery(&self, part: u32, all: &DeliveryContext) -> DeliveryContext {
-        DeliveryContext { key: all.key, ..self.pending_delivery(part, all.completion.clone()) }
+    /// The context of the long fan-outs among pending effects. A new owner does not repeat them if they are safe.
+    fn fanout_delivery(&self, number: u32, all: &DeliveryContext) -> DeliveryContext {
+        DeliveryContext { key: all.key, ..self.pending_delivery(fanouts_of(number), all.completion.clone()) }
     }
 
     /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
@@ -229,7 +237,7 @@ impl<M: EntityKind> EntityActor<M> {
         effect: Effect<M>,
         effect_delivery: DeliveryContext,
         delivery: &DeliveryContext,
-        held_bytes: &mut usize,
+        step: &mut StepWrites,
         ctx: &mut Context<Self>,
     ) {
         match effect {
@@ -240,19 +248,22 @@ impl<M: EntityKind> EntityActor<M> {
             Effect::Connect(connect) => self.context.sockets.connect_to_server(&self.context, connect),
             Effect::Query(query, then) => {
                 let answer = self.context.read_for_entity(query);
-                self.continue_in_order(answer, then, Completion::default(), delivery.for_reply(), ctx);
+                self.continue_in_order(answer, then, WriteCompletion::default(), delivery.for_reply(), ctx);
             }
             Effect::Store(writes, then) => {
                 self.context.sites.share_memberships(&self.address, &writes, &effect_delivery.completion);
                 let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
-                let completion = effect_delivery.completion;
+                let completion =
+                    WriteCompletion { effect: effect_delivery.completion, step: step.number.clone() };
                 return self.continue_in_order(written, then, completion, delivery.for_reply(), ctx);
             }
             Effect::Persist(writes, then) => {
                 let next = AfterWrite::Input(delivery.for_reply(), then);
-                let bytes = std::mem::take(held_bytes);
-                return self.persist(writes, bytes, effect_delivery.completion, next, ctx);
+                let bytes = std::mem::take(&mut step.held_bytes);
+                let completion =
+                    WriteCompletion { effect: effect_delivery.completion, step: step.number.clone() };
+                return self.persist(writes, bytes, completion, next, ctx);
             }
             Effect::Ask(ask, then) => {
                 let answer = answer(*ask, &self.address, &self.context);
@@ -334,14 +345,11 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.key = delivery.key.map(|key| key.repeated(at));
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
-            let mut writes = None;
+            let step = Rc::new(number);
             for (index, item) in items.into_iter().enumerate() {
                 let parent = match &item {
                     Item::Fanout(stanza, to) if is_long(stanza, to) => {
-                        &*fanouts.get_or_insert_with(|| self.part_delivery(fanouts_of(number), &delivery))
-                    }
-                    Item::Store(_) => {
-                        &*writes.get_or_insert_with(|| self.part_delivery(writes_of(number), &delivery))
+                        &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, &delivery))
                     }
                     _ => &delivery,
                 };
@@ -364,11 +372,13 @@ impl<M: EntityKind> EntityActor<M> {
                     Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
                     Item::Store(writes) => {
                         reached!("new-owner-repeats-write");
-                        self.persist(writes, 0, effect_delivery.completion, AfterWrite::Takeover, ctx);
+                        let completion =
+                            WriteCompletion { effect: effect_delivery.completion, step: Some(step.clone()) };
+                        self.persist(writes, 0, completion, AfterWrite::Takeover, ctx);
                     }
                 }
             }
-            fanouts.into_iter().chain(writes).chain([delivery]).for_each(|it| it.completion.settle());
+            fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
         }
         let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {

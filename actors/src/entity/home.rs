@@ -134,14 +134,6 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// See [`Call::Evict`].
-    pub(super) fn evict(&mut self, ctx: &mut Context<Self>) {
-        if matches!(self.state, State::Ready(_)) {
-            self.replica.end::<M>(&self.context, &self.address);
-            self.retire_and_forward(ctx);
-        }
-    }
-
     /// `asked` is the number of calls that waited when the registrar was asked.
     fn on_residence(&mut self, found: Result<Residence, StanzaError>, asked: usize, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = &self.state else { return };
@@ -170,15 +162,11 @@ impl<M: EntityKind> EntityActor<M> {
             let Some(envelope) = envelopes.pop_front() else { break };
             match (self.effects_if_missing(&envelope.body), envelope.body) {
                 (effects, Call::Input(_, delivery)) => {
-                    let (lsn, effects) = (self.replica.appended(), effects.unwrap_or_default());
-                    let held = UncommittedEffects {
-                        lsn,
-                        effects,
+                    let held = UncommittedEffects::without_change(
+                        self.replica.appended(),
+                        effects.unwrap_or_default(),
                         delivery,
-                        pending: None,
-                        commits: false,
-                        _reserved: None,
-                    };
+                    );
                     self.perform_all(held, ctx);
                 }
                 (_, Call::Leave(_)) => self.report_left(),

@@ -103,6 +103,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.exit = Exit::None;
             // The mailbox counts the present call until it is handled.
             ctx.run_later(Duration::ZERO, |owner, ctx| _ = owner.try_end(ctx));
+        } else if self.exit.is_eviction() && self.replica.is_quiet() {
+            self.finish_eviction(ctx);
         }
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use actix::{ActorContext, AsyncContext, Context};
 
+use super::eviction::Eviction;
 use super::handover::Departure;
 use super::{Call, EntityActor, EntityKind};
 use crate::runtime::mailbox::Envelope;
@@ -24,22 +25,28 @@ pub(super) enum State<M: EntityKind> {
     Inherited(Box<M>, VecDeque<Envelope<Call>>),
     /// The machine takes steps.
     Ready(Box<M>),
-    /// The entity has ended here. The actor only forwards the rest of its mailbox.
+    /// The entity has ended here. The actor only forwards the rest of its mailbox, after an [eviction](Exit::Eviction) has finished.
     Gone,
 }
 
-/// The end that a ready entity has begun. It still takes steps meanwhile.
+/// The end that a ready entity has begun. It still takes steps meanwhile, unless it is evicted.
 pub(super) enum Exit {
     None,
     /// The entity is [idle](super::idle), and waits for the revocation of its replicas.
     Idle,
     /// The entity [moves](super::handover) when its changes are committed and its queries are answered.
     Handover(Box<Departure>),
+    /// The machine is gone. The actor keeps its address and later inputs until its replicas are revoked.
+    Eviction(Box<Eviction>),
 }
 
 impl Exit {
     pub(super) fn is_handover(&self) -> bool {
         matches!(self, Self::Handover(_))
+    }
+
+    pub(super) fn is_eviction(&self) -> bool {
+        matches!(self, Self::Eviction(_))
     }
 }
 

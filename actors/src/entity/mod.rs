@@ -20,6 +20,7 @@ mod client_inputs;
 mod commits;
 mod duplicates;
 mod effects;
+mod eviction;
 mod handover;
 mod home;
 mod idle;
@@ -217,6 +218,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn dispatch(&mut self, call: Call, ctx: &mut Context<Self>) {
         match call {
+            Call::Input(..) | Call::Leave(_) | Call::ReportRest(_) if self.exit.is_eviction() => {
+                self.hold_during_eviction(call, ctx)
+            }
             Call::Input(input, delivery) => match self.state {
                 State::Gone => self.forward_input(input, delivery),
                 State::Loading(_) | State::Inherited(..) | State::Ready(_) => {

@@ -11,8 +11,9 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_proto::machine::{OnReply, Then};
 use muster_proto::store::{Reply, StoreError};
 
+use super::writes::WriteCompletion;
 use super::{EntityActor, EntityKind};
-use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::completion::DeliveryContext;
 use crate::runtime::executor::PollFn;
 
 type Answer = Result<Reply, StoreError>;
@@ -50,7 +51,7 @@ impl<M: EntityKind> EntityActor<M> {
         &mut self,
         answer: F,
         then: OnReply<M>,
-        done: Completion,
+        done: WriteCompletion,
         delivery: DeliveryContext,
         ctx: &mut Context<Self>,
     ) where
@@ -62,9 +63,11 @@ impl<M: EntityKind> EntityActor<M> {
             if reply == Err(StoreError::Stale) {
                 tracing::debug!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
+
+            owner.finish_write(done.step, ctx);
             let span = if reply.is_err() { owner.span("store") } else { tracing::Span::none() };
             span.in_scope(|| owner.step(ctx, delivery, |machine, step| then(machine, reply, step)));
-            done.settle();
+            done.effect.settle();
             owner.after_step(ctx);
         };
         self.push_query(answer, on_reply, ctx);

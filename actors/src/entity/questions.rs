@@ -83,6 +83,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Call::Input(input, delivery) = &envelope.body else {
             unreachable!("only inputs wait for answers")
         };
+        let is_uncertain = self.uncertain_message(input, delivery).is_some();
         let mut all = self.inbox.for_answer.take().unwrap_or_default();
         all.last_number += 1;
         let mut held = HeldInput {
@@ -95,7 +96,10 @@ impl<M: EntityKind> EntityActor<M> {
             is_open: false,
         };
 
-        self.ask(sender, &mut held, &mut all.open, ctx);
+        // The archive is searched only for the first input of a queue. Its step usually makes the further searches unnecessary.
+        if !is_uncertain {
+            self.ask(sender, &mut held, &mut all.open, ctx);
+        }
         all.queues.entry(sender).or_default().push_back(held);
         self.release_answered(all, sender, ctx);
     }
@@ -205,9 +209,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn release_held(&mut self, mut held: HeldInput, ctx: &mut Context<Self>) {
         if let Call::Input(input, delivery) = &mut held.envelope.body {
-            // A client can send equal messages. A source keeps its order, so the tracker lacks none after the first that it has.
-            let is_unknown = delivery.key.is_some_and(|key| !self.tracker.has_source(key));
-            if held.is_archived == Some(true) && is_unknown {
+            if held.is_archived == Some(true) {
                 return self.confirm_duplicate(std::mem::take(delivery), ctx);
             }
             *input = held.answered;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix::Context;
 use muster_cluster::Lsn;
-use muster_proto::machine::{ClusterTime, Out};
+use muster_proto::machine::{ClusterTime, Out, Step};
 
 use super::requests::RequestUpdates;
 use super::{EntityActor, EntityKind, State};
@@ -75,6 +75,20 @@ impl<M: EntityKind> EntityActor<M> {
         delta.copies = self.update_copy_holders();
         let pending = delta.pending.as_ref().map(|pending| pending.number);
         (self.append(std::mem::take(&mut out.changes), delta, ctx), pending)
+    }
+
+    /// Replicates a change without content. Its commit shows that the replica knows all effects that are safe now.
+    pub(super) fn append_empty_change(&mut self, ctx: &mut Context<Self>) {
+        let State::Ready(machine) = &mut self.state else { return };
+        let context = self.context.clone();
+        let options = context.options.load();
+        let mut step = Step::new(context.env(&options));
+        machine.record_input(&mut step);
+
+        let changes = step.out.changes;
+        if !changes.is_empty() {
+            self.append(changes, TrackerDelta::default(), ctx);
+        }
     }
 
     /// Replicates the changes of a step. Returns the number that its effects wait for.

@@ -2,9 +2,13 @@
 //!
 //! The queue of the store repeats a write while the store is unavailable. The entity repeats a write that the store has
 //! answered with an error. Queries do not wait here, so an outage does not delay their errors.
+//!
+//! A new owner repeats the writes that its replica has. That could undo the later change of another writer, such as an administrator.
+//! So a write that replaces data is confirmed only after the replica has dropped it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{self, Poll, ready};
 
 use actix::{AsyncContext, Context};
@@ -16,9 +20,9 @@ use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
-use super::{Call, EntityActor, EntityKind, Input, input};
+use super::{Call, EntityActor, EntityKind, Input, UncommittedEffects, input};
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
-use crate::delivery::tracker::DeliveryTracker;
+use crate::delivery::tracker::{DeliveryTracker, writes_of};
 use crate::overload::RefusalCause;
 use crate::runtime::executor::PollFn;
 use crate::state::stops::STORE;
@@ -48,8 +52,16 @@ pub(super) struct AcceptedWrites<M: EntityKind> {
 struct AcceptedWrite<M: EntityKind> {
     writes: Vec<Write>,
     answer: Pending<()>,
-    done: Completion,
+    done: WriteCompletion,
     next: AfterWrite<M>,
+}
+
+/// The part that one write has in the pending effects of its step.
+#[derive(Default)]
+pub(super) struct WriteCompletion {
+    pub(super) effect: Completion,
+    /// The number of the step in the tracker, if its writes replace data. All its unfinished writes share the pointer.
+    pub(super) step: Option<Rc<u32>>,
 }
 
 /// The work that follows a write.
@@ -66,11 +78,11 @@ impl<M: EntityKind> EntityActor<M> {
         &mut self,
         writes: Vec<Write>,
         held_bytes: usize,
-        done: Completion,
+        done: WriteCompletion,
         next: AfterWrite<M>,
         ctx: &mut Context<Self>,
     ) {
-        self.context.sites.share_memberships(&self.address, &writes, &done);
+        self.context.sites.share_memberships(&self.address, &writes, &done.effect);
         let epoch = if writes.is_empty() { 0 } else { self.write_epoch() };
         let answer = match writes.is_empty() {
             true => Pending::ready(Ok(())),
@@ -198,7 +210,7 @@ impl<M: EntityKind> EntityActor<M> {
                     AfterWrite::Takeover => Completion::default(),
                 };
                 let written = Completion::new(move || {
-                    done.settle();
+                    done.effect.settle();
                     input.settle();
                 });
 
@@ -219,18 +231,37 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
+    /// The store has answered a write of this step. After the last one, removes them all from the replica, and returns `true`.
+    /// Later effects wait for the commit of that removal.
+    pub(super) fn finish_write(&mut self, step: Option<Rc<u32>>, ctx: &mut Context<Self>) -> bool {
+        let Some(number) = step.and_then(Rc::into_inner).filter(|it| self.tracker.has_writes(*it)) else {
+            return false;
+        };
+
+        self.on_effects_safe(writes_of(number), ctx);
+        self.append_empty_change(ctx);
+        true
+    }
+
     fn written(&mut self, AcceptedWrite { done, next, .. }: AcceptedWrite<M>, ctx: &mut Context<Self>) {
         let (delivery, then): (_, OnReply<M>) = match next {
             AfterWrite::Input(delivery, None) => {
-                delivery.completion.settle();
-                return done.settle();
+                if self.finish_write(done.step, ctx) {
+                    self.submit(
+                        UncommittedEffects::without_change(self.replica.appended(), vec![], delivery),
+                        ctx,
+                    );
+                } else {
+                    delivery.completion.settle();
+                }
+                return done.effect.settle();
             }
             AfterWrite::Input(delivery, Some(then)) => {
                 (delivery, Box::new(|machine, _, step| then(machine, (), step)))
             }
             AfterWrite::Takeover => {
                 let left = self.replayed_writes();
-                let Some(delivery) = self.takeover_delivery("takeover") else { return done.settle() };
+                let Some(delivery) = self.takeover_delivery("takeover") else { return done.effect.settle() };
                 (delivery, Box::new(move |machine, _, step| machine.on_takeover(left, step)))
             }
         };

@@ -73,7 +73,11 @@ impl HandoverDriver<'_> {
                 self.context.lifecycle.stops.restore_due.notify_one();
                 return false;
             }
-            Action::ReportLoss => self.report_lost_state(slots),
+            Action::ReportLoss => {
+                self.report_lost_state(slots);
+                self.handovers.with(|moves| moves.barriers.queue_flush(slots));
+                return false;
+            }
             Action::Release { before, to } => self.release_parked(slots, before, to),
             Action::Flush => {
                 self.handovers.with(|moves| moves.barriers.queue_flush(slots));

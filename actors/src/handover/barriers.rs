@@ -64,6 +64,7 @@ impl HandoverDriver<'_> {
             let asked = if moves.barriers.begin_flush(&members) { members } else { Vec::new() };
             let flushed = moves.barriers.end_flush();
             moves.finish(Action::Flush, &flushed);
+            moves.finish(Action::ReportLoss, &flushed);
             (asked, flushed)
         });
 

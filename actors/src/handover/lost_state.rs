@@ -3,11 +3,12 @@
 //! If one view removes both nodes, every node sees the loss in its table. If they leave in separate views, the table names a new
 //! backup, which may have all replicas, some, or none. Only the next owner knows which, so it reports the entities that it has.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, Member, Slot, State, View, hash64, reached};
+use muster_cluster::{Incarnation, Member, Role, Slot, State, View, hash64, reached};
 use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::session::Session;
 
@@ -59,7 +60,7 @@ impl HandoverDriver<'_> {
 
     /// Tells all nodes which entities these slots have. All have arrived, and no parked call has loaded another one.
     ///
-    /// Links keep the order, so the report precedes the stanzas of a client that logs in again.
+    /// The slots start after a flush. So each room has the report before a client can log in and enter it again.
     pub(super) fn report_lost_state(&self, slots: &[SlotKey]) {
         let slots: HashSet<SlotKey> = slots.iter().copied().collect();
         reached!("owner-dies-before-repair");
@@ -80,7 +81,7 @@ impl HandoverDriver<'_> {
         self.handle_lost_state(lost);
     }
 
-    /// Tells an entity that has started from a replica or from the store about the losses that it has missed.
+    /// Tells an entity that has just started here about the losses that it can have missed on its way.
     pub(crate) fn repeat_losses(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
         let losses = self.handovers.with_slot((registry.kind.role, slot), |moving| moving.losses.clone());
         for is_lost in losses.unwrap_or_default() {
@@ -92,8 +93,28 @@ impl HandoverDriver<'_> {
         }
     }
 
+    /// Passes lost rooms on to the next owners of this node's sessions.
+    /// Such an owner can have handled the report before it knew of the handover, and before the sessions arrived.
+    fn forward_lost_rooms(&self, lost: &LostState) {
+        let epoch = self.membership.epoch();
+        let slots = Vec::from_iter(lost.slots.iter().copied().filter(|(role, _)| *role == Role::Rooms));
+        if lost.epoch >= epoch || slots.is_empty() {
+            return;
+        }
+
+        let next_owners: BTreeSet<_> = self
+            .handovers
+            .with(|moves| moves.slots.values().filter_map(|moving| moving.handover.destination()).collect());
+        let lost = LostState { epoch, slots, survivors: lost.survivors.clone() };
+        for node in next_owners {
+            self.context.send_essential(node.0, NodeMessage::LostState(lost.clone()));
+        }
+    }
+
     /// Tells the entities of this node which sessions and rooms are lost.
     pub fn handle_lost_state(&self, lost: LostState) {
+        self.forward_lost_rooms(&lost);
+
         let slots: HashSet<SlotKey> = lost.slots.into_iter().collect();
         self.context.kinds.of::<Session>().request_check();
         let survivors: HashSet<u64> = lost.survivors.into_iter().collect();

@@ -265,6 +265,7 @@ impl HandoverDriver<'_> {
     }
 
     fn handle_deaths(&self, diff: &TableDiff, is_failover: bool) {
+        reached!("slots-moved-before-view-of-death", if !diff.dead.is_empty() && self.handovers.early.lock().waiting.iter().any(|it| matches!(it.1, NodeMessage::SlotsMoved { .. })));
         for node in &diff.dead {
             tracing::debug!(incarnation = node, "a node is gone; the sessions of its connections were told");
             self.context.kinds.iter().for_each(|registry| registry.report_death(*node));

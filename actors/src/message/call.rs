@@ -44,7 +44,8 @@ pub enum Call {
     ReportRest(tokio::sync::oneshot::Sender<serde_json::Result<Vec<u8>>>),
     /// Answer if the entity has unfinished work.
     ReportWork(tokio::sync::mpsc::UnboundedSender<()>),
-    /// The address has moved between sites, or must be reloaded: end, together with the replica.
+    /// The address has moved between sites, or must be reloaded: drop the machine, and end when all replicas are revoked.
+    /// Later inputs wait for that end, and so does `ReportRest`.
     Evict,
     /// As `Evict`, if the entity has no sessions, occupants or unfinished work. Only then it answers.
     EvictAtRest(tokio::sync::oneshot::Sender<()>),

@@ -249,6 +249,7 @@ impl Message for NodeMessage {
                 | Self::Flushed
                 | Self::SlotsMoved { .. }
                 | Self::LostState(_)
+                | Self::KeysChanged { .. }
                 | Self::RevokeReplica { .. }
                 | Self::ReplicaRevoked
                 | Self::DropReplica { .. }

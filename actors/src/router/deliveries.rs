@@ -17,9 +17,7 @@ use crate::message::call::Call;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::metrics::count_dropped;
 use crate::state::registry::Kinds;
-use crate::state::unconfirmed::{
-    DeliveryId, InFlight, RESEND_AFTER, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent,
-};
+use crate::state::unconfirmed::{DeliveryId, InFlight, RESEND, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent};
 
 /// Why a message was not sent.
 enum DeliveryError {
@@ -322,7 +320,7 @@ impl NodeContext {
         if self.store_outage.is_ongoing() {
             *last_outage = Some(Instant::now());
         }
-        if last_outage.is_some_and(|at| at.elapsed() <= RESEND_AFTER) {
+        if last_outage.is_some_and(|at| at.elapsed() <= RESEND.first) {
             return;
         }
 

@@ -19,7 +19,7 @@ use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
 use crate::context::NodeContext;
-use crate::delivery::completion::DeliveryContext;
+use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::key_source::KeySource;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::batch::ClientAck;
@@ -153,21 +153,22 @@ impl NodeContext {
         }
     }
 
-    /// Sends an order, and waits until it is carried out, or stored for another site.
+    /// Sends an order, and waits until it is carried out, or stored for another site. `delivery` makes the context of an attempt.
     pub(crate) async fn order_until_safe(
         self: &Arc<Self>,
         account: &BareJid,
         order: Order,
+        delivery: impl Fn(Completion) -> DeliveryContext,
     ) -> Result<(), RequestError> {
         // An account that waits for its own operation cannot leave, so the order must not wait for it at the next owner.
         let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()).0);
         if self.handovers.with_slot((registry.kind.role, slot), |it| it.handover.is_leaving()) == Some(true) {
-            let call = |done| Call::Input(Input::Order(order.clone()), DeliveryContext::new(done, None));
+            let call = |done| Call::Input(Input::Order(order.clone()), delivery(done));
             if until_safe(|done| registry.call_if_running(slot, account, call(done))).await.is_ok() {
                 return Ok(());
             }
         }
-        let send = |completion| self.order(account, order, DeliveryContext::new(completion, None));
+        let send = |completion| self.order(account, order, delivery(completion));
         match self.options.load().location(account) {
             Location::At(_) if self.sites.are_retries_full() => Err(RequestError::Busy),
             _ => until_safe(send).await,

@@ -1,9 +1,9 @@
 //! The messages that other nodes have not confirmed yet. The router sends and repeats them.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
 use jid::Jid;
+use muster_backoff::Backoff;
 use muster_cluster::map::HashMap;
 use muster_cluster::simulation;
 use muster_proto::machine::{ClusterTime, Input};
@@ -19,14 +19,13 @@ use crate::kinds::EntityKind;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::membership::Membership;
 
-// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND_AFTER}, doubling up to {WAIT_FACTOR_MAX} times that | The sender gets `resource-constraint`.
+// queue: Messages that another node has not confirmed | {UNCONFIRMED_MAX} for each node | FIFO | {RESEND} | The sender gets `resource-constraint`.
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
-/// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
-pub(crate) const RESEND_AFTER: Duration = Duration::from_secs(30);
-/// The longest wait, in multiples of [`RESEND_AFTER`]. It is within the [retention](crate::delivery::retention) of keys.
-const WAIT_FACTOR_MAX: u32 = 8;
+/// The waits before an unconfirmed message is repeated. The receiver knows it already, or it was lost.
+/// The longest wait is within the [retention](crate::delivery::retention) of keys.
+pub(crate) const RESEND: Backoff = Backoff::millis(30_000, 240_000);
 /// The number of locks of [`OpenDeliveries`].
 const OPEN_SHARDS: usize = 32;
 
@@ -90,7 +89,7 @@ pub(crate) struct InFlight {
     pub(crate) delivery: DeliveryContext,
     pub(crate) since: Instant,
     /// Each repetition doubles the wait for the next one, so that a slow node gets few.
-    wait_factor: u32,
+    repetitions: u32,
 }
 
 impl UnconfirmedMessages {
@@ -100,7 +99,7 @@ impl UnconfirmedMessages {
 
     /// Adds a message, and returns its number.
     pub(crate) fn push(&mut self, routed: RoutedMessage, delivery: DeliveryContext) -> u64 {
-        self.messages.push_back(Some(InFlight { routed, delivery, since: Instant::now(), wait_factor: 1 }));
+        self.messages.push_back(Some(InFlight { routed, delivery, since: Instant::now(), repetitions: 0 }));
         self.count += 1;
         self.first + self.messages.len() as u64 - 1
     }
@@ -127,10 +126,10 @@ impl UnconfirmedMessages {
             return 0;
         }
 
-        let wait = simulation::time_limit(RESEND_AFTER);
+        let wait = |it: &InFlight| simulation::time_limit(RESEND.limit(it.repetitions));
         let numbered =
             (self.first..).zip(&mut self.messages).filter_map(|(number, it)| Some((number, it.as_mut()?)));
-        for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait * it.wait_factor) {
+        for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait(it)) {
             in_flight.repeat(now);
             self.unsent.push_back(Unsent::Delivery(number));
         }
@@ -210,7 +209,7 @@ impl InFlight {
         let sent = seconds(now).saturating_sub(self.since.elapsed().as_secs() as u32);
         self.delivery.key = self.delivery.key.map(|key| key.repeated(sent));
         self.since = Instant::now();
-        self.wait_factor = WAIT_FACTOR_MAX.min(2 * self.wait_factor);
+        self.repetitions += 1;
     }
 
     /// Whether [`Deliveries::expect_receipt`] has made this entry.
@@ -231,7 +230,7 @@ impl InFlight {
                 routed: RoutedMessage::Input(Session::ID, address, input),
                 delivery,
                 since: self.since,
-                wait_factor: 1,
+                repetitions: 0,
             }
         };
         let all = to.into_iter().map(one).collect();
@@ -242,21 +241,57 @@ impl InFlight {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use muster_proto::stanza::MessageType;
 
     use super::*;
+
+    /// Sends a message in each of 100 seconds. The receiver confirms after `delay`, and loses the first message.
+    /// Returns the number of repetitions, and of the messages that stay unconfirmed.
+    async fn exchange(delay: u32) -> (usize, usize) {
+        let mut link = UnconfirmedMessages::default();
+        let mut confirmations = VecDeque::new();
+        let mut repeated = 0;
+
+        for second in 0..1_000 {
+            while let Some((_, number)) = confirmations.pop_front_if(|(at, _)| *at <= second) {
+                link.take(number);
+            }
+            repeated += link.queue_late(ClusterTime::default());
+            if second < 100 {
+                let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
+                let number = link.push(routed, DeliveryContext::default());
+                link.unsent.push_back(Unsent::Delivery(number));
+            }
+            while let Some(Unsent::Delivery(number)) = link.unsent.pop_front() {
+                confirmations.extend((second > 0).then_some((second + delay, number)));
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        (repeated, link.count)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_node_confirms_all_messages_and_gets_few_repetitions() {
+        assert_eq!(exchange(1).await, (1, 0));
+        for (delay, repeated_max) in [(35, 20), (45, 50), (120, 300)] {
+            let (repeated, unconfirmed) = exchange(delay).await;
+            assert!(repeated <= repeated_max && unconfirmed == 0, "{delay} s: {repeated}, {unconfirmed}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_late_confirmation_settles_a_message_that_was_repeated() {
         let mut link = UnconfirmedMessages::default();
         let routed = RoutedMessage::Fanout(Stanza::message(MessageType::Chat), vec![]);
         let late = link.push(routed.clone(), DeliveryContext::default());
-        tokio::time::advance(2 * RESEND_AFTER).await;
+        tokio::time::advance(2 * RESEND.first).await;
         link.push(routed, DeliveryContext::default());
 
         assert_eq!(link.queue_late(ClusterTime::default()), 1);
         assert!(matches!(link.unsent.pop_front(), Some(Unsent::Delivery(number)) if number == late));
-        tokio::time::advance(2 * RESEND_AFTER).await;
+        tokio::time::advance(2 * RESEND.first).await;
         assert_eq!(link.queue_late(ClusterTime::default()), 0, "a slow node gets more time");
         assert!(link.take(late).is_some());
     }

@@ -64,6 +64,7 @@ pub fn assemble(parts: ContextParts, more: Vec<KindSpec>, of_sites: &[KindSpec])
     context.requests.register::<crate::services::broadcasts::CountSessions>(&context);
     context.requests.register::<crate::services::broadcasts::ReloadGroup>(&context);
     context.requests.register::<crate::services::accounts::api_tokens::SiteHasToken>(&context);
+    context.requests.register::<crate::services::accounts::locks::HasLockMessages>(&context);
     context.requests.register::<crate::services::accounts::operate::Operate>(&context);
     context.requests.register::<crate::services::accounts::sweep::SweepPages>(&context);
     context

@@ -53,7 +53,7 @@ impl System {
     /// # Errors
     /// It is not known whether the order was carried out.
     pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), RequestError> {
-        self.context().order_until_safe(account, order).await
+        self.context().order_until_safe(account, order, |done| DeliveryContext::new(done, None)).await
     }
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many

@@ -3,6 +3,7 @@
 //! A lock holds while either clock says so. The cluster time excludes nodes with a wrong date. The date excludes the command line.
 //!
 //! A paused holder can outlast its lock. So each of its batches has a [condition](Write::Require): the store still has this lock.
+//! Its messages to accounts and rooms have [the same condition](Message::Require).
 
 use std::time::Duration;
 
@@ -80,7 +81,6 @@ impl Lock {
     }
 
     /// Fails after half of the lifetime, so that a step that begins now usually ends before the lock expires.
-    /// Messages to accounts and rooms have only this protection.
     pub(crate) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
         (host.clocks().now.0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
     }
@@ -187,7 +187,10 @@ impl<H: AccountEnvironment> AccountEnvironment for FencedEnvironment<'_, H> {
         self.host.delete_file(place)
     }
 
-    fn deliver(&self, messages: Vec<Message>) -> impl Future<Output = bool> {
+    fn deliver(&self, mut messages: Vec<Message>) -> impl Future<Output = bool> {
+        if messages.iter().any(|it| matches!(it, Message::Order(..) | Message::Stanza(_))) {
+            messages.insert(0, Message::Require(self.condition.clone()));
+        }
         self.host.deliver(messages)
     }
 }

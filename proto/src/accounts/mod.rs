@@ -125,6 +125,10 @@ pub enum Message {
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
     /// After a timeout they are sent nevertheless, and the delivery fails.
     Barrier,
+    /// Orders and stanzas are sent only if this condition of a lock holds. They belong to that lock until they are handled.
+    Require(Write),
+    /// The delivery fails unless all nodes report that no message belongs to the lock of this account any more.
+    AwaitLockMessages(BareJid),
 }
 
 /// An operation on one account. It crosses links between sites as JSON.

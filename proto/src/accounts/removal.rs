@@ -111,10 +111,10 @@ pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> 
         true => complete(&lock.fence(host), address, &lock).await,
         false => erase_without_cluster(&lock.fence(host), address).await,
     };
-    if purged.is_ok() && lock.check(host).is_ok() {
+    lock.release(host).await;
+    if purged.is_ok() {
         host.release_name(address).await;
     }
-    lock.release(host).await;
     files::delete_due(host, address.domain().as_str()).await?;
     match purged {
         Err(AccountError::NotPurged | AccountError::Site(_)) => Ok(()),
@@ -307,6 +307,11 @@ async fn notify_holders(
     let mut is_complete = true;
     for index in [MEMBERSHIPS.table, PUBSUB_MEMBERSHIPS.table, REFERENCES.table] {
         is_complete &= notify_all(host, address, index.name_set(), lock).await?;
+    }
+
+    // A notice of an earlier attempt can still be on its way. It must not reach the next account of this name.
+    if is_complete && host.has_cluster() {
+        is_complete = host.deliver(vec![Message::AwaitLockMessages(address.clone())]).await;
     }
     Ok(is_complete)
 }

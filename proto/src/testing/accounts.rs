@@ -163,7 +163,10 @@ impl AccountEnvironment for TestHost<'_> {
                         domains.update(&domain.name, |it| it.admins.retain(|admin| *admin != account));
                     }
                 }
-                Message::Barrier | Message::Removed(..) => {}
+                Message::Barrier
+                | Message::Removed(..)
+                | Message::Require(_)
+                | Message::AwaitLockMessages(_) => {}
             }
         }
         world.run();

@@ -3,6 +3,7 @@
 mod added_kind;
 mod closing;
 mod crowds;
+mod fences;
 mod filters;
 mod groups;
 mod guests;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::environment::set_clock_error;
 use crate::history::History;
-use crate::network::{HostId, Network, OUTSIDE};
+use crate::network::{HostId, Network, OUTSIDE, StalledConnections};
 use crate::nodes::Nodes;
 use crate::note;
 use crate::rng::Rng;
@@ -74,15 +74,23 @@ pub struct Stall {
     pub is_mutual: bool,
     /// Each connection that replaces the stalled one stalls too.
     pub is_persistent: bool,
+    /// Such a connection stalls only after its handshake.
+    pub passes_handshakes: bool,
 }
 
 impl Stall {
-    async fn play(self, network: &Network, lasts: Duration) {
+    /// A stall of the present connection in one direction.
+    pub fn new(from: HostId, to: HostId) -> Self {
+        Self { from, to, is_mutual: false, is_persistent: false, passes_handshakes: true }
+    }
+
+    pub(crate) async fn play(self, network: &Network, lasts: Duration) {
         let opened_before = Instant::now() + if self.is_persistent { lasts } else { Duration::ZERO };
+        let connections = StalledConnections { opened_before, passes_handshakes: self.passes_handshakes };
         let switch = |is_on: bool| {
-            network.stall(self.from, self.to, is_on.then_some(opened_before));
+            network.stall(self.from, self.to, is_on.then_some(connections));
             if self.is_mutual {
-                network.stall(self.to, self.from, is_on.then_some(opened_before));
+                network.stall(self.to, self.from, is_on.then_some(connections));
             }
         };
         for_a_time(lasts, switch).await;
@@ -193,7 +201,13 @@ pub fn overlap(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     if has_stall {
         let from = rng.below(nodes);
         let to = (from + 1 + rng.below(nodes - 1)) % nodes;
-        let stall = Stall { from, to, is_mutual: rng.one_in(3), is_persistent: rng.one_in(3) };
+        let stall = Stall {
+            from,
+            to,
+            is_mutual: rng.one_in(3),
+            is_persistent: rng.one_in(3),
+            passes_handshakes: rng.one_in(2),
+        };
         let is_long = stall.is_persistent && rng.one_in(2);
         acts.push(ScheduledFault {
             at: at - Duration::from_millis(1_000) + rng.millis(0, 1_050),

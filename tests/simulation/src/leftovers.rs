@@ -14,8 +14,15 @@ use crate::invariant::Invariant;
 use crate::oracle::Oracle;
 
 const RECEIVER: &str = "sessions";
-/// A session waits eleven minutes for its client. Its account then keeps its idempotency keys a little longer.
-const QUIET_TIME_MAX: Duration = Duration::from_secs(1_430);
+/// A session waits eleven minutes for its client. The rest is the time until it notices the loss, and until its account ends.
+const SESSION_TIME_MAX: Duration = Duration::from_secs(740);
+
+/// The time for which an idle account keeps its idempotency keys.
+pub(crate) fn key_retention() -> Duration {
+    Duration::from_secs(
+        muster_actors::key_retention_seconds(Options::default().limits.resume_seconds_max).into(),
+    )
+}
 
 /// Adds a receiver for the events of sessions. Without a sender, they stay in the store.
 pub(crate) fn configure(options: &mut Options) {
@@ -32,7 +39,7 @@ pub(crate) fn count(scene: &FaultTargets) -> (usize, usize) {
 /// Waits for the end of all entities. No client may be running.
 pub(crate) async fn check(scene: &FaultTargets, oracle: &Oracle) {
     let since = Instant::now();
-    while count(scene) != (0, 0) && since.elapsed() < QUIET_TIME_MAX {
+    while count(scene) != (0, 0) && since.elapsed() < SESSION_TIME_MAX + key_retention() {
         sleep(Duration::from_secs(10)).await;
     }
     if count(scene) != (0, 0) {

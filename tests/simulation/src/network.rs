@@ -33,6 +33,15 @@ pub enum Port {
     Sites,
 }
 
+/// The connections that a stall affects.
+#[derive(Clone, Copy)]
+pub struct StalledConnections {
+    /// Later connections work.
+    pub opened_before: Instant,
+    /// A connection stalls only after its handshake.
+    pub passes_handshakes: bool,
+}
+
 /// The network.
 #[derive(Clone)]
 pub struct Network(Arc<Shared>);
@@ -49,8 +58,8 @@ struct State {
     jitter_max: u64,
     cut: BTreeSet<(HostId, HostId)>,
     slow: BTreeMap<(HostId, HostId), Duration>,
-    /// The directions in which connections between nodes carry no messages, if they were opened before that time.
-    stalls: BTreeMap<(HostId, HostId), Instant>,
+    /// The directions in which connections between nodes carry no messages.
+    stalls: BTreeMap<(HostId, HostId), StalledConnections>,
     /// Delays that are no faults.
     distances: BTreeMap<(HostId, HostId), Duration>,
     /// Each direction of each connection, with its writer and its reader. `None`: nothing is recorded.
@@ -200,11 +209,11 @@ impl Network {
         }
     }
 
-    /// Holds back the messages from one node to another on connections that were opened before that time.
+    /// Holds back the messages from one node to another on these connections.
     /// Pings have their own connection, and still pass. `None` ends the stall.
-    pub fn stall(&self, from: HostId, to: HostId, opened_before: Option<Instant>) {
-        match opened_before {
-            Some(time) => self.0.state.lock().stalls.insert((from, to), time),
+    pub fn stall(&self, from: HostId, to: HostId, connections: Option<StalledConnections>) {
+        match connections {
+            Some(connections) => self.0.state.lock().stalls.insert((from, to), connections),
             None => self.0.state.lock().stalls.remove(&(from, to)),
         };
 
@@ -213,9 +222,9 @@ impl Network {
         }
     }
 
-    /// Whether a stall holds back the messages of a connection that was opened at that time.
-    pub fn is_stalled(&self, from: HostId, to: HostId, opened_at: Instant) -> bool {
-        self.0.state.lock().stalls.get(&(from, to)).is_some_and(|before| opened_at <= *before)
+    /// The stall that holds back the messages of a connection that was opened at that time.
+    pub fn stall_of(&self, from: HostId, to: HostId, opened_at: Instant) -> Option<StalledConnections> {
+        self.0.state.lock().stalls.get(&(from, to)).copied().filter(|it| opened_at <= it.opened_before)
     }
 
     /// Delays one direction.

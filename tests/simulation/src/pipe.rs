@@ -33,7 +33,9 @@ struct Direction {
     flying: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     last: Instant,
-    /// The arrival time of the first write that is no control frame. A stall holds back all data from there on.
+    /// The arrival time of the first write that is no control frame. It is the padding of the handshake.
+    padding_at: Option<Instant>,
+    /// The same for the next such write. A stall holds back all data from one of these times on.
     first_message_at: Option<Instant>,
     /// The end of the direction: after the data in transit, or at once.
     end: Option<(Instant, Closing)>,
@@ -67,6 +69,7 @@ impl Direction {
             flying,
             bytes: 0,
             last,
+            padding_at: None,
             first_message_at: None,
             end: None,
             reader: None,
@@ -178,8 +181,9 @@ impl AsyncRead for End {
         if !this.network.passes(peer, me) {
             return Poll::Pending;
         }
-        let is_stalled = this.network.is_stalled(peer, me, wire.opened_at);
-        let first_message = lane.first_message_at.filter(|_| is_stalled);
+        let stall = this.network.stall_of(peer, me, wire.opened_at);
+        let first_message =
+            stall.and_then(|it| if it.passes_handshakes { lane.first_message_at } else { lane.padding_at });
         let is_held = |at: Instant| first_message.is_some_and(|first| first <= at);
         let (now, mut read) = (Instant::now(), false);
         while buf.remaining() > 0
@@ -243,7 +247,9 @@ impl AsyncWrite for End {
         let at = this.network.arrival(me, peer, lane.last);
         lane.last = at;
         if !is_control_frame(bytes) {
-            lane.first_message_at.get_or_insert(at);
+            let first =
+                if lane.padding_at.is_none() { &mut lane.padding_at } else { &mut lane.first_message_at };
+            first.get_or_insert(at);
         }
         lane.bytes += bytes.len();
         lane.recording.iter().for_each(|recording| recording.lock().extend_from_slice(bytes));

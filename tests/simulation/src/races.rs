@@ -128,13 +128,13 @@ fn two_nodes_die() -> Script {
 
 /// No connection from another node to the room's node carries messages, for longer than every limit. A node joins meanwhile.
 pub fn link_carries_only_pings() -> Script {
-    let stall = Stall { from: 1, to: 0, is_mutual: false, is_persistent: true };
+    let stall = Stall { is_persistent: true, ..Stall::new(1, 0) };
     crowded(3, 4, 2_000, &[(700, 40_000, Fault::Stall(stall)), (1_000, 1_000, Join)])
 }
 
 /// Over 64 messages of the room go to the new owners, while older ones are stalled on their way to the node that stops.
 pub fn stop_beside_stalled_link() -> Script {
-    let stall = Stall { from: 0, to: 1, is_mutual: false, is_persistent: false };
+    let stall = Stall::new(0, 1);
     crowded(3, 6, 150, &[(500, 8_000, Fault::Stall(stall)), (1_000, 2_000, Drain(1))])
 }
 

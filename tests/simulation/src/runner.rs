@@ -411,14 +411,16 @@ async fn inject_and_time_drains(
     rng: &mut Rng,
 ) {
     let nodes = &scene.nodes;
-    // The last node that stops waits for a drained one, which may be about to stop too.
-    let waits_for_drained =
-        nodes.count() == 2 && acts.iter().any(|act| matches!(act.fault, fault::Fault::DrainAndStay(_)));
-    let is_well = !waits_for_drained && acts.iter().all(|act| act.fault.is_wanted());
+    let is_well = acts.iter().all(|act| act.fault.is_wanted());
+    // The last node that stops waits while the other one is drained, because that one may be about to stop too.
+    let stays =
+        acts.iter().filter(|act| nodes.count() == 2 && matches!(act.fault, fault::Fault::DrainAndStay(_)));
+    let wait_for_drained: Duration = stays.map(|act| act.lasts).sum();
+    let has_steps = limits.handover_step_entities < Limits::default().handover_step_entities;
+    let time_max = if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX };
 
     inject_faults(acts, scene, rng).await;
-    let has_steps = limits.handover_step_entities < Limits::default().handover_step_entities;
-    if is_well && nodes.longest_drain() > if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX } {
+    if is_well && nodes.longest_drain() > time_max + wait_for_drained {
         oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
     }
 }

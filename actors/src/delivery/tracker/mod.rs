@@ -370,6 +370,12 @@ impl DeliveryTracker {
         }
     }
 
+    /// Whether a new owner would repeat writes of the pending effects of that number.
+    pub fn has_writes(&self, number: u32) -> bool {
+        let is_write = |item: &Item| matches!(item, Item::Store(writes) if !writes.is_empty());
+        self.all_pending.iter().find(|it| it.number == number).is_some_and(|it| it.items.iter().any(is_write))
+    }
+
     /// The owner has died.
     pub fn count_death(&mut self) {
         self.failovers = self.failovers.saturating_add(1);
@@ -451,19 +457,15 @@ impl DeliveryTracker {
         source.is_some_and(|it| it.numbers.contains(key.number)) && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
-    /// Whether any input from the source of this key is recorded.
-    pub fn has_source(&self, key: IdempotencyKey) -> bool {
-        self.source(key.source).is_some()
-    }
-
     /// Whether the tracker knows the input only by a watermark of its source.
     pub fn is_confirmed(&self, key: IdempotencyKey) -> bool {
         self.source(key.source).is_some_and(|source| source.numbers.is_confirmed(key.number))
     }
 
     /// Whether the input is a repetition whose first attempt is older than the records of the tracker.
+    /// A source keeps its order, so the tracker lacks no input after the first one that it has.
     pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
-        key.first_sent().is_some_and(|sent| sent <= self.complete_since) && !self.contains(key)
+        key.first_sent().is_some_and(|sent| sent <= self.complete_since) && self.source(key.source).is_none()
     }
 
     /// Whether the input was handled before. If not, it is recorded.

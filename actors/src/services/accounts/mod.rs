@@ -3,6 +3,7 @@
 pub mod api_tokens;
 mod bearer;
 mod device_passwords;
+pub(crate) mod locks;
 pub mod operate;
 mod sources;
 pub(crate) mod sweep;
@@ -30,7 +31,7 @@ use tokio::time::{Instant, sleep};
 use crate::account_providers::AccountProviders;
 use crate::account_providers::removal_hooks::FileDeleter;
 use crate::context::NodeContext;
-use crate::delivery::completion::DeliveryContext;
+use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::other_sites::{NameChange, NodeEvent};
 use crate::overload::planned::pause_after;
 use crate::router::entity_requests::until_safe;
@@ -254,10 +255,20 @@ impl AccountEnvironment for AccountService {
 
     async fn deliver(&self, messages: Vec<Message>) -> bool {
         let Process::Node(context) = &self.process else { return false };
-        let (mut routed, mut is_done) = (vec![], true);
+        let mut routed = vec![];
+        let mut locks = vec![];
+        let mut is_done = true;
+
         for message in messages {
             match message {
                 Message::Barrier => is_done &= context.await_nodes().await,
+                Message::Require(condition) => {
+                    let Some(lock) = context.check_lock(condition).await else { return false };
+                    locks.push(lock);
+                }
+                Message::AwaitLockMessages(account) => {
+                    is_done &= context.are_lock_messages_handled(account).await
+                }
                 Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
                 Message::GroupChanged(id) => {
                     context.sites.notify(NodeEvent::GroupChanged);
@@ -272,12 +283,22 @@ impl AccountEnvironment for AccountService {
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }
+
+        // The references to the locks outlast a timeout of this call.
+        let delivery = |done: Completion| {
+            let locks = locks.clone();
+            let handled = Completion::new(move || {
+                drop(locks);
+                done.settle();
+            });
+            DeliveryContext::new(handled, None)
+        };
         let send = async |message| match message {
-            Message::Order(account, order) => context.order_until_safe(&account, order).await,
-            Message::Stanza(stanza) => {
-                until_safe(|done| context.route(stanza, DeliveryContext::new(done, None))).await
-            }
+            Message::Order(account, order) => context.order_until_safe(&account, order, delivery).await,
+            Message::Stanza(stanza) => until_safe(|done| context.route(stanza, delivery(done))).await,
             Message::Barrier
+            | Message::Require(_)
+            | Message::AwaitLockMessages(_)
             | Message::Broadcast(_)
             | Message::GroupChanged(_)
             | Message::Removed(..)

@@ -70,7 +70,9 @@ impl Moves {
     /// This node has performed an action for these slots.
     pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
         for slot_key in slots {
-            if let Some(moving) = self.slots.get_mut(*slot_key) {
+            if let Some(moving) =
+                self.slots.get_mut(*slot_key).filter(|it| it.handover.running() == Some(action))
+            {
                 moving.handover.finish(action);
                 if action == Action::Flush {
                     // The next owner may die with these entities, and then a later arrival needs their replicas.

@@ -171,7 +171,7 @@ fn a_notified_account_in_a_busy_room_is_passive_through_a_failover_and_a_handove
             sleep(Duration::from_secs(30)).await;
             assert!(has_entity(&scene) && !has_actor(&scene), "the idempotency keys have moved");
         }
-        sleep(Duration::from_secs(730)).await;
+        sleep(crate::leftovers::key_retention() + Duration::from_secs(40)).await;
         assert!(!has_entity(&scene));
         far_sends(&scene, &far_message()).await;
         is_notified(&scene, &mut far).await;

@@ -450,6 +450,15 @@ fn of_two_nodes_that_exchange_only_pings_one_leaves() {
     assert!(outcome.epoch > 8, "{}", outcome.history);
 }
 
+/// Regression: the node took slots again at once, so users waited for the same link again and again.
+#[test]
+fn a_node_takes_no_slots_while_its_link_drops_large_packets() {
+    let stall = Stall { is_persistent: true, passes_handshakes: false, ..Stall::new(1, 0) };
+    let outcome = hold(0, crowded(3, 4, 2_000, &[(700, 120_000, Fault::Stall(stall))]));
+    // Each of the three starts takes two views. Then one node leaves, joins and goes up.
+    assert_eq!(outcome.epoch, 9, "{}", outcome.history);
+}
+
 /// Regression: the drained node promoted its old replicas, which undid blocks and forked journals.
 #[test]
 fn a_drained_node_brings_back_no_old_state() {
@@ -461,7 +470,7 @@ fn a_drained_node_brings_back_no_old_state() {
 /// Regression: a cancelled drain dropped the only replica, and a stalled drain left with it.
 #[test]
 fn sessions_keep_a_replica_until_a_stalled_link_removes_their_owner() {
-    let stall = |from, to| Fault::Stall(Stall { from, to, is_mutual: false, is_persistent: true });
+    let stall = |from, to| Fault::Stall(Stall { is_persistent: true, ..Stall::new(from, to) });
     scenes_of(0..3, 3, &[(1_700, 40_000, stall(1, 0)), (2_000, 2_000, Fault::DrainAndStay(1))]);
     scenes_of(0..3, 3, &[(1_700, 40_000, stall(2, 1)), (2_000, 10_000, Fault::Drain(0))]);
 }

@@ -1,0 +1,115 @@
+//! Removes an entity whose state is no longer valid: after a move to another site, or a loss of commits.
+
+use actix::Context;
+use muster_proto::machine::Input;
+use muster_proto::stanza::Condition;
+
+use super::{Call, CommitPipeline, EntityActor, EntityKind, Exit, State};
+use crate::state::registry::MUST_DELIVER_MAX;
+use crate::state::stops::STORE;
+
+// queue: Stanzas for an evicted entity | as for a mailbox | FIFO | – | The stanza is refused.
+
+/// An eviction that waits for the revocation of replicas.
+pub(super) struct Eviction {
+    /// The calls for the next entity at this address.
+    calls: Vec<Call>,
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// See [`Call::Evict`].
+    pub(super) fn evict(&mut self, ctx: &mut Context<Self>) {
+        if !matches!(self.state, State::Ready(_)) {
+            return;
+        }
+        // The flush of the slot follows the removal of the replicas, so the next owner starts after it.
+        if self.exit.is_handover() {
+            self.replica.end::<M>(&self.context, &self.address);
+            return self.retire_and_forward(ctx);
+        }
+
+        self.state = State::Gone;
+        self.commits = CommitPipeline::default();
+        self.detach_writes();
+        self.exit = Exit::Eviction(Box::new(Eviction { calls: self.inbox.take_all() }));
+
+        // The next entity at this address knows of no replica, and would commit without revoking it.
+        self.replica.revoke_all::<M>(&self.context, &self.address);
+        self.continue_ending(ctx);
+    }
+
+    /// Keeps a call until the replicas are revoked.
+    pub(super) fn hold_during_eviction(&mut self, call: Call, ctx: &mut Context<Self>) {
+        let Exit::Eviction(eviction) = &mut self.exit else { return };
+        match call {
+            // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
+            Call::Leave(STORE) => {
+                self.finish_eviction(ctx);
+                self.report_left();
+            }
+            // The window of a connection bounds the inputs of its client.
+            Call::Input(input @ Input::Stanza(_), delivery) if eviction.calls.len() >= MUST_DELIVER_MAX => {
+                self.context.refuse(input, Condition::ResourceConstraint, delivery);
+            }
+            call => eviction.calls.push(call),
+        }
+    }
+
+    /// Ends an evicted entity. Its waiting inputs go to the next entity at this address.
+    pub(super) fn finish_eviction(&mut self, ctx: &mut Context<Self>) {
+        let Exit::Eviction(eviction) = std::mem::replace(&mut self.exit, Exit::None) else { return };
+
+        self.retire(ctx);
+        for call in eviction.calls {
+            self.dispatch(call, ctx);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jid::BareJid;
+    use muster_cluster::State::{Joining, Up};
+    use muster_proto::hooks::Features;
+    use muster_proto::machine::Machine;
+    use muster_proto::session::Session;
+    use muster_proto::session::offline::OFFLINE;
+    use muster_proto::stanza::Stanza;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::delivery::completion::DeliveryContext;
+    use crate::delivery::tracker::DeliveryTracker;
+    use crate::message::body::EntitySnapshot;
+    use crate::router::entity_requests::until_safe;
+    use crate::testing;
+
+    #[actix::test]
+    async fn an_evicted_entity_keeps_its_address_until_its_replica_is_revoked() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        context.membership.set_table(testing::table(2, &[("me", 7, Up), ("holder", 8, Joining)]).into());
+        let juliet = BareJid::new("juliet@capulet.lit").unwrap();
+        let slot = crate::state::replicas::slot_of(&juliet);
+        let registry = context.kinds.of::<Session>();
+        let machine = Box::new(<Session as Machine>::new(juliet.clone()));
+        let tracker = DeliveryTracker::new(context.now(), 1);
+        registry.adopt(slot, &juliet, EntitySnapshot { machine, tracker, old_holders: vec![8] });
+
+        // The last call shows that the entity has handled the others.
+        let (answer, handled) = oneshot::channel();
+        for call in [Call::Resume, Call::Evict, Call::EvictAtRest(answer)] {
+            registry.call_if_running(slot, &juliet, call);
+        }
+        handled.await.unwrap_err();
+        assert!(registry.is_running(slot, &juliet));
+
+        let xml = "<message xmlns='jabber:client' from='romeo@capulet.lit/a' to='juliet@capulet.lit' \
+                   type='chat'><body>Hist!</body></message>";
+        let delivered = until_safe(|done| {
+            context.route(Stanza::parse(xml.as_bytes()).unwrap(), DeliveryContext::new(done, None));
+            context.handle_revoked(8);
+        });
+        delivered.await.unwrap();
+        assert_eq!(OFFLINE.count(&juliet).read(&*context.storage).await, Ok(1));
+    }
+}

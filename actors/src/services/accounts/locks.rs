@@ -1,0 +1,50 @@
+//! Fences the messages of an operation that can have lost its lock.
+//!
+//! A node records its messages first, and then lets the store check the lock. So a later holder of the lock finds that record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_proto::site::SiteId;
+use muster_proto::store::Write;
+use serde::{Deserialize, Serialize};
+
+use crate::context::NodeContext;
+use crate::requests::Request;
+use crate::state::lock_messages::LockReference;
+use crate::storage::Batch;
+
+/// Asks whether a node has unhandled messages under the lock of this account.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HasLockMessages(BareJid);
+
+impl Request for HasLockMessages {
+    const NAME: &'static str = "has-lock-messages";
+    const TIME_MAX: Duration = Duration::from_secs(3);
+    type State = NodeContext;
+    type Response = bool;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
+        Ok(context.lock_messages.has_open(self.0.as_str()))
+    }
+}
+
+impl NodeContext {
+    /// Permits messages under the lock with this condition. `None`: the lock may have another holder.
+    pub(super) async fn check_lock(&self, condition: Write) -> Option<LockReference> {
+        let me = self.membership.me();
+        let reference = self.lock_messages.open(&condition.key().owner);
+        self.storage.write(Batch::unfenced(vec![condition])).await.ok()?;
+
+        // A later holder has not asked this node while it was no member.
+        (self.membership.me() == me && !self.is_fenced()).then_some(reference)
+    }
+
+    /// Whether all members report that they have no unhandled message under the lock of this account.
+    pub(super) async fn are_lock_messages_handled(&self, account: BareJid) -> bool {
+        let request = HasLockMessages(account);
+        let answers = self.requests.ask_each(self.membership.active_others(), &request).await;
+        !self.lock_messages.has_open(request.0.as_str()) && answers.iter().all(|it| matches!(it, Ok(false)))
+    }
+}
