@@ -18,7 +18,7 @@ long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and
 	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
 .PHONY: long-model
-long-model: needs ## Explore all orders of events of replicas and handovers with a model checker
+long-model: needs ## Explore the orders of events of views, replicas, handovers and duplicates with a model checker
 	$(BUILD) $(OPTIMISED) --features muster-model/check --bin muster-model
 	$(TARGET)/debug/muster-model
 

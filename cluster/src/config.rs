@@ -1,5 +1,6 @@
 //! The configuration of a node and its cluster. Every limit is finite.
 
+use std::hash::{Hash, Hasher};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -45,6 +46,13 @@ pub struct ProcessLock {
     pub id: String,
     /// Whether this process got the lock. Otherwise another process holds it.
     pub is_held: bool,
+}
+
+/// A configuration never changes, so the node's name identifies it within the hash of a state machine.
+impl Hash for Config {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.node.hash(hasher);
+    }
 }
 
 impl Config {

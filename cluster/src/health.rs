@@ -94,7 +94,7 @@ impl Fitness {
 }
 
 /// What the membership of a node does about its fitness.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Advice {
     /// The node may enter the view and go up, with this share of its slots in percent. With zero, it only enters.
     Serve(u8),

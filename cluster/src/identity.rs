@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Config, Incarnation, Keyring, NodeId, State, View};
 
 /// The user of a store. A node writes its identity into the view when it enters.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Identity {
     /// Nodes with links and gossip. The store belongs to them also while all of them are stopped.

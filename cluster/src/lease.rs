@@ -8,21 +8,21 @@
 
 use std::time::Duration;
 
-use crate::map::HashMap;
+use crate::map::{HashMap, Unordered};
 use crate::{Incarnation, View};
 
 /// How long an answer is valid, from when its ping was sent.
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
 /// How long a peer does not vote against a node that it has heard: the lease, and a margin for clocks of different
 /// speed.
-pub(crate) const PROMISE: Duration = Duration::from_millis(2500);
+pub const PROMISE: Duration = Duration::from_millis(2500);
 /// This node asks for the store's key when the answers of its peers last for less than this.
 const KEY_CLAIM_MARGIN: Duration = Duration::from_secs(1);
 /// Interval between two requests for the key.
 const KEY_CLAIM_EVERY: Duration = Duration::from_millis(400);
 
 /// The state from which this node derives its lease.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Lease {
     me: Incarnation,
     /// The node has no network, so no other node can be an owner.
@@ -31,13 +31,13 @@ pub(crate) struct Lease {
     voters: Vec<Incarnation>,
     /// The epoch of the last view that changed the number of voters.
     resized_in_epoch: Option<u64>,
-    peers: HashMap<Incarnation, Peer>,
+    peers: Unordered<HashMap<Incarnation, Peer>>,
     /// When the store was last asked for the key, and when the last successful request was made.
     key_requested_at: Option<Duration>,
     key_granted_at: Option<Duration>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Peer {
     /// When the last answered ping was sent.
     answered: Option<Duration>,
@@ -49,7 +49,7 @@ struct Peer {
 
 impl Lease {
     pub(crate) fn new(me: Incarnation, is_stand_alone: bool) -> Lease {
-        let (voters, peers) = (Vec::new(), HashMap::default());
+        let (voters, peers) = (Vec::new(), Unordered::default());
         Lease {
             me,
             is_stand_alone,

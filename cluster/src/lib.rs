@@ -19,7 +19,9 @@ mod link;
 mod log_throttle;
 pub mod map;
 pub mod marks;
-mod membership;
+// Public only for the model checker.
+#[doc(hidden)]
+pub mod membership;
 mod metrics;
 mod node_id;
 pub mod priority;

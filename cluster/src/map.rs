@@ -1,7 +1,8 @@
 //! Hash maps with a random key for each process. A simulation uses a fixed key, so that it can repeat the order of
 //! iteration.
 
-use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
+use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
+use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
 use crate::simulation;
@@ -32,5 +33,39 @@ impl BuildHasher for KeyedHasher {
         let mut hasher = DefaultHasher::new();
         hasher.write_u64(self.0);
         hasher
+    }
+}
+
+/// A map or set whose hash does not depend on its order. The model checker recognises states by their hashes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unordered<C>(C);
+
+impl<C> Deref for Unordered<C> {
+    type Target = C;
+
+    fn deref(&self) -> &C {
+        &self.0
+    }
+}
+
+impl<C> DerefMut for Unordered<C> {
+    fn deref_mut(&mut self) -> &mut C {
+        &mut self.0
+    }
+}
+
+impl<K: Hash + Ord, V: Hash> Hash for Unordered<HashMap<K, V>> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let mut entries = Vec::from_iter(&self.0);
+        entries.sort_unstable_by_key(|(key, _)| *key);
+        entries.hash(hasher);
+    }
+}
+
+impl<K: Hash + Ord> Hash for Unordered<HashSet<K>> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let mut keys = Vec::from_iter(&self.0);
+        keys.sort_unstable();
+        keys.hash(hasher);
     }
 }

@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use crate::health::Advice;
 use crate::lease::Lease;
-use crate::map::HashSet;
+pub use crate::lease::PROMISE;
+use crate::map::{HashSet, Unordered};
 use crate::{Config, Conflict, Incarnation, Limits, Member, NodeId, State, View};
 pub(crate) use suspicion::GRACE_MAX;
 use suspicion::{MISSING_AFTER, Suspicion};
@@ -36,8 +37,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const RESIGNED_FOR: Duration = Duration::from_millis(100);
 
 /// The state that the node wants to have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DesiredState {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum DesiredState {
     /// In the view, without slots.
     Joining,
     /// Up, as soon as it has links to a majority.
@@ -57,8 +58,8 @@ impl DesiredState {
 }
 
 /// An event.
-#[derive(Debug)]
-pub(crate) enum Input {
+#[derive(Clone, Debug, Hash)]
+pub enum Input {
     /// The register was read.
     Loaded(Option<View>),
     /// The register accepted the proposal, or had a newer view.
@@ -109,19 +110,19 @@ pub(crate) enum Input {
 }
 
 /// A peer's entry in gossip. It is evidence, not proof.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct GossipEntry {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct GossipEntry {
     /// Whether gossip considers the peer alive.
-    pub(crate) alive: bool,
+    pub alive: bool,
     /// The number of links that the peer reports as missing.
-    pub(crate) missing: u16,
+    pub missing: u16,
     /// Whether the peer reaches the register and can write for others. None: its version does not report it.
-    pub(crate) register: Option<bool>,
+    pub register: Option<bool>,
 }
 
 /// An action.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Effect {
+pub enum Effect {
     /// Read the register.
     Load,
     /// Ask the store for its key, for the view of that epoch.
@@ -147,8 +148,8 @@ pub(crate) enum Effect {
 }
 
 /// A node's knowledge of its cluster, and its own desired state.
-#[derive(Debug)]
-pub(crate) struct Membership {
+#[derive(Clone, Debug, Hash)]
+pub struct Membership {
     /// This node's entry in the view.
     me: Member,
     /// The node has no network, so no other node can be up.
@@ -165,7 +166,7 @@ pub(crate) struct Membership {
     lease: Lease,
     /// Members against which this node has voted in this view. It does not answer their pings. If the set contains this
     /// node, it no longer acts as an owner.
-    voted_against: HashSet<Incarnation>,
+    voted_against: Unordered<HashSet<Incarnation>>,
     /// When this node proposed to lose its own vote, if the view has not changed since.
     resigned: Option<Duration>,
     /// The running call to the register, and the view that it proposes.
@@ -190,16 +191,12 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn new(
-        me: Member,
-        desired_state: DesiredState,
-        is_stand_alone: bool,
-        limits: &Limits,
-    ) -> Membership {
+    /// A node that has not read the register yet.
+    pub fn new(me: Member, desired_state: DesiredState, is_stand_alone: bool, limits: &Limits) -> Membership {
         Membership {
             suspicion: Suspicion::new(limits.silence_max),
             lease: Lease::new(me.incarnation, is_stand_alone),
-            voted_against: HashSet::default(),
+            voted_against: Unordered::default(),
             me,
             is_stand_alone,
             config: None,
@@ -233,17 +230,17 @@ impl Membership {
     }
 
     /// The current view.
-    pub(crate) fn view(&self) -> &View {
+    pub fn view(&self) -> &View {
         &self.view
     }
 
     /// Whether the register answered the last call.
-    pub(crate) fn is_register_up(&self) -> bool {
+    pub fn is_register_up(&self) -> bool {
         self.is_register_up
     }
 
     /// The time until which this node may act as an owner. [`Duration::MAX`]: no limit.
-    pub(crate) fn lease(&self) -> Duration {
+    pub fn lease(&self) -> Duration {
         let gave_up = self.voted_against.contains(&self.me.incarnation);
         if (self.is_evicted || self.left || gave_up) && !self.is_stand_alone {
             Duration::ZERO
@@ -255,13 +252,13 @@ impl Membership {
     /// Whether answers to this peer's pings contain a promise. A node that has proposed to lose its own vote may be out
     /// of the view without knowing it, so its promises soon end. Other nodes remove no member for
     /// [`crate::lease::PROMISE`] after the voters have changed; that is longer than a lease plus this delay.
-    pub(crate) fn promises(&self, peer: Incarnation, now: Duration) -> bool {
+    pub fn promises(&self, peer: Incarnation, now: Duration) -> bool {
         let may_be_out = self.resigned.is_some_and(|at| now.saturating_sub(at) >= RESIGNED_FOR);
         !self.voted_against.contains(&peer) && !may_be_out
     }
 
     /// The number of members that are up and whose links have been missing for a while.
-    pub(crate) fn missing(&self, now: Duration) -> u16 {
+    pub fn missing(&self, now: Duration) -> u16 {
         let missing = self.suspicion.missing(&self.view, now, MISSING_AFTER);
         u16::try_from(missing.count()).unwrap_or(u16::MAX)
     }
@@ -272,7 +269,7 @@ impl Membership {
     }
 
     /// Whether this node left by its own decision.
-    pub(crate) fn left(&self) -> bool {
+    pub fn left(&self) -> bool {
         self.left
     }
 
@@ -285,7 +282,7 @@ impl Membership {
     }
 
     /// Handles one input and appends the resulting actions to `out`, in order.
-    pub(crate) fn handle(&mut self, input: Input, now: Duration, out: &mut Vec<Effect>) {
+    pub fn handle(&mut self, input: Input, now: Duration, out: &mut Vec<Effect>) {
         // This comes first. If this node itself was suspended, silence of others during that time does not count.
         self.suspicion.tick(now);
         match input {

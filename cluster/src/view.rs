@@ -61,7 +61,7 @@ pub enum State {
 }
 
 /// A node's entry in the view.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The node's stable name.
     pub node: NodeId,
@@ -164,7 +164,7 @@ fn known_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Roles, D::E
 }
 
 /// The members of the cluster. Views are ordered by epoch, and every node computes the same owners from the same view.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct View {
     /// The epoch rises by one with each change, and by more with a recovery. Zero: no view yet.
     pub epoch: u64,

@@ -10,7 +10,7 @@ use crate::{Member, NodeId, View};
 const HISTORY_MAX: usize = 16;
 
 /// The change that one view made.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ViewChange {
     /// Members that were changed or removed, in their previous state.
     pub was: Vec<Member>,

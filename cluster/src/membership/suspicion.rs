@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Effect, GossipEntry};
 use crate::lease::PROMISE;
 use crate::link::LARGE_CLUSTER_PEERS;
-use crate::map::{HashMap, HashSet};
+use crate::map::{HashMap, HashSet, Unordered};
 use crate::{Incarnation, Member, State, View};
 
 /// Interval between two requests for votes on a suspect. A vote is valid a few times as long.
@@ -43,12 +43,12 @@ const GRACE_STEP: Duration = Duration::from_secs(1);
 pub(crate) const GRACE_MAX: Duration = Duration::from_secs(15);
 
 /// Information about all other members that are not down.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct Suspicion {
     /// The limit of silence without a grace.
     usual_silence_max: Duration,
     pub(super) grace: Duration,
-    peers: HashMap<Incarnation, PeerState>,
+    peers: Unordered<HashMap<Incarnation, PeerState>>,
     ticked: Duration,
     voters: Vec<Incarnation>,
     /// When the voters last changed. Promises that other nodes made under the previous view hold for a while.
@@ -65,7 +65,7 @@ pub(super) struct Verdict {
     pub(super) needs_key: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 struct PeerState {
     link: Link,
     /// The member has never been up, so it owns nothing. It is removed only if its process is dead. Otherwise it would
@@ -75,10 +75,10 @@ struct PeerState {
     gossiped: Option<GossipEntry>,
     asked: Option<Duration>,
     /// The nodes that agreed that the peer is lost, and when.
-    agreed: HashMap<Incarnation, Duration>,
+    agreed: Unordered<HashMap<Incarnation, Duration>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Link {
     Up {
         heard: Duration,
@@ -98,7 +98,7 @@ impl Suspicion {
         Suspicion {
             usual_silence_max: silence_max,
             grace: Duration::ZERO,
-            peers: HashMap::default(),
+            peers: Unordered::default(),
             ticked: Duration::ZERO,
             voters: Vec::new(),
             changed: None,
@@ -126,7 +126,7 @@ impl Suspicion {
                 is_new: false,
                 gossiped: None,
                 asked: None,
-                agreed: HashMap::default(),
+                agreed: Unordered::default(),
             });
             state.is_new = member.state == State::Joining && !member.voter;
         }

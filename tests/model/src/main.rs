@@ -1,14 +1,15 @@
 //! A model checker for the state machines [`Handover`](muster_cluster::handover::Handover) and
-//! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`]. [`Duplicates`] is a separate model.
+//! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`]. [`Duplicates`] and [`views`] are separate models.
 //!
 //! The state machines are those of the server. The model supplies their surroundings: views, links, one entity and one sender.
 //! It has no clock. Each event can take any time, and a view can remove any node at any moment, as a timeout can.
 //!
-//! The model assumes two things that other tests check. All nodes get the same views in the same order.
+//! The model assumes two things that [`views`] checks. All nodes get the same views in the same order.
 //! A node has stopped when the view that removes it is written. The second assumption is the lease, which needs clocks of similar speed.
 
 mod duplicates;
 mod node;
+mod views;
 mod world;
 
 use std::fmt::Debug;
@@ -111,6 +112,8 @@ impl Model for Scenario {
 }
 
 fn main() {
+    views::check_all();
+
     let changes = Scenario { nodes: 3, planned: 1, faults: 2, changes: 2, messages: 0, without: None };
     let messages = Scenario { changes: 0, messages: 2, ..changes };
     let scenarios = [
