@@ -5,6 +5,8 @@
 //! longer than the lease, removing a node needs a majority, and two majorities share a member. So an owner stops before
 //! the next one starts. With an even number of voters the store gives one more vote, through a key that one node holds
 //! at a time.
+//!
+//! The key only extends a lease. After a gap, another node can have held the key and proposed a removal that is still on its way.
 
 use std::time::Duration;
 
@@ -35,6 +37,8 @@ pub(crate) struct Lease {
     /// When the store was last asked for the key, and when the last successful request was made.
     key_requested_at: Option<Duration>,
     key_granted_at: Option<Duration>,
+    /// Whether this node still had its lease when it got the key.
+    key_extends_lease: bool,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -59,6 +63,7 @@ impl Lease {
             peers,
             key_requested_at: None,
             key_granted_at: None,
+            key_extends_lease: false,
         }
     }
 
@@ -96,7 +101,8 @@ impl Lease {
     }
 
     /// The store was asked for the key at that time, and gave it or refused.
-    pub(crate) fn claimed(&mut self, asked: Duration, granted: bool) {
+    pub(crate) fn claimed(&mut self, asked: Duration, granted: bool, now: Duration) {
+        self.key_extends_lease = now < self.until();
         self.key_granted_at = if granted { Some(asked) } else { None };
     }
 
@@ -105,8 +111,8 @@ impl Lease {
         if self.is_stand_alone {
             return Duration::MAX;
         }
-        let key =
-            self.key_granted_at.filter(|_| self.is_even() && self.is_settled()).map(|asked| asked + LEASE);
+        let key_counts = self.key_extends_lease && self.is_even() && self.is_settled();
+        let key = self.key_granted_at.filter(|_| key_counts).map(|asked| asked + LEASE);
         self.nth_vote(self.peers_votes().chain(key).collect())
     }
 
@@ -256,11 +262,21 @@ mod tests {
         assert!(!lease.should_claim(false, at(1500)), "there is time");
         assert!(lease.should_claim(false, at(2001)));
         assert!(!lease.should_claim(false, at(2100)), "it has just been asked");
-        lease.claimed(at(2001), true);
+        lease.claimed(at(2001), true, at(2002));
         assert_eq!(lease.until(), at(4001));
         assert!(lease.has_key(at(4000)) && !lease.has_key(at(4001)));
-        lease.claimed(at(3500), false);
+        lease.claimed(at(3500), false, at(3501));
         assert_eq!(lease.until(), at(3000));
+    }
+
+    #[test]
+    fn the_key_does_not_restore_an_expired_lease() {
+        let mut lease = lease(2);
+        lease.answered(Incarnation(2), at(1000));
+        lease.claimed(at(2900), true, at(3000));
+
+        assert_eq!(lease.until(), at(3000));
+        assert!(lease.has_key(at(3000)), "this node can still remove the other one");
     }
 
     #[test]

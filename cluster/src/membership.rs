@@ -348,7 +348,7 @@ impl Membership {
     }
 
     fn claimed(&mut self, asked: Duration, granted: bool, now: Duration) {
-        self.lease.claimed(asked, granted);
+        self.lease.claimed(asked, granted, now);
         if !granted {
             // There may be a newer view.
             self.load_at = now;
