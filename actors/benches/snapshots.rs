@@ -7,9 +7,9 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use jid::{BareJid, FullJid};
-use muster_cluster::bench;
+use muster_cluster::{Incarnation, bench};
 use muster_proto::hooks::States;
-use muster_proto::machine::{ClusterTime, Machine, SocketId};
+use muster_proto::machine::{ClusterTime, Machine, SessionId, SocketId};
 use muster_proto::room::affiliations::{Affiliation, Role};
 use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room};
@@ -19,7 +19,7 @@ use muster_proto::sm_queue::{SmQueue, UnackedStanza};
 use muster_proto::stanza::Stanza;
 
 const RUNS: usize = 7;
-const SOCKET: SocketId = SocketId { node: 1, number: 1 };
+const SOCKET: SocketId = SocketId { node: Incarnation(1), number: 1 };
 
 fn stanza(name: &str, bytes: usize) -> Stanza {
     let text = format!(
@@ -43,7 +43,7 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
         let contact = BareJid::new(&format!("contact-{number}@montague.example")).unwrap();
         session.apply(session::Change::Item(contact, Some(item)));
     }
-    for sid in 1..=clients {
+    for sid in (1..=clients).map(SessionId) {
         let client = Resource {
             sid,
             jid: FullJid::new(&format!("juliet@capulet.example/{sid}")).unwrap(),

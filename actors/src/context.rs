@@ -60,14 +60,14 @@ pub trait Sockets: std::any::Any + Send + Sync {
     fn receive_output(
         &self,
         context: &Arc<NodeContext>,
-        owner: u64,
+        owner: Incarnation,
         socket: SocketId,
         output: UnreplicatedOutput,
     );
     /// The copy of a connection. Later outputs of `dead_owner` are dropped.
-    fn seal_copy(&self, socket: SocketId, dead_owner: u64) -> SocketCopy;
+    fn seal_copy(&self, socket: SocketId, dead_owner: Incarnation) -> SocketCopy;
     /// Whether the successor of the node `owner` has read the copy of a connection.
-    fn is_sealed(&self, socket: SocketId, owner: u64) -> bool;
+    fn is_sealed(&self, socket: SocketId, owner: Incarnation) -> bool;
     /// Keeps the copy of a closed connection while the completion is open.
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion;
     /// The owner of some accounts has died, and their connections must hold back new events. `lost` has a flag for each slot.
@@ -254,7 +254,7 @@ impl NodeContext {
 
     /// Connects the node to its cluster. Called once.
     pub fn connect(&self, cluster: Cluster<NodeMessage>) {
-        self.membership.set_me(cluster.incarnation().0);
+        self.membership.set_me(cluster.incarnation());
         drop(self.cluster.set(cluster));
     }
 
@@ -341,13 +341,12 @@ impl NodeContext {
     }
 
     /// Whether the link to that node is so full that no new work should begin.
-    pub fn is_full(&self, node: u64) -> bool {
-        node != self.membership.me()
-            && self.cluster().is_some_and(|cluster| cluster.is_full(Incarnation(node)))
+    pub fn is_full(&self, node: Incarnation) -> bool {
+        node != self.membership.me() && self.cluster().is_some_and(|cluster| cluster.is_full(node))
     }
 
     /// The link to another node.
-    pub(crate) fn link(&self, node: u64) -> Link<'_> {
+    pub(crate) fn link(&self, node: Incarnation) -> Link<'_> {
         Link { cluster: self.cluster(), node }
     }
 
@@ -357,18 +356,18 @@ impl NodeContext {
     /// Gives the message back with the reason. `resource-constraint`: the link is full. `recipient-unavailable`: there
     /// is no link. `feature-not-implemented`: the node runs a version that does not know the message.
     /// `policy-violation`: the message is too large.
-    pub fn send(&self, to: u64, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
+    pub fn send(&self, to: Incarnation, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
         let Some(cluster) = self.cluster() else { return Err((message, Condition::RecipientUnavailable)) };
         let Some(message) = self.link(to).merge(message) else { return Ok(()) };
         let sent = match message.is_new_work() {
-            true => cluster.offer(Incarnation(to), message),
-            false => cluster.send(Incarnation(to), message),
+            true => cluster.offer(to, message),
+            false => cluster.send(to, message),
         };
         sent.map_err(with_condition)
     }
 
     /// Sends a message that even a full link takes. It is lost only if one of both nodes is no longer a member.
-    pub fn send_essential(&self, to: u64, message: NodeMessage) {
+    pub fn send_essential(&self, to: Incarnation, message: NodeMessage) {
         debug_assert!(muster_cluster::Message::is_essential(&message));
         drop(self.send(to, message));
     }
@@ -377,24 +376,34 @@ impl NodeContext {
     ///
     /// # Errors
     /// As [`NodeContext::send`].
-    pub fn send_with(&self, to: u64, message: NodeMessage, body: &impl Serialize) -> Result<(), Condition> {
+    pub fn send_with(
+        &self,
+        to: Incarnation,
+        message: NodeMessage,
+        body: &impl Serialize,
+    ) -> Result<(), Condition> {
         let cluster = self.cluster().ok_or(Condition::RecipientUnavailable)?;
-        cluster.send_with(Incarnation(to), message, body).map_err(|error| with_condition(error).1)
+        cluster.send_with(to, message, body).map_err(|error| with_condition(error).1)
     }
 
     /// Encodes a message with its body for that node.
     ///
     /// # Errors
     /// As [`NodeContext::send`].
-    pub fn encode(&self, to: u64, message: NodeMessage, body: &impl Serialize) -> Result<Encoded, Condition> {
+    pub fn encode(
+        &self,
+        to: Incarnation,
+        message: NodeMessage,
+        body: &impl Serialize,
+    ) -> Result<Encoded, Condition> {
         let cluster = self.cluster().ok_or(Condition::RecipientUnavailable)?;
-        cluster.encode(Incarnation(to), message, body).map_err(|error| with_condition(error).1)
+        cluster.encode(to, message, body).map_err(|error| with_condition(error).1)
     }
 
     /// Calls an entity if it is running on this node.
     pub fn call_if_running(&self, kind: KindId, address: &BareJid, call: Call) {
         if let Some(registry) = self.kinds.get(kind) {
-            registry.call_if_running(Slot::of(address.as_str().as_bytes()).0, address, call);
+            registry.call_if_running(Slot::of(address.as_str().as_bytes()), address, call);
         }
     }
 
@@ -437,15 +446,15 @@ impl GroupReloads {
 }
 
 impl NodeLinks for NodeContext {
-    fn rtt(&self, node: u64) -> Duration {
-        self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default()
+    fn rtt(&self, node: Incarnation) -> Duration {
+        self.cluster().and_then(|cluster| cluster.rtt(node)).unwrap_or_default()
     }
 
     fn site(&self) -> SiteId {
         self.options.sites.me()
     }
 
-    fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError> {
+    fn deliver(&self, to: Incarnation, message: RequestMessage) -> Result<(), RequestError> {
         if to != self.membership.me() {
             return self.send(to, NodeMessage::Request(message)).map_err(|_| RequestError::Unreachable);
         }

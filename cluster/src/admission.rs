@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::tls::Tls;
 use crate::{
-    Config, Conflict, Identity, Member, NodeId, ProcessLock, RecoverError, RegisterError, StartError, State,
-    View, ViewRegister,
+    Config, Conflict, Epoch, Identity, Member, NodeId, ProcessLock, RecoverError, RegisterError, StartError,
+    State, View, ViewRegister,
 };
 
 // queue: Reads of the view by a starting node | one | – | every {RETRY_AFTER} | –
@@ -158,7 +158,7 @@ pub async fn recover_with(
     }
     prepare.await?;
     let next = View {
-        epoch: view.epoch + RECOVERY_EPOCHS,
+        epoch: Epoch(view.epoch.0 + RECOVERY_EPOCHS),
         members: waiting.into_iter().map(|member| Member { voter: false, ..member }).collect(),
         trail: Vec::new(),
         identity: Some(identity),
@@ -193,7 +193,7 @@ pub async fn running(
 ///
 /// # Errors
 /// The register is unavailable.
-pub async fn epoch(register: &dyn ViewRegister) -> Result<u64, RegisterError> {
+pub async fn epoch(register: &dyn ViewRegister) -> Result<Epoch, RegisterError> {
     Ok(load(register).await?.epoch)
 }
 
@@ -216,5 +216,5 @@ async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
 }
 
 async fn replace(register: &dyn ViewRegister, view: &View, next: &View) -> Result<bool, RegisterError> {
-    register.compare_and_set(view.epoch, next.epoch, next.to_bytes()).await
+    register.compare_and_set(view.epoch.0, next.epoch.0, next.to_bytes()).await
 }

@@ -24,8 +24,8 @@ use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Fitness, GossipReport, Incarnation, Liveness, Member, NodeId, Peer, Roles, RoutingTable, State,
-    View, ViewRegister, metrics,
+    Config, Epoch, Fitness, GossipReport, Incarnation, Liveness, Member, NodeId, Peer, Roles, RoutingTable,
+    State, View, ViewRegister, metrics,
 };
 use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
@@ -273,7 +273,7 @@ impl<'a> MembershipDriver<'a> {
         let rtts = || remotes.values().filter(|remote| remote.is_up()).filter_map(|remote| remote.rtt());
         // A single link does not show which of its ends is slow.
         let rtt = rtts().min().filter(|_| rtts().count() > 1).unwrap_or_default();
-        let lacks_register = self.membership.view().epoch > 0 && !self.membership.is_register_up();
+        let lacks_register = self.membership.view().epoch > Epoch::ZERO && !self.membership.is_register_up();
         let mut load = *shared.load.lock();
         load.delay_millis = load.delay_millis.max(rtt.as_millis() as u64 / 2);
         let own = self.membership.view().member_of(self.context.me.incarnation);
@@ -396,13 +396,14 @@ impl<'a> MembershipDriver<'a> {
         let shared = &self.resources.shared;
         let before = shared.table.load_full();
         reporting::log_changes(before.view(), &view, &self.context.me.node);
-        self.context.epoch.store(view.epoch, Ordering::Relaxed);
+        self.context.epoch.store(view.epoch.0, Ordering::Relaxed);
         self.update_links(&view);
         if broadcast {
             self.broadcast_control(&Control::View { bytes: view.to_bytes() });
         }
-        self.broadcast_control(&Control::Known { epoch: self.context.epoch.load(Ordering::Relaxed) });
-        let table = Arc::new(if before.epoch() == 0 { RoutingTable::new(view) } else { before.next(view) });
+        self.broadcast_control(&Control::Known { epoch: self.context.epoch() });
+        let table =
+            Arc::new(if before.epoch() == Epoch::ZERO { RoutingTable::new(view) } else { before.next(view) });
         report(&table, self.context.me.incarnation);
         shared.table.store(table.clone());
         shared.watch.send_replace(table);

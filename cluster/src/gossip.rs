@@ -19,7 +19,7 @@ use fanout::Fanout;
 
 use crate::log_throttle::LogThrottle;
 use crate::map::{HashMap, HashSet};
-use crate::{Fitness, GossipReport, Incarnation, Load, Member, NodeId};
+use crate::{Epoch, Fitness, GossipReport, Incarnation, Load, Member, NodeId};
 
 /// How often a node gossips, each time with up to three others.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -116,7 +116,7 @@ impl Gossip {
     /// Reports this node's epoch, load, missing links and fitness to the others.
     pub(crate) async fn publish(
         &self,
-        epoch: u64,
+        epoch: Epoch,
         load: Load,
         missing: u16,
         register: bool,
@@ -170,7 +170,7 @@ fn read(state: &NodeState, incarnation: Incarnation, alive: bool) -> GossipRepor
         alive,
         incarnation,
         version: state.get(VERSION).unwrap_or_default().to_owned(),
-        epoch: state.get(EPOCH).and_then(|e| e.parse().ok()).unwrap_or_default(),
+        epoch: state.get(EPOCH).and_then(|e| e.parse().ok()).map(Epoch).unwrap_or_default(),
         link: state.get(LINK).and_then(|l| l.parse().ok()),
         load: state.get(LOAD).and_then(|l| serde_json::from_str(l).ok()).unwrap_or_default(),
         missing: state.get(MISSING).and_then(|m| m.parse().ok()).unwrap_or_default(),

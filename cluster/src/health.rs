@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{LinkStatus, Load, Member, MemberStatus, Roles, State, Status};
+use crate::{Epoch, LinkStatus, Load, Member, MemberStatus, Roles, State, Status};
 
 /// A node withdraws when it has been worse off than its peers for this time in one view.
 const WITHDRAW_AFTER: Duration = Duration::from_secs(4);
@@ -152,7 +152,7 @@ pub(crate) struct Health {
     unable_for: Duration,
     /// Present from a withdrawal for slowness until the node has all its slots again.
     slow_start: Option<SlowStart>,
-    epoch: u64,
+    epoch: Epoch,
     advised_at: Duration,
     impaired_at: Duration,
     stays_until: Duration,

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::map::{HashMap, Unordered};
-use crate::{Incarnation, View};
+use crate::{Epoch, Incarnation, View};
 
 /// How long an answer is valid, from when its ping was sent.
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
@@ -29,10 +29,10 @@ pub(crate) struct Lease {
     me: Incarnation,
     /// The node has no network, so no other node can be an owner.
     is_stand_alone: bool,
-    epoch: u64,
+    epoch: Epoch,
     voters: Vec<Incarnation>,
     /// The epoch of the last view that changed the number of voters.
-    resized_in_epoch: Option<u64>,
+    resized_in_epoch: Option<Epoch>,
     peers: Unordered<HashMap<Incarnation, Peer>>,
     /// When the store was last asked for the key, and when the last successful request was made.
     key_requested_at: Option<Duration>,
@@ -46,7 +46,7 @@ struct Peer {
     /// When the last answered ping was sent.
     answered: Option<Duration>,
     /// The highest epoch that the peer has reported.
-    known_epoch: u64,
+    known_epoch: Epoch,
     /// Since when the peer is known to be dead.
     dead_since: Option<Duration>,
 }
@@ -57,7 +57,7 @@ impl Lease {
         Lease {
             me,
             is_stand_alone,
-            epoch: 0,
+            epoch: Epoch::ZERO,
             voters,
             resized_in_epoch: None,
             peers,
@@ -70,7 +70,7 @@ impl Lease {
     /// The current view has changed.
     pub(crate) fn set_view(&mut self, view: &View) {
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
-        if self.epoch > 0 && voters.len() != self.voters.len() {
+        if self.epoch > Epoch::ZERO && voters.len() != self.voters.len() {
             self.resized_in_epoch = Some(view.epoch);
         }
         (self.epoch, self.voters) = (view.epoch, voters);
@@ -87,7 +87,7 @@ impl Lease {
     }
 
     /// A peer has reported that it knows the view of that epoch.
-    pub(crate) fn set_known_epoch(&mut self, peer: Incarnation, epoch: u64) {
+    pub(crate) fn set_known_epoch(&mut self, peer: Incarnation, epoch: Epoch) {
         let known = &mut self.peers.entry(peer).or_default().known_epoch;
         *known = epoch.max(*known);
     }
@@ -206,7 +206,7 @@ mod tests {
             gossip: None,
             messages: 1,
         };
-        View { epoch, members: (1..=voters).map(member).collect(), ..View::default() }
+        View { epoch: Epoch(epoch), members: (1..=voters).map(member).collect(), ..View::default() }
     }
 
     fn lease(voters: u64) -> Lease {
@@ -293,7 +293,7 @@ mod tests {
         lease.set_view(&view(2, 4));
         lease.answered(Incarnation(2), at(1000));
         assert!(!lease.should_claim(true, at(1000)));
-        lease.set_known_epoch(Incarnation(4), 2);
+        lease.set_known_epoch(Incarnation(4), Epoch(2));
         assert!(!lease.is_settled());
         lease.gone(Incarnation(3), at(1100));
         assert!(lease.is_settled() && lease.should_claim(false, at(1000)));
@@ -304,12 +304,12 @@ mod tests {
         let mut lease = lease(5);
         lease.set_view(&view(2, 4));
         lease.answered(Incarnation(2), at(1000));
-        lease.set_known_epoch(Incarnation(2), 2);
+        lease.set_known_epoch(Incarnation(2), Epoch(2));
         assert!(
             !lease.should_claim(true, at(1000)),
             "three of the five before may not know it, and go on without the store"
         );
-        lease.set_known_epoch(Incarnation(3), 2);
+        lease.set_known_epoch(Incarnation(3), Epoch(2));
         assert!(lease.should_claim(true, at(1000)));
     }
 }

@@ -24,7 +24,7 @@ use crate::health::Advice;
 use crate::lease::Lease;
 pub use crate::lease::PROMISE;
 use crate::map::{HashSet, Unordered};
-use crate::{Config, Conflict, Incarnation, Limits, Member, NodeId, State, View};
+use crate::{Config, Conflict, Epoch, Incarnation, Limits, Member, NodeId, State, View};
 pub(crate) use suspicion::GRACE_MAX;
 use suspicion::{MISSING_AFTER, Suspicion};
 
@@ -69,7 +69,7 @@ pub enum Input {
     /// A peer reported the current view.
     ViewReported(View),
     /// A node reported a view of that epoch.
-    Epoch(u64),
+    Epoch(Epoch),
     /// A node that is not in the view claims to be a member.
     UnknownNode,
     /// The link to the peer was established.
@@ -90,7 +90,7 @@ pub enum Input {
         gossiped: Option<GossipEntry>,
     },
     /// A peer reported that it knows the view of that epoch.
-    EpochKnown(Incarnation, u64),
+    EpochKnown(Incarnation, Epoch),
     /// The store was asked for its key at that time, and gave it or refused.
     Claimed { requested_at: Duration, granted: bool },
     /// A peer asks whether this node has lost the suspect, too.
@@ -98,7 +98,7 @@ pub enum Input {
     /// A peer that cannot reach the register asks this node to write a view.
     ProposalForwarded(View),
     /// A peer voted on a suspect. The vote is valid for the view of that epoch.
-    Voted { by: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
+    Voted { by: Incarnation, epoch: Epoch, suspect: Incarnation, agree: bool },
     /// The desired state of this node changed.
     DesiredState(DesiredState),
     /// An operator removes a member from the view.
@@ -126,9 +126,9 @@ pub enum Effect {
     /// Read the register.
     Load,
     /// Ask the store for its key, for the view of that epoch.
-    Claim { epoch: u64, requested_at: Duration },
+    Claim { epoch: Epoch, requested_at: Duration },
     /// Compare-and-set the register.
-    Propose { expected: u64, view: View },
+    Propose { expected: Epoch, view: View },
     /// Ask a peer to write the view, because this node cannot reach the register.
     ForwardProposal { to: Incarnation, view: View },
     /// This is the current view. If this node wrote it, this node sends it to all peers.
@@ -136,7 +136,7 @@ pub enum Effect {
     /// Ask all linked voters about a suspect.
     RequestVotes { suspect: Incarnation },
     /// Send a vote on a suspect.
-    Vote { to: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
+    Vote { to: Incarnation, epoch: Epoch, suspect: Incarnation, agree: bool },
     /// Replace a silent link.
     Reset(Incarnation),
     /// This incarnation was removed from the cluster.
@@ -332,7 +332,7 @@ impl Membership {
         self.act(now, out);
     }
 
-    fn note_epoch(&mut self, epoch: u64, now: Duration) {
+    fn note_epoch(&mut self, epoch: Epoch, now: Duration) {
         if epoch > self.view.epoch {
             self.load_at = now;
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::simulation;
+use crate::{Incarnation, simulation};
 
 /// The name of a node: 1 to 63 characters of `a-z`, `0-9`, `.` and `-`. The node's certificate contains it as a DNS
 /// name.
@@ -89,27 +89,14 @@ pub enum NodeIdError {
     Character(char),
 }
 
-/// One run of a node's process: microseconds since 1970 at its start, below 2^53, higher at each start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Incarnation(pub u64);
-
-impl Incarnation {
-    /// An incarnation that begins now.
-    pub fn now() -> Incarnation {
-        Incarnation((simulation::wall_clock().as_micros() as u64) & ((1 << 53) - 1))
-    }
-
-    /// An incarnation that begins now, and is higher than `last` even if the clock went back.
-    pub fn after(last: Incarnation) -> Incarnation {
-        Incarnation::now().max(Incarnation(last.0 + 1))
-    }
+/// An incarnation that begins now.
+pub fn incarnation_now() -> Incarnation {
+    Incarnation((simulation::wall_clock().as_micros() as u64) & ((1 << 53) - 1))
 }
 
-impl fmt::Display for Incarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
+/// An incarnation that begins now, and is higher than `last` even if the clock went back.
+pub(crate) fn incarnation_after(last: Incarnation) -> Incarnation {
+    incarnation_now().max(Incarnation(last.0 + 1))
 }
 
 #[cfg(test)]
@@ -128,7 +115,7 @@ mod tests {
     #[test]
     fn an_incarnation_is_always_higher_than_the_last() {
         let far = Incarnation((1 << 52) + 5);
-        assert_eq!(Incarnation::after(far), Incarnation((1 << 52) + 6));
-        assert!(Incarnation::now() < Incarnation(1 << 53));
+        assert_eq!(incarnation_after(far), Incarnation((1 << 52) + 6));
+        assert!(incarnation_now() < Incarnation(1 << 53));
     }
 }

@@ -17,7 +17,7 @@ use update::ViewDiff;
 
 use crate::map::HashMap;
 use crate::slot::hash64;
-use crate::{Incarnation, Member, NodeId, Role, Slot, State, View};
+use crate::{Epoch, Incarnation, Member, NodeId, Role, Slot, State, View};
 
 const NO_MEMBER: u16 = u16::MAX;
 /// Keeps [`MemberSeed::correction`] finite for a share of one half or more.
@@ -85,7 +85,7 @@ impl RoutingTable {
     }
 
     /// The epoch of the view.
-    pub fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> Epoch {
         self.view.epoch
     }
 

@@ -17,7 +17,7 @@ use crate::share_steps::ShareSteps;
 use crate::tls::Tls;
 use crate::{
     Config, Conflict, Incarnation, LinkStatus, Liveness, Load, MemberStatus, NodeId, RoutingTable,
-    StartError, State, Status, clock,
+    StartError, State, Status, clock, incarnation_now,
 };
 
 /// The cluster's thread writes this state; all threads read it.
@@ -59,7 +59,7 @@ impl Shared {
     pub(crate) fn new(config: &Config) -> Result<Shared, StartError> {
         let tls =
             config.network.as_ref().map(|n| Tls::new(&n.tls, &config.node, &n.cluster_id)).transpose()?;
-        let incarnation = config.incarnation.unwrap_or_else(Incarnation::now);
+        let incarnation = config.incarnation.unwrap_or_else(incarnation_now);
         let nothing = Arc::new(RoutingTable::default());
         Ok(Shared {
             node: config.node.clone(),

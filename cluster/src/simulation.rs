@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{GossipReport, NodeId};
+use crate::{Epoch, GossipReport, NodeId};
 
 /// One end of a connection that carries bytes in order.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {
@@ -59,7 +59,7 @@ pub trait Environment: Send + Sync + 'static {
     fn accept(&self) -> BoxedFuture<Box<dyn Pipe>>;
 
     /// Reports that a machine of this node has committed a change, by the view of that epoch.
-    fn commits(&self, kind: &'static str, address: &str, epoch: u64);
+    fn commits(&self, kind: &'static str, address: &str, epoch: Epoch);
 
     /// Reports that another node has handed a machine over to this one.
     fn adopts(&self, _kind: &'static str, _address: &str) {}
@@ -102,7 +102,7 @@ pub fn is_active() -> bool {
 }
 
 /// Reports to a simulation that a machine of this node has committed a change, by the view of that epoch.
-pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> u64) {
+pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> Epoch) {
     node(|node| node.commits(kind, address, epoch()));
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fitness, Incarnation, Member, NodeId};
+use crate::{Epoch, Fitness, Incarnation, Member, NodeId};
 
 /// The load of a node, as it reports it by gossip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct Load {
     /// The epoch of the view for which `lacking` was counted. It is older than the node's current view until the node
     /// has checked its replicas.
     #[serde(default)]
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// The phase of the node's life.
     pub phase: Phase,
     /// How long the work of online users waits, in milliseconds.
@@ -77,7 +77,7 @@ impl Load {
     }
 
     /// Whether every entity that the node owns by the view of that epoch has a replica.
-    pub fn is_replicated(&self, epoch: u64) -> bool {
+    pub fn is_replicated(&self, epoch: Epoch) -> bool {
         self.epoch >= epoch && self.lacking == 0
     }
 }
@@ -115,7 +115,7 @@ pub enum Liveness {
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
     /// The epoch of the view.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// The reporting node.
     pub me: NodeId,
     /// Its incarnation.
@@ -194,7 +194,7 @@ pub struct GossipReport {
     /// The version of its software.
     pub version: String,
     /// The highest epoch that it knows.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// Its link listener.
     pub link: Option<SocketAddr>,
     /// The load of the node.
@@ -213,9 +213,9 @@ mod tests {
 
     #[test]
     fn nodes_that_have_not_checked_a_view_may_lack_replicas() {
-        let load = |epoch, lacking| Load { epoch, lacking, ..Load::default() };
-        assert!(load(7, 0).is_replicated(7) && load(8, 0).is_replicated(7));
-        assert!(!load(7, 1).is_replicated(7));
-        assert!(!load(6, 0).is_replicated(7), "by the view before it lacked none");
+        let load = |epoch, lacking| Load { epoch: Epoch(epoch), lacking, ..Load::default() };
+        assert!(load(7, 0).is_replicated(Epoch(7)) && load(8, 0).is_replicated(Epoch(7)));
+        assert!(!load(7, 1).is_replicated(Epoch(7)));
+        assert!(!load(6, 0).is_replicated(Epoch(7)), "by the view before it lacked none");
     }
 }

@@ -13,9 +13,10 @@ use crate::gossip::DatagramCipher;
 use crate::link::Receivers;
 use crate::log_throttle::LogThrottle;
 use crate::membership::DesiredState;
+use crate::node_id::incarnation_after;
 use crate::shared::{Addresses, Shared};
 use crate::simulation::Environment;
-use crate::{Config, Endpoint, Incarnation, Liveness, Network, StartError, ViewRegister, priority};
+use crate::{Config, Endpoint, Liveness, Network, StartError, ViewRegister, priority};
 
 /// Starts the thread and waits until it has bound its addresses.
 ///
@@ -106,7 +107,7 @@ async fn run_incarnations(resources: &NodeResources, commands: &mut mpsc::Unboun
                 let own = resources.shared.incarnation();
                 let table = resources.shared.table.load();
                 let known = table.member(&resources.config.node).map_or(own, |member| member.incarnation);
-                let next = Incarnation::after(own.max(known));
+                let next = incarnation_after(own.max(known));
                 resources.shared.incarnation.store(next.0, Ordering::Release);
                 resources.shared.liveness.send_replace(Liveness::Member);
                 // The caller may no longer wait.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bitflags::bitflags;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{Identity, Incarnation, NodeId, ViewChange};
+use crate::{Epoch, Identity, Incarnation, NodeId, ViewChange};
 
 bitflags! {
     /// The roles of a node.
@@ -167,7 +167,7 @@ fn known_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Roles, D::E
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct View {
     /// The epoch rises by one with each change, and by more with a recovery. Zero: no view yet.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// All members, including those that are down, sorted by node id.
     pub members: Vec<Member>,
     /// The changes of the last views, newest first. A node that missed some views can reconstruct them.
@@ -280,7 +280,7 @@ mod tests {
         let draining = up.with_state(me, State::Draining).unwrap();
         let down = draining.with_state(me, State::Down).unwrap();
         assert_eq!([&view, &up, &draining, &down].map(votes), [0, 1, 1, 0]);
-        assert_eq!(down.epoch, 6);
+        assert_eq!(down.epoch, Epoch(6));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, NodeId, View};
+use crate::{Epoch, Member, NodeId, View};
 
 /// The number of views that a node can miss and still catch up.
 const HISTORY_MAX: usize = 16;
@@ -27,18 +27,18 @@ impl View {
         let came = members.iter().filter(is_new).map(|m| m.node.clone()).collect();
         let before = self.trail.iter().take(HISTORY_MAX - 1).cloned();
         let trail = std::iter::once(ViewChange { was, came }).chain(before).collect();
-        View { epoch: self.epoch + 1, members, trail, identity: self.identity.clone() }
+        View { epoch: self.epoch.next(), members, trail, identity: self.identity.clone() }
     }
 
     /// The view before this one, if it is known.
     pub fn before(&self) -> Option<View> {
-        let (step, trail) = self.trail.split_first()?;
+        let (step, trail) = self.trail.split_first().filter(|_| self.epoch > Epoch::ZERO)?;
         let is_same = |m: &&Member| !step.came.contains(&m.node) && step.was.iter().all(|w| w.node != m.node);
         let mut members: Vec<Member> =
             self.members.iter().filter(is_same).chain(&step.was).cloned().collect();
         members.sort_by(|a, b| a.node.cmp(&b.node));
         Some(View {
-            epoch: self.epoch.checked_sub(1)?,
+            epoch: self.epoch.previous(),
             members,
             trail: trail.to_vec(),
             identity: self.identity.clone(),

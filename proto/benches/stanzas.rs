@@ -7,7 +7,7 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use muster_proto::Jid;
-use muster_proto::machine::SocketId;
+use muster_proto::machine::{Incarnation, SessionId, SocketId};
 use muster_proto::options::Limits;
 use muster_proto::session::Resource;
 use muster_proto::session::delivery::decide_delivery;
@@ -68,9 +68,9 @@ fn write(c: &mut Criterion) {
 
 fn decide(c: &mut Criterion) {
     let resource = |n: u64| Resource {
-        sid: n,
+        sid: SessionId(n),
         jid: format!("juliet@capulet.lit/{n}").parse().unwrap(),
-        socket: SocketId { node: 1, number: n },
+        socket: SocketId { node: Incarnation(1), number: n },
         presence: Some(Stanza::presence(muster_proto::stanza::PresenceType::Available)),
         priority: 0,
         interested: true,

@@ -8,6 +8,7 @@ mod gather;
 mod input;
 mod replay;
 mod requests;
+mod session_id;
 mod socket;
 mod time;
 
@@ -25,8 +26,10 @@ use crate::write_queue::QueueState;
 
 pub use ask::{Answer, Ask, Read, ReplyTo};
 pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
+pub use muster_ids::Incarnation;
 pub(crate) use requests::Suspension;
 pub use requests::{CurrentRequest, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, Undo};
+pub use session_id::SessionId;
 pub use socket::{Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput};
 pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 
@@ -162,7 +165,7 @@ pub struct Out<M: Machine> {
     /// No other client would get these stanzas if a failover lost the acknowledgement.
     pub may_lose_ack: bool,
     /// The sessions to which a former owner has delivered this input.
-    pub delivered: Vec<u64>,
+    pub delivered: Vec<SessionId>,
     /// The machine has no replica, so the changes are not kept.
     pub is_unrecorded: bool,
     /// The request that the step works on at the moment.

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{ClusterTime, Env, Machine, Resumption, SocketId, Step, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, Resumption, SessionId, SocketId, Step, ToSocket};
 use crate::options::Limits;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
@@ -292,7 +292,7 @@ impl SmQueue {
     /// Tells a new connection that it continues the stream, and sends it all queued stanzas in order.
     pub(crate) fn replay<M: Machine>(
         &self,
-        (sid, jid): (u64, FullJid),
+        (sid, jid): (SessionId, FullJid),
         socket: SocketId,
         stanza: impl Fn(&UnackedStanza) -> Stanza,
         step: &mut Step<'_, M>,

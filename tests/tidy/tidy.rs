@@ -83,6 +83,7 @@ const BACK_ENDS: &[&str] = &["chitchat", "bincode", "redis", "rusqlite", "tokio-
 const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto/jid", &[], &["tokio", "minidom", "rxml"]),
     ("proto/backoff", &[], IO),
+    ("proto/ids", &[], IO),
     ("proto/wire", &[], IO),
     ("proto/xml", &["muster-wire"], IO),
     ("proto/store", &["muster-wire"], IO),
@@ -254,8 +255,9 @@ fn crates_import_only_what_the_arrows_allow() {
             continue;
         };
         for dependency in dependencies.keys().map(String::as_str) {
-            // Each crate may import the backoff, which imports nothing.
-            let is_ours = dependency.starts_with("muster") && dependency != "muster-backoff";
+            // Each crate may import the backoff and the identifiers, which import none of our crates.
+            let is_ours =
+                dependency.starts_with("muster") && !matches!(dependency, "muster-backoff" | "muster-ids");
             if (is_ours && !ours.contains(&dependency)) || never.contains(&dependency) {
                 faults
                     .push(format!("{name}/Cargo.toml: {dependency} is against the arrows (ARCHITECTURE.md)"));

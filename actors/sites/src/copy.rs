@@ -12,6 +12,7 @@ use muster_actors::extension::slot_of_name;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Changes, Next, Refresher};
+use muster_cluster::Epoch;
 use muster_proto::groups::GroupId;
 use muster_proto::machine::Read;
 use muster_proto::runtime_settings::NodeBroadcast;
@@ -80,7 +81,7 @@ impl Request for RunPass {
 /// This node as the keeper of the copy, in the view with this epoch.
 struct Keeper {
     copy: Arc<PrimaryCopy>,
-    epoch: u64,
+    epoch: Epoch,
 }
 
 impl Keeper {
@@ -106,7 +107,7 @@ impl Store for Keeper {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         // Another node can have kept the copy in between, so a pass ends with its view.
         Self::of(&self.copy).filter(|now| now.epoch == self.epoch).ok_or(StoreError::Stale)?;
-        self.copy.storage.write(Batch::fenced(slot_of_name(TASK).1.0, self.epoch, writes)).await
+        self.copy.storage.write(Batch::fenced(slot_of_name(TASK).1, self.epoch, writes)).await
     }
 }
 

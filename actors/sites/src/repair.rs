@@ -11,7 +11,7 @@ use jid::BareJid;
 use muster_actors::extension::{Call, DeliveryContext};
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, KindId, sabotage};
-use muster_cluster::Slot;
+use muster_cluster::{Epoch, Slot};
 use muster_proto::machine::{ClusterTime, Input, LostAddresses};
 use muster_proto::room::Room;
 use muster_proto::session::Session;
@@ -72,7 +72,7 @@ pub struct RepairWork {
     /// The senders of this site that refresh.
     pub refresh: Partitions,
     /// The slots of the other site's rooms that clients leave.
-    pub lost_rooms: BTreeSet<u16>,
+    pub lost_rooms: BTreeSet<Slot>,
 }
 
 /// A node of this site takes part in a repair with another site.
@@ -154,7 +154,7 @@ struct RepairState {
 #[serde(default)]
 pub(crate) struct Resync {
     /// The slots of the senders whose presence or room traffic was refused, or has expired.
-    pub(crate) lost_senders: BTreeSet<u16>,
+    pub(crate) lost_senders: BTreeSet<Slot>,
 }
 
 /// The sending site doubts the presence of the receiving site's senders in these partitions.
@@ -305,7 +305,7 @@ type Visits = VecDeque<(KindId, BareJid)>;
 struct RepairTask {
     site: SiteId,
     /// The work since the task began, and the epoch of the view in which it has last begun.
-    begun: (NodeWork, u64),
+    begun: (NodeWork, Epoch),
     /// The partitions that are being doubted, and those that are next.
     doubted: (Partitions, Partitions),
     doubts: Visits,
@@ -334,7 +334,7 @@ impl RepairTask {
             sleep(TICK).await;
             let Some(repairs) = repairs.upgrade() else { return };
             // An entity that is moving would miss its visit.
-            let is_settled = repairs.membership.epoch() > 0
+            let is_settled = repairs.membership.epoch() > Epoch::ZERO
                 && !repairs.cluster.is_fenced()
                 && repairs.handovers.arriving_count() == 0;
             if tick == 0 && is_settled && !repairs.sites.are_retries_full() {
@@ -378,7 +378,7 @@ impl RepairTask {
         if !lost.is_empty() {
             let node = repairs.clone();
             let is_lost = move |room: &BareJid| {
-                lost.contains(&Slot::of(room.as_str().as_bytes()).0) && node.options.load().is_at(room, site)
+                lost.contains(&Slot::of(room.as_str().as_bytes())) && node.options.load().is_at(room, site)
             };
             visit_all(
                 RepairStep::LeaveRooms(Arc::new(is_lost)),

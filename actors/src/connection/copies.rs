@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use actix::Context;
-use muster_cluster::clock;
+use muster_cluster::{Incarnation, clock};
 use muster_proto::machine::{ClusterTime, SocketCopy, UnreplicatedOutput};
 use muster_proto::options::Limits;
 use muster_proto::sm_queue::is_ahead;
@@ -30,7 +30,7 @@ pub(super) struct KeptCopy {
     /// The number of the newest stanza of all outputs.
     newest: Option<u32>,
     /// The last owner whose successor has read the copy.
-    dead_owner: Option<u64>,
+    dead_owner: Option<Incarnation>,
     /// The reports of the connection's end that are not safe yet.
     pub(super) open_reports: u32,
     /// The number and the bytes of the stanzas whose acknowledgement the session lacks.
@@ -42,7 +42,7 @@ pub(super) struct KeptCopy {
 
 impl KeptCopy {
     /// Adds an output of that owner. Returns `false` if its successor may have given the numbers to other stanzas.
-    pub(super) fn add(&mut self, owner: u64, output: &UnreplicatedOutput, now: ClusterTime) -> bool {
+    pub(super) fn add(&mut self, owner: Incarnation, output: &UnreplicatedOutput, now: ClusterTime) -> bool {
         if self.is_sealed(owner) {
             return false;
         }
@@ -60,12 +60,12 @@ impl KeptCopy {
         true
     }
 
-    pub(super) fn is_sealed(&self, owner: u64) -> bool {
+    pub(super) fn is_sealed(&self, owner: Incarnation) -> bool {
         self.dead_owner == Some(owner)
     }
 
     /// Returns the copy for the successor of that owner.
-    pub(super) fn seal(&mut self, dead_owner: u64) -> SocketCopy {
+    pub(super) fn seal(&mut self, dead_owner: Incarnation) -> SocketCopy {
         self.dead_owner = Some(dead_owner);
         self.copy.clone()
     }
@@ -153,17 +153,17 @@ mod tests {
             handled: Some(number),
             receipt: None,
         };
-        kept.add(owner, &output, ClusterTime::from_millis(1))
+        kept.add(Incarnation(owner), &output, ClusterTime::from_millis(1))
     }
 
     #[test]
     fn late_outputs_of_former_owners_do_not_change_a_copy() {
         let mut kept = KeptCopy::default();
         assert!(add(&mut kept, 1, 9, 1) && add(&mut kept, 2, 1, 3) && add(&mut kept, 1, 9, 2));
-        let copy = kept.seal(2);
+        let copy = kept.seal(Incarnation(2));
         assert_eq!((&copy.keys[..], copy.stanzas.len(), copy.handled), (&[(1, 3)][..], 1, Some(3)));
         assert!(!add(&mut kept, 2, 1, 4));
-        assert_eq!(kept.seal(2), copy);
+        assert_eq!(kept.seal(Incarnation(2)), copy);
     }
 
     #[test]

@@ -274,7 +274,7 @@ impl Socket {
 
     /// Gives a received stanza its trace id, logs it, and counts it.
     fn trace_received(&self, stanza: &mut Stanza) {
-        let source = self.id.node.wrapping_add(self.id.number << 32);
+        let source = self.id.node.0.wrapping_add(self.id.number << 32);
         stanza.trace = Trace::of_connection(source.wrapping_mul(SPREAD).wrapping_add(self.events_sent + 1));
         let account = self.stream.account();
         tracing::trace!(

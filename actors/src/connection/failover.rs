@@ -24,18 +24,18 @@ pub struct Failover {
 impl Failover {
     /// The following failover.
     pub(super) fn next(&self, lost: Vec<bool>) -> Self {
-        let count = |(slot, is_lost): (u16, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
-        Self { counts: (0..).zip(&lost).map(count).collect(), lost, is_finished: false.into() }
+        let count = |(slot, is_lost): (Slot, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
+        Self { counts: Slot::all().zip(&lost).map(count).collect(), lost, is_finished: false.into() }
     }
 
-    fn count(&self, slot: u16) -> u8 {
-        self.counts.get(usize::from(slot)).copied().unwrap_or_default()
+    fn count(&self, slot: Slot) -> u8 {
+        self.counts.get(slot.index()).copied().unwrap_or_default()
     }
 }
 
 impl Socket {
-    fn slot(&self) -> Option<u16> {
-        Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()).0)
+    fn slot(&self) -> Option<Slot> {
+        Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()))
     }
 
     /// Registers for the failovers of the session's slot. Ignores those that have finished before the request for the session.
@@ -44,7 +44,7 @@ impl Socket {
         registry.set_slot(self.id.number, slot);
         let last = registry.last_failover(self.id.number);
         let is_running =
-            last.lost.get(usize::from(slot)) == Some(&true) && !last.is_finished.load(Ordering::Acquire);
+            last.lost.get(slot.index()) == Some(&true) && !last.is_finished.load(Ordering::Acquire);
         self.failovers = last.count(slot).wrapping_sub(is_running.into());
     }
 

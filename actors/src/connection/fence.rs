@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_cluster::Epoch;
 use muster_proto::stream::{StreamCondition, StreamError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ impl SocketRegistry {
     pub fn update_fence(&self, context: &NodeContext) {
         let mut since = self.fence.since.lock();
         // A node that is not a member yet has no clients.
-        if !context.is_fenced() || context.membership.epoch() == 0 {
+        if !context.is_fenced() || context.membership.epoch() == Epoch::ZERO {
             *since = None;
             if self.fence.closed.swap(false, Ordering::Relaxed) {
                 tracing::info!("this node accepts clients again");

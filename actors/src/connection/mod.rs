@@ -98,7 +98,7 @@ pub struct Socket {
     state: State,
     stream: Stream,
     unsent: WriteBuffer,
-    /// The number of the session, once the connection has one.
+    /// The number of the session, once the connection has one. An optional `SessionId` would take 8 more bytes.
     sid: Option<NonZeroU64>,
     /// The connection has requested a session and has not detached from it.
     attached: bool,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use muster_cluster::map::HashMap;
+use muster_cluster::{Incarnation, Slot};
 use muster_proto::machine::{Connect, SocketCopy, SocketId, ToSocket, UnreplicatedOutput};
 use muster_proto::options::Limits;
 use muster_proto::stream::{StreamCondition, StreamError};
@@ -81,7 +82,7 @@ fn check_interval(limits: &Limits) -> Duration {
 struct OpenSocket {
     mailbox: Mailbox<Socket>,
     /// The slot of the entity that the connection has asked for a session.
-    slot: Option<u16>,
+    slot: Option<Slot>,
 }
 
 /// The connections of one actor thread.
@@ -214,12 +215,12 @@ impl SocketRegistry {
     }
 
     /// From now on, the connection with this number is told of the failovers of that slot.
-    pub(super) fn set_slot(&self, number: u64, slot: u16) {
+    pub(super) fn set_slot(&self, number: u64, slot: Slot) {
         self.shard(number).sockets().entry(number).and_modify(|socket| socket.slot = Some(slot));
     }
 
     /// Sends a message to the connections for whose slot the function returns one, unless `waiting_max` messages wait.
-    pub(super) fn broadcast(&self, waiting_max: usize, call: impl Fn(Option<u16>) -> Option<SocketCall>) {
+    pub(super) fn broadcast(&self, waiting_max: usize, call: impl Fn(Option<Slot>) -> Option<SocketCall>) {
         for shard in &self.shards {
             for OpenSocket { mailbox, slot } in shard.sockets().values() {
                 if let Some(call) = call(*slot) {
@@ -286,7 +287,7 @@ impl Sockets for SocketRegistry {
     fn receive_output(
         &self,
         context: &Arc<NodeContext>,
-        owner: u64,
+        owner: Incarnation,
         socket: SocketId,
         output: UnreplicatedOutput,
     ) {
@@ -302,11 +303,11 @@ impl Sockets for SocketRegistry {
         }
     }
 
-    fn seal_copy(&self, socket: SocketId, dead_owner: u64) -> SocketCopy {
+    fn seal_copy(&self, socket: SocketId, dead_owner: Incarnation) -> SocketCopy {
         self.with_copy(socket.number, |kept| kept.seal(dead_owner)).unwrap_or_default()
     }
 
-    fn is_sealed(&self, socket: SocketId, owner: u64) -> bool {
+    fn is_sealed(&self, socket: SocketId, owner: Incarnation) -> bool {
         self.shard(socket.number).copies.lock().get(&socket.number).is_some_and(|kept| kept.is_sealed(owner))
     }
 
@@ -330,7 +331,7 @@ impl Sockets for SocketRegistry {
         let failover = self.last_failover(0).clone();
         failover.is_finished.store(true, Ordering::Release);
         let call = || SocketCall::Failover(failover.clone(), self.open_failovers.subscribe());
-        self.broadcast(usize::MAX, |slot| failover.lost[usize::from(slot?)].then(call));
+        self.broadcast(usize::MAX, |slot| failover.lost[slot?.index()].then(call));
     }
 
     fn failovers_handled(&self) -> BoxFuture<'_, ()> {

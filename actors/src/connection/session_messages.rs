@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use jid::FullJid;
-use muster_proto::machine::{Resumption, ToSocket};
+use muster_proto::machine::{Resumption, SessionId, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
@@ -19,8 +19,12 @@ use crate::overload::read_gate::WaitReason;
 use crate::runtime::mailbox::later;
 
 impl Socket {
-    fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
-        self.sid = NonZeroU64::new(sid);
+    pub(super) fn sid(&self) -> Option<SessionId> {
+        self.sid.map(|sid| SessionId(sid.get()))
+    }
+
+    fn open_session(&mut self, sid: SessionId, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
+        self.sid = NonZeroU64::new(sid.0);
         self.keep_verifier(sid);
         self.admission.release_permit();
         self.record_resource(jid);
@@ -28,7 +32,7 @@ impl Socket {
             ctx.cancel_future(login.timer);
         }
         let (stream, peer) = (self.stream.id(), self.peer());
-        tracing::debug!(jid = %self.context.redacted(jid), sid, socket = self.id.number, %stream, %peer, "{how}");
+        tracing::debug!(jid = %self.context.redacted(jid), sid = sid.0, socket = self.id.number, %stream, %peer, "{how}");
     }
 
     /// A client notices a reset at once if this node is killed. After a connection that ends without a TLS alert, Dino waits

@@ -9,6 +9,7 @@ use actix::Context;
 use actix::dev::ContextFut;
 use futures_util::FutureExt;
 use muster_cluster::State::{Down, Joining, Up};
+use muster_cluster::{Incarnation, Slot};
 use muster_proto::accounts::stored::look_up;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{SocketId, ToSocket};
@@ -28,7 +29,6 @@ use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
 use crate::overload::pacer;
-use crate::state::moving_slots::SLOTS;
 use crate::storage::Batch;
 use crate::testing;
 
@@ -179,7 +179,7 @@ async fn lose_two_messages(context: &NodeContext, client: &mut TcpStream) {
 async fn a_new_stanza_does_not_overtake_those_that_a_dead_owner_has_lost() {
     let (context, mut client) = client_in_cluster(false).await;
     lose_two_messages(&context, &mut client).await;
-    context.sockets.begin_failover(vec![true; SLOTS.into()]);
+    context.sockets.begin_failover(vec![true; Slot::COUNT.into()]);
     send_numbers(&context, &mut client, 2..20, "").await;
     context.sockets.finish_failover();
     assert_eq!(numbers_until(&mut client, 19).await, Vec::from_iter(0..20));
@@ -188,9 +188,9 @@ async fn a_new_stanza_does_not_overtake_those_that_a_dead_owner_has_lost() {
 #[actix::test]
 async fn a_failover_wakes_only_the_sockets_of_its_slots() {
     let (context, _client) = client_in_cluster(false).await;
-    let romeo = muster_cluster::Slot::of(b"romeo@capulet.lit").0;
+    let romeo = Slot::of(b"romeo@capulet.lit");
     for is_lost in [false, true] {
-        context.sockets.begin_failover((0..SLOTS).map(|slot| (slot == romeo) == is_lost).collect());
+        context.sockets.begin_failover(Slot::all().map(|slot| (slot == romeo) == is_lost).collect());
         context.sockets.finish_failover();
         assert_eq!(context.sockets.failovers_handled().now_or_never().is_none(), is_lost);
     }
@@ -203,7 +203,7 @@ async fn a_stream_that_fails_during_a_failover_loses_no_message() {
     sender.write_all(words().replace("orchard", "wall").as_bytes()).await.unwrap();
     hears(&mut sender, "<jid>").await;
     lose_two_messages(&context, &mut sender).await;
-    context.sockets.begin_failover(vec![true; SLOTS.into()]);
+    context.sockets.begin_failover(vec![true; Slot::COUNT.into()]);
     send_numbers(&context, &mut sender, 2..3, "</malformed>").await;
     assert_eq!(numbers_until(&mut receiver, 2).await, [0, 1, 2]);
 }
@@ -419,7 +419,7 @@ fn an_owner_that_lacks_stanzas_lets_the_client_resume() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        context.sockets.send(&context, SocketId { node: 7, number: 1 }, ToSocket::Repeat(1));
+        context.sockets.send(&context, SocketId { node: Incarnation(7), number: 1 }, ToSocket::Repeat(1));
         assert!(hears(&mut client, "</stream:stream>").await.contains("<resource-constraint"));
     });
 }
@@ -430,7 +430,7 @@ fn no_data_follows_the_end_of_a_stream() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        let socket = SocketId { node: 7, number: 1 };
+        let socket = SocketId { node: Incarnation(7), number: 1 };
         SocketRegistry::of(&context).close_all(&StreamCondition::SystemShutdown.into(), usize::MAX);
         for late in [ToSocket::Stanza(Stanza::message(MessageType::Chat)), ToSocket::Ack(1)] {
             context.sockets.send(&context, socket, late);
@@ -447,7 +447,7 @@ fn a_slow_client_gets_everything_in_order() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        let socket = SocketId { node: 7, number: 1 };
+        let socket = SocketId { node: Incarnation(7), number: 1 };
         for number in 0..100 {
             let mut stanza = Stanza::message(MessageType::Chat);
             (stanza.id, stanza.lang) = (Some(format!("n{number}").into()), Some("x".repeat(100_000).into()));
@@ -465,7 +465,7 @@ fn a_client_with_too_large_a_backlog_is_disconnected() {
     actix::System::new().block_on(async {
         let context = context(Limits { unsent_bytes_max: 100_000, ..Limits::default() }).await;
         let _client = client(&context).await;
-        let socket = SocketId { node: 7, number: 1 };
+        let socket = SocketId { node: Incarnation(7), number: 1 };
         let sent = async {
             while SocketRegistry::of(&context).count() > 0 {
                 let mut stanza = Stanza::message(MessageType::Chat);

@@ -13,7 +13,7 @@ use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::component::Component;
 use muster_proto::external::partition;
-use muster_proto::machine::{Input, SessionRequest, SocketId};
+use muster_proto::machine::{Input, SessionId, SessionRequest, SocketId};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Session, SmEvent};
 use muster_proto::sm_queue::is_ahead;
@@ -189,8 +189,8 @@ impl Socket {
 
     /// Sends an acknowledgement of the client that the session does not confirm. See [`DeliveryContext::may_wait`].
     pub(super) fn send_ack(&self, h: Option<u32>, may_wait: bool) {
-        if let (Some(h), Some(sid), Some(account)) = (h, self.sid, self.stream.account()) {
-            let input = Input::SmEvent { sid: sid.get(), socket: self.id, event: SmEvent::Acked(h) };
+        if let (Some(h), Some(sid), Some(account)) = (h, self.sid(), self.stream.account()) {
+            let input = Input::SmEvent { sid, socket: self.id, event: SmEvent::Acked(h) };
             self.call_entity(account, input, DeliveryContext { may_wait, ..DeliveryContext::default() });
         }
     }
@@ -201,7 +201,7 @@ impl Socket {
             self.read_rate.element(clock::now());
             return self.send_ack(self.stream.last_written(), self.is_quiet);
         }
-        let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
+        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else { return };
         // The event can cause a replicated step, which would carry the stanzas that the client has acknowledged.
         if matches!(event, SessionEvent::SmEvent(SmEvent::Stanza(..) | SmEvent::Active(_))) {
             self.send_delayed_ack(false, |_| ());
@@ -217,10 +217,10 @@ impl Socket {
         if !self.context.membership.is_alone() {
             self.unacked.push(self.events_sent, event.clone());
         }
-        self.deliver_event(account, sid.get(), self.events_sent, event);
+        self.deliver_event(account, sid, self.events_sent, event);
     }
 
-    fn deliver_event(&self, account: &BareJid, sid: u64, number: u64, said: SessionEvent) {
+    fn deliver_event(&self, account: &BareJid, sid: SessionId, number: u64, said: SessionEvent) {
         let input = match said {
             SessionEvent::Client(stanza) => Input::Client { sid, stanza },
             SessionEvent::SmEvent(event) => Input::SmEvent { sid, socket: self.id, event },
@@ -255,17 +255,16 @@ impl Socket {
     }
 
     pub(super) fn resend_kept(&self) {
-        let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
+        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else { return };
         for UnackedEvent { number, event, .. } in self.unacked.events.clone() {
-            self.deliver_event(account, sid.get(), number, event);
+            self.deliver_event(account, sid, number, event);
         }
     }
 
     /// The session has another owner, or a message of the session was lost.
     pub(super) fn reattach(&mut self) {
-        let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
-        let input =
-            Input::Reattach { sid: sid.get(), socket: self.id, last_written: self.stream.last_written() };
+        let (Some(sid), Some(account)) = (self.sid(), self.stream.account().cloned()) else { return };
+        let input = Input::Reattach { sid, socket: self.id, last_written: self.stream.last_written() };
         self.call_entity(&account, input, DeliveryContext::default());
     }
 

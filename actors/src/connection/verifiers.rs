@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use jid::BareJid;
+use muster_proto::machine::SessionId;
 use muster_proto::sasl::verifier::{VerifierAnswer, VerifierQuery};
 use muster_proto::session::verifiers::{VerifierRequest, read_answer};
 use muster_proto::stream::Input;
@@ -20,7 +21,7 @@ const QUERY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Socket {
     /// Gives the verifier of the login to the session with this number, if the login has one.
-    pub(super) fn keep_verifier(&mut self, sid: u64) {
+    pub(super) fn keep_verifier(&mut self, sid: SessionId) {
         if let Some((verifier, account)) = self.stream.take_verifier().zip(self.stream.account()) {
             // The request leaves at once, and its result is of no use.
             drop(self.context.request_entity(VerifierRequest::Keep(sid, verifier).to_stanza(account)));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jid::Jid;
-use muster_cluster::{hash64, simulation};
+use muster_cluster::{Epoch, Incarnation, hash64, simulation};
 use muster_proto::machine::{Arrival, SocketId, StanzaKey};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -126,10 +126,10 @@ pub struct DeliveryContext {
     /// The number of earlier effects with each name, shared by concurrent continuations. See [`Self::fork`].
     pub name_uses: Option<Arc<Mutex<BTreeMap<u64, u64>>>>,
     /// The other node that keeps the input until this node confirms it.
-    pub from_node: Option<u64>,
+    pub from_node: Option<Incarnation>,
     /// The epoch of the view by which the input was first routed, if it has crossed a link or met a moving slot.
     /// Forwarding and repetition do not change it, so it orders the inputs that wait for a slot.
-    pub first_epoch: Option<u64>,
+    pub first_epoch: Option<Epoch>,
     /// The input is an IQ request from a connection of the entity. The effects of the input do not inherit this.
     pub is_request: bool,
     /// That request only reads, so it can run again if its response is lost.

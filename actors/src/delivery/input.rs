@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 use muster_proto::classify::{Content, classify};
-use muster_proto::machine::{Input, Order, SessionRequest};
+use muster_proto::machine::{Input, Order, SessionId, SessionRequest};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
@@ -17,7 +17,7 @@ pub enum ClientInput {
     /// The client is informed when all effects of the input are safe.
     Event {
         /// The number of the session.
-        sid: u64,
+        sid: SessionId,
         /// The number of the stanza in a managed stream.
         number: Option<u32>,
         /// Whether a repetition would have a second effect.
@@ -26,7 +26,7 @@ pub enum ClientInput {
     /// The client asks which of its earlier inputs are safe.
     AckRequest {
         /// The number of the session.
-        sid: u64,
+        sid: SessionId,
     },
     /// A new connection asks which inputs are safe.
     Resumption,

@@ -1,6 +1,7 @@
 //! All sources of idempotency keys. Nodes of adjacent versions must compute equal keys, so the numbers here never change.
 
-use muster_cluster::hash64;
+use muster_cluster::{Incarnation, hash64};
+use muster_proto::machine::SessionId;
 
 /// The source of an idempotency key. An `entity` is the hash of an address and its kind.
 ///
@@ -9,9 +10,9 @@ use muster_cluster::hash64;
 #[allow(missing_docs)]
 pub enum KeySource {
     /// The stanzas of a session with stream management. Their numbers continue after a resumption.
-    ManagedStream { entity: u64, sid: u64 },
+    ManagedStream { entity: u64, sid: SessionId },
     /// The events of a session that only its socket numbers.
-    Socket { entity: u64, sid: u64 },
+    Socket { entity: u64, sid: SessionId },
     /// The steps of an entity that have pending effects. Each load from the store begins a new `generation`.
     PendingEffects { entity: u64, generation: u32 },
     /// A source with this name and only one message, such as a request of the API.
@@ -28,11 +29,11 @@ pub enum KeySource {
     /// The entry for another site with this part of a fan-out.
     SiteFanout(u64),
     /// The record that the input has reached the client of this session.
-    Delivered { sid: u64 },
+    Delivered { sid: SessionId },
     /// The record that the replica has the response to a socket's request, or the request itself.
     Settled,
     /// The record that this owner has got a routed input. Its successor ignores the record.
-    Received { owner: u64 },
+    Received { owner: Incarnation },
 }
 
 impl KeySource {
@@ -44,8 +45,8 @@ impl KeySource {
     /// The two numbers from which a key is hashed.
     pub(super) fn numbers(self) -> (u64, u64) {
         match self {
-            Self::ManagedStream { entity, sid } => (entity, sid << 1 | 1),
-            Self::Socket { entity, sid } => (entity, sid << 1),
+            Self::ManagedStream { entity, sid } => (entity, sid.0 << 1 | 1),
+            Self::Socket { entity, sid } => (entity, sid.0 << 1),
             Self::PendingEffects { entity, generation } => (entity, !u64::from(generation)),
             Self::Single(name) => (name, 0),
             Self::SiteLog { producer, site } => (producer, site),
@@ -53,9 +54,9 @@ impl KeySource {
             Self::Effect { actor, name } => (actor, name),
             Self::Refusal(number) => (0, number),
             Self::SiteFanout(part) => (1, part),
-            Self::Delivered { sid } => (u64::MAX - 1, sid),
+            Self::Delivered { sid } => (u64::MAX - 1, sid.0),
             Self::Settled => (u64::MAX, 0),
-            Self::Received { owner } => (u64::MAX - 2, owner),
+            Self::Received { owner } => (u64::MAX - 2, owner.0),
         }
     }
 }

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use muster_cluster::Incarnation;
 use muster_cluster::map::HashMap;
 use muster_proto::write_queue::QueueState;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,7 +25,7 @@ const ACCOUNT_BYTES_MAX: usize = 24 << 20;
 #[derive(Default)]
 pub struct StoreOutage {
     /// The nodes whose queue is not normal, with the time of their last report.
-    reports: Mutex<HashMap<u64, (QueueState, Instant)>>,
+    reports: Mutex<HashMap<Incarnation, (QueueState, Instant)>>,
     has_reports: AtomicBool,
     /// Counts up during an outage and down afterwards.
     ticks: AtomicU64,
@@ -36,12 +37,12 @@ pub struct StoreOutage {
 }
 
 impl StoreOutage {
-    pub(crate) fn reports(&self) -> MutexGuard<'_, HashMap<u64, (QueueState, Instant)>> {
+    pub(crate) fn reports(&self) -> MutexGuard<'_, HashMap<Incarnation, (QueueState, Instant)>> {
         self.reports.lock()
     }
 
     /// Records the state of a node's queue. Returns whether the queue was not normal before.
-    pub fn report(&self, node: u64, state: QueueState) -> bool {
+    pub fn report(&self, node: Incarnation, state: QueueState) -> bool {
         let mut reports = self.reports();
         let before = reports.insert(node, (state, Instant::now()));
         reports.retain(|_, (state, at)| *state != QueueState::Normal && at.elapsed() < REPORT_TIME_MAX);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use jid::BareJid;
+use muster_cluster::Incarnation;
 use muster_proto::external::{ExternalDomain, Protocol, partition};
 use muster_proto::machine::{Clocks, Timestamp};
 use muster_proto::options::Options;
@@ -45,7 +46,7 @@ pub struct OnlineAccount {
     /// The number of sessions that have no connection and can be resumed.
     pub resumable: usize,
     /// The incarnations of the nodes that hold its connections.
-    pub nodes: Vec<u64>,
+    pub nodes: Vec<Incarnation>,
     /// The start of its oldest session, in seconds since 1970. `None`: the account was too busy to report details.
     pub since: Option<u64>,
     /// Whether the account is anonymous.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{RoutingTable, State};
+use muster_cluster::{Incarnation, RoutingTable, State};
 use muster_proto::options::Options;
 use muster_proto::registries::Registries;
 use muster_proto::site::SiteId;
@@ -139,7 +139,7 @@ impl Diagnostics {
         }
         let update = Update::Traces(traces);
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
-        for node in members.map(|member| member.incarnation.0).filter(|node| *node != self.membership.me()) {
+        for node in members.map(|member| member.incarnation).filter(|node| *node != self.membership.me()) {
             // The next tick repeats the message.
             drop(self.requests.tell(node, &update));
         }
@@ -175,10 +175,10 @@ impl Diagnostics {
     }
 
     /// The other members in the order of their names, beginning after this node.
-    fn successors(&self) -> Vec<u64> {
+    fn successors(&self) -> Vec<Incarnation> {
         let table = self.membership.table();
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
-        let mut members: Vec<_> = members.map(|it| (it.node.to_string(), it.incarnation.0)).collect();
+        let mut members: Vec<_> = members.map(|it| (it.node.to_string(), it.incarnation)).collect();
         members.sort();
         let own = members.iter().position(|(_, node)| *node == self.membership.me()).unwrap_or_default();
         members.rotate_left(own);
@@ -186,7 +186,7 @@ impl Diagnostics {
     }
 
     /// Copies records to the first successor that takes them.
-    fn copy_logins(&self, successors: &[u64]) {
+    fn copy_logins(&self, successors: &[Incarnation]) {
         let copies = self.logins.take_uncopied();
         if !copies.is_empty() && !successors.is_empty() {
             let update = Update::Logins(copies);

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::external::Connection;
-use muster_proto::machine::{Effect, Input, Machine, Order, Out, SessionRequest, SocketId, ToSocket};
+use muster_proto::machine::{
+    Effect, Input, Machine, Order, Out, SessionId, SessionRequest, SocketId, ToSocket,
+};
 use muster_proto::ns;
 use muster_proto::push::{PushOutcome, PushReport};
 use muster_proto::session::offline::OFFLINE;
@@ -25,7 +27,7 @@ use crate::runtime::clock::now;
 
 /// A connection of an entity.
 pub struct Peer<'a> {
-    sid: u64,
+    sid: SessionId,
     pub(crate) socket: SocketId,
     /// `None`: another server or a component.
     client: Option<&'a FullJid>,
@@ -64,9 +66,9 @@ pub(crate) struct Observation {
     /// Whether the input is a message that should reach somebody from here.
     expects_delivery: bool,
     /// The number of the last stanza in the queue of each connection, before the step.
-    sent: Vec<(u64, u32)>,
+    sent: Vec<(SessionId, u32)>,
     /// The connection and the number of an acknowledgement, with the stanzas that it covers.
-    acknowledged: Option<(u64, u32, Vec<Stanza>)>,
+    acknowledged: Option<(SessionId, u32, Vec<Stanza>)>,
     findings: Vec<Finding>,
 }
 
@@ -92,7 +94,7 @@ fn own_text(error: &Stanza) -> Option<String> {
 }
 
 /// The connection and the number of the acknowledgement in an input.
-fn acknowledgement(input: &Input) -> Option<(u64, u32)> {
+fn acknowledgement(input: &Input) -> Option<(SessionId, u32)> {
     match input {
         Input::SmEvent { sid, event: SmEvent::Acked(h), .. } => Some((*sid, *h)),
         Input::Login { request: SessionRequest::Resume { id, h }, .. } => {
@@ -151,7 +153,7 @@ impl Observation {
 
     /// Notes the state of the connections before the step.
     fn note_peers(&mut self, peers: &[Peer<'_>], input: Option<&Input>) {
-        let peer = |sid: u64| peers.iter().find(|peer| peer.sid == sid);
+        let peer = |sid: SessionId| peers.iter().find(|peer| peer.sid == sid);
         // The session sets the sender of a client's stanza only during the step.
         if let Some(Input::Client { sid, .. } | Input::SmEvent { sid, .. }) = input
             && let Some((stanza, client)) = self.input.as_mut().zip(peer(*sid).and_then(|peer| peer.client))

@@ -1,15 +1,15 @@
 //! The status of a node and its cluster, for operators.
 
-use muster_cluster::{Load, MemberStatus, Role, RoutingTable, Slot};
+use muster_cluster::{Epoch, Load, MemberStatus, Role, RoutingTable, Slot};
 use serde::Serialize;
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
     /// The epoch of the view that the node has applied.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// The epoch of the view in `nodes`: the newest that the node knows and is about to apply.
-    pub view_epoch: u64,
+    pub view_epoch: Epoch,
     /// This node.
     pub me: String,
     /// Whether the view register answered the last call.
@@ -64,7 +64,7 @@ pub struct RingStatus {
     /// The bare JID.
     pub jid: String,
     /// Its slot.
-    pub slot: u16,
+    pub slot: Slot,
     /// The current owner.
     pub owner: Option<String>,
     /// All candidates in their order. The first that is up owns the slot.
@@ -75,7 +75,7 @@ pub struct RingStatus {
 #[derive(Clone, Debug, Serialize)]
 pub struct RingSample {
     /// The epoch of the view.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// All members by name.
     pub nodes: Vec<String>,
     /// The owner of each slot.
@@ -91,7 +91,7 @@ impl RingSample {
             members.iter().position(|member| node.is_some_and(|node| node.node == member.node))
         };
         let step = usize::from((Slot::COUNT / slots.clamp(1, Slot::COUNT)).max(1));
-        let sample = || (0..Slot::COUNT).step_by(step).map(Slot);
+        let sample = || Slot::all().step_by(step);
         Self {
             epoch: table.epoch(),
             nodes: members.iter().map(|member| member.node.to_string()).collect(),

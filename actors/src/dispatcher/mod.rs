@@ -5,7 +5,9 @@ mod unreadable;
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Role, Slot, Unreadable, simulation};
+use muster_cluster::{
+    Body, BodyError, Epoch, Inbox, Incarnation, Lsn, Peer, Role, Slot, Unreadable, simulation,
+};
 use muster_proto::machine::ToSocket;
 
 use crate::context::NodeContext;
@@ -37,7 +39,7 @@ impl Dispatcher {
 impl Inbox<NodeMessage> for Dispatcher {
     fn receive(&self, from: &Peer, message: NodeMessage) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
-        handle_or_defer(&context, from.incarnation.0, message);
+        handle_or_defer(&context, from.incarnation, message);
     }
 
     fn decode_body(&self, message: &mut NodeMessage, body: Body<'_>) -> Result<(), BodyError> {
@@ -53,12 +55,12 @@ impl Inbox<NodeMessage> for Dispatcher {
 
     fn unreadable(&self, from: &Peer, message: &Unreadable<'_>) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
-        context.refuse_unreadable(from.incarnation.0, message);
+        context.refuse_unreadable(from.incarnation, message);
     }
 }
 
 /// Handles a message, unless it must wait for a view.
-fn handle_or_defer(context: &Arc<NodeContext>, from: u64, message: NodeMessage) {
+fn handle_or_defer(context: &Arc<NodeContext>, from: Incarnation, message: NodeMessage) {
     let now = match message.epoch() {
         Some(epoch) => context.handovers.defer_if_early(&context.membership, epoch, from, message),
         None => Some(message),
@@ -68,14 +70,14 @@ fn handle_or_defer(context: &Arc<NodeContext>, from: u64, message: NodeMessage) 
     }
 }
 
-fn handle_batch(context: &Arc<NodeContext>, from: u64, mut batch: Batch) {
+fn handle_batch(context: &Arc<NodeContext>, from: Incarnation, mut batch: Batch) {
     if batch.unpack(|message| handle_or_defer(context, from, message)).is_none() {
         count_dropped("unreadable");
     }
     handle_acks(context, from, &batch.acks);
 }
 
-fn handle_acks(context: &NodeContext, from: u64, acks: &Acks) {
+fn handle_acks(context: &NodeContext, from: Incarnation, acks: &Acks) {
     for (kind, address, lsn) in &acks.replicas {
         context.call_if_running(*kind, address, Call::ReplicaAck(from, Lsn(*lsn)));
     }
@@ -86,7 +88,7 @@ fn handle_acks(context: &NodeContext, from: u64, acks: &Acks) {
 
 impl NodeContext {
     /// Handles one message of another node. If this node no longer owns its address, the message goes to the new owner.
-    pub fn handle_message(self: &Arc<Self>, from: u64, message: NodeMessage) {
+    pub fn handle_message(self: &Arc<Self>, from: Incarnation, message: NodeMessage) {
         match message {
             NodeMessage::Input { epoch, origin, first_epoch, kind, address, input } => {
                 let first_epoch = first_epoch.or(Some(epoch));
@@ -154,13 +156,19 @@ impl NodeContext {
     }
 
     /// Receives a machine, with its tracker, from its previous owner.
-    fn receive_handover(self: &Arc<Self>, from: u64, mut holders: Vec<u64>, kind: KindId, body: DecodedBody) {
+    fn receive_handover(
+        self: &Arc<Self>,
+        from: Incarnation,
+        mut holders: Vec<Incarnation>,
+        kind: KindId,
+        body: DecodedBody,
+    ) {
         let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
-        let slot = Slot::of(address.as_str().as_bytes()).0;
+        let slot = Slot::of(address.as_str().as_bytes());
         // A slot starts after all its entities have arrived, unless the store has lost views. The slot has newer state then.
         if !self.handovers.awaits(registry.kind.role, slot) {
             tracing::warn!(
-                slot,
+                slot = slot.0,
                 "a session or room has arrived for a slot that does not move here; it is not used"
             );
             return self.send_drop_replica(vec![from], kind, address);
@@ -188,7 +196,13 @@ impl NodeContext {
     }
 
     /// Receives a snapshot from the owner `of`, and keeps it as a replica.
-    fn receive_snapshot(&self, owner: u64, (epoch, lsn): (u64, u64), kind: KindId, body: DecodedBody) {
+    fn receive_snapshot(
+        &self,
+        owner: Incarnation,
+        (epoch, lsn): (Epoch, u64),
+        kind: KindId,
+        body: DecodedBody,
+    ) {
         let Some((registry, (address, snapshot))) = self.unpack(kind, body) else { return };
         // A removed owner must never commit again, because its replicas belong to its successor now.
         if self.membership.is_dead(owner) {
@@ -203,7 +217,13 @@ impl NodeContext {
 }
 
 /// Receives changes from their owner, and applies them to the replica.
-fn receive_changes(context: &Arc<NodeContext>, owner: u64, lsn: u64, kind: KindId, body: DecodedBody) {
+fn receive_changes(
+    context: &Arc<NodeContext>,
+    owner: Incarnation,
+    lsn: u64,
+    kind: KindId,
+    body: DecodedBody,
+) {
     if context.membership.is_dead(owner) {
         return;
     }
@@ -220,7 +240,7 @@ fn receive_changes(context: &Arc<NodeContext>, owner: u64, lsn: u64, kind: KindI
         }
     };
     let is_queued = context.executors.len() >= QUEUE_THREADS_MIN
-        || simulation::is_active() && slot.is_multiple_of(SIMULATED_QUEUE_SLOTS);
+        || simulation::is_active() && slot.0.is_multiple_of(SIMULATED_QUEUE_SLOTS);
     let Some(registry) = context.kinds.get(kind).filter(|_| is_queued) else {
         return apply(context.as_ref());
     };

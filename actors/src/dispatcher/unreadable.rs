@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use jid::BareJid;
-use muster_cluster::Unreadable;
+use muster_cluster::{Epoch, Incarnation, Unreadable};
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::stream::{StreamCondition, StreamError};
 
@@ -16,7 +16,7 @@ use crate::runtime::metrics::count_dropped;
 
 impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.
-    pub fn refuse_unreadable(self: &Arc<Self>, from: u64, message: &Unreadable<'_>) {
+    pub fn refuse_unreadable(self: &Arc<Self>, from: Incarnation, message: &Unreadable<'_>) {
         let refuse_delivery = |number: u64| {
             if self.send(from, NodeMessage::Unreadable { number }).is_err() {
                 count_dropped("unreadable"); // the sender repeats the message later
@@ -26,7 +26,7 @@ impl NodeContext {
             "Changes" => self.refuse_replica(from, message, ReplicaError::Changes),
             "Snapshot" => self.refuse_replica(from, message, ReplicaError::Unreadable),
             "Delivery" => {
-                let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
+                let Some((_epoch, number)) = message.head::<(Epoch, u64)>() else { return };
                 refuse_delivery(number);
             }
             "Batch" => {
@@ -37,7 +37,7 @@ impl NodeContext {
                 super::handle_acks(self, from, &acks);
             }
             "Input" => {
-                let Some((_epoch, Some((socket, _)))) = message.head::<(u64, Option<(SocketId, u64)>)>()
+                let Some((_epoch, Some((socket, _)))) = message.head::<(Epoch, Option<(SocketId, u64)>)>()
                 else {
                     return;
                 };
@@ -52,8 +52,8 @@ impl NodeContext {
         }
     }
 
-    fn refuse_replica(&self, from: u64, message: &Unreadable<'_>, why: ReplicaError) {
-        let Some((_epoch, lsn, kind, address)) = message.head::<(u64, u64, KindId, BareJid)>() else {
+    fn refuse_replica(&self, from: Incarnation, message: &Unreadable<'_>, why: ReplicaError) {
+        let Some((_epoch, lsn, kind, address)) = message.head::<(Epoch, u64, KindId, BareJid)>() else {
             return;
         };
         // A removed owner must not get an answer, because it could commit again.
@@ -92,12 +92,15 @@ mod tests {
             context.executors[0].barrier().await;
             let routed = RoutedMessage::Fanout(Stanza::presence(PresenceType::Available), vec![]);
             let mut batch = Batch::default();
-            batch.acks.deliveries.push((context.deliveries.of(8).lock().push(routed, Default::default()), 1));
+            batch
+                .acks
+                .deliveries
+                .push((context.deliveries.of(Incarnation(8)).lock().push(routed, Default::default()), 1));
             assert!(batch.add(NodeMessage::Socket { socket, message: ToSocket::Ack(1) }).is_none());
             let mut payload = bench::payload(&NodeMessage::Batch(batch)).unwrap();
             payload.pop();
 
-            context.refuse_unreadable(8, &bench::unreadable::<NodeMessage>(&payload).unwrap());
+            context.refuse_unreadable(Incarnation(8), &bench::unreadable::<NodeMessage>(&payload).unwrap());
             assert_eq!(context.deliveries.count(), 0);
             let read = tokio::task::spawn_blocking(move || {
                 let mut text = String::new();

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::Context;
+use muster_proto::machine::SessionId;
 use tokio::time::Instant;
 
 use super::{EntityActor, EntityKind, input};
@@ -21,14 +22,14 @@ pub(super) struct AckDeadlines(VecDeque<Deadline>);
 
 struct Deadline {
     at: Instant,
-    sid: u64,
+    sid: SessionId,
     /// The place of the request among the unsafe inputs of its session.
     index: u64,
 }
 
 impl<M: EntityKind> EntityActor<M> {
     /// A request begins to wait.
-    pub(super) fn limit_ack_wait(&mut self, sid: u64, index: u64, ctx: &mut Context<Self>) {
+    pub(super) fn limit_ack_wait(&mut self, sid: SessionId, index: u64, ctx: &mut Context<Self>) {
         if self.timers.acks.0.is_empty() {
             later(ctx, ACK_WAIT_MAX, Self::answer_overdue);
         }

@@ -58,7 +58,7 @@ impl PostponedInputs {
 #[derive(Default)]
 struct UsedLinks {
     /// The owners of the receiving entities, in ascending order.
-    nodes: Vec<u64>,
+    nodes: Vec<Incarnation>,
 }
 
 impl UsedLinks {
@@ -80,18 +80,18 @@ impl UsedLinks {
                 _ => continue,
             };
             for owner in receivers.iter().filter_map(|to| owner_of(to, stanza)) {
-                if let Err(index) = self.nodes.binary_search(&owner.incarnation.0) {
-                    self.nodes.insert(index, owner.incarnation.0);
+                if let Err(index) = self.nodes.binary_search(&owner.incarnation) {
+                    self.nodes.insert(index, owner.incarnation);
                 }
             }
         }
     }
 
     /// Whether one of the links, or that to the backup node, would be half full with so many more bytes.
-    fn is_congested(&self, context: &NodeContext, backup: Option<u64>, more: usize) -> bool {
+    fn is_congested(&self, context: &NodeContext, backup: Option<Incarnation>, more: usize) -> bool {
         self.nodes.iter().copied().chain(backup).any(|node| {
             context.deliveries.is_half_full(node)
-                || context.cluster().is_some_and(|cluster| cluster.is_link_congested(Incarnation(node), more))
+                || context.cluster().is_some_and(|cluster| cluster.is_link_congested(node, more))
         })
     }
 }
@@ -234,10 +234,16 @@ mod tests {
             context
                 .membership
                 .set_table(testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into());
-            context.deliveries.of(8).lock().unsent.push_back(crate::state::unconfirmed::Unsent::Delivery(0));
+            let (slow, fast) = (Incarnation(8), Incarnation(9));
+            context
+                .deliveries
+                .of(slow)
+                .lock()
+                .unsent
+                .push_back(crate::state::unconfirmed::Unsent::Delivery(0));
             context.options.load().federation.replace(Rules { dns: true, ..Rules::default() });
             let mut links = UsedLinks::default();
-            let cases = [(8, 9, true), (9, 9, false), (9, 8, true)];
+            let cases = [(slow, fast, true), (fast, fast, false), (fast, slow, true)];
             let receivers = ["user#@capulet.lit", "server#.example"];
             for (receiver, (owner, backup, waits)) in
                 receivers.into_iter().flat_map(|it| cases.map(|case| (it, case)))

@@ -6,7 +6,7 @@ use actix::{AsyncContext, Context};
 use muster_cluster::reached;
 use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
-use muster_proto::machine::{Input, SocketId, Step, ToSocket};
+use muster_proto::machine::{Input, SessionId, SocketId, Step, ToSocket};
 use muster_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use muster_proto::stream::StreamError;
 
@@ -162,7 +162,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn handle_client_event(
         &mut self,
         input: Input,
-        sid: u64,
+        sid: SessionId,
         number: Option<u32>,
         origin: (SocketId, u64),
         ctx: &mut Context<Self>,
@@ -217,7 +217,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
-    fn extend_window(&mut self, sid: u64, ctx: &mut Context<Self>) {
+    fn extend_window(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
             && let Some(((socket, origin), bytes)) = self.unacked.take_new(sid)
             && self.context.store_outage.read_ahead(self.unacked.bytes(), bytes)
@@ -229,7 +229,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// An input that a request waited for is safe.
-    pub(super) fn on_input_safe(&mut self, sid: u64, ctx: &mut Context<Self>) {
+    pub(super) fn on_input_safe(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         self.advance_session(sid, ctx);
         if !self.inbox.for_turn.is_empty() && self.unacked.is_clear() {
             self.release_waiting(ctx);
@@ -237,7 +237,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Reports the safe inputs of one session, and handles the requests that waited for them.
-    fn advance_session(&mut self, sid: u64, ctx: &mut Context<Self>) {
+    fn advance_session(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         while let Some(next) = self.unacked.next(sid, input::copy_ack_request) {
             match next {
                 NextAction::Report(done) => self.report_safe(done, true, ctx),
@@ -263,7 +263,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    fn await_safe(&self, sid: u64, open: &CompletionState) {
+    fn await_safe(&self, sid: SessionId, open: &CompletionState) {
         let mailbox = self.mailbox.clone();
         open.watch(move || drop(mailbox.send(Call::InputSafe(sid), usize::MAX)));
     }

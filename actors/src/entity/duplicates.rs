@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use actix::Context;
 use muster_cluster::reached;
+use muster_proto::machine::SessionId;
 use muster_proto::sm_queue::is_ahead;
 
 use super::{EntityActor, EntityKind};
@@ -23,7 +24,7 @@ struct Waiting {
 
 /// A repeated input of a client.
 struct RepeatedEvent {
-    sid: u64,
+    sid: SessionId,
     /// The number of the last pending effects that it waits for.
     last_effects: u32,
     completion: Completion,
@@ -31,7 +32,7 @@ struct RepeatedEvent {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Keeps a repeated input of a client unsafe until all effects that are pending now are safe.
-    pub(super) fn await_first_attempt(&mut self, sid: u64, completion: &Completion) {
+    pub(super) fn await_first_attempt(&mut self, sid: SessionId, completion: &Completion) {
         let Some(last_effects) = self.tracker.all_pending().next_back().map(|it| it.number) else { return };
         reached!("repeated-client-event-waits-for-effects");
 

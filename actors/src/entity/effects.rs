@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix::Context;
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
-use muster_cluster::{Slot, reached, simulation};
+use muster_cluster::{reached, simulation};
 use muster_proto::accounts::references::is_local;
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::machine::{Answer, Ask, Effect, Input, ReplyTo, SocketId, StanzaKey, ToSocket};
@@ -135,7 +135,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if pending.is_some() {
             // `muster-chaos` reads this line and checks that no slot has two writers.
-            let (slot, epoch) = (self.slot, self.context.membership.epoch());
+            let (slot, epoch) = (self.slot.0, self.context.membership.epoch().0);
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
         // The replica holds the pending effects. From here on this owner is responsible for them. But a message
@@ -321,8 +321,8 @@ impl<M: EntityKind> EntityActor<M> {
     fn report_dead_socket_nodes(&mut self, ctx: &mut Context<Self>) {
         let (State::Ready(machine), context) = (&self.state, &self.context) else { return };
         // A machine can arrive before the view that has added a node. Its slot arrives after that view.
-        let has_view = context.membership.owns(M::ROLE, Slot(self.slot))
-            && !context.handovers.awaits(M::ROLE, self.slot);
+        let has_view =
+            context.membership.owns(M::ROLE, self.slot) && !context.handovers.awaits(M::ROLE, self.slot);
         let nodes = BTreeSet::from_iter(machine.socket_nodes());
         for node in nodes.into_iter().filter(|node| context.membership.is_dead(*node)) {
             if !has_view {

@@ -69,6 +69,7 @@ impl<M: EntityKind> EntityActor<M> {
 #[cfg(test)]
 mod tests {
     use jid::BareJid;
+    use muster_cluster::Incarnation;
     use muster_cluster::State::{Joining, Up};
     use muster_proto::hooks::Features;
     use muster_proto::machine::Machine;
@@ -93,7 +94,7 @@ mod tests {
         let registry = context.kinds.of::<Session>();
         let machine = Box::new(<Session as Machine>::new(juliet.clone()));
         let tracker = DeliveryTracker::new(context.now(), 1);
-        registry.adopt(slot, &juliet, EntitySnapshot { machine, tracker, old_holders: vec![8] });
+        registry.adopt(slot, &juliet, EntitySnapshot { machine, tracker, old_holders: vec![Incarnation(8)] });
 
         // The last call shows that the entity has handled the others.
         let (answer, handled) = oneshot::channel();
@@ -107,7 +108,7 @@ mod tests {
                    type='chat'><body>Hist!</body></message>";
         let delivered = until_safe(|done| {
             context.route(Stanza::parse(xml.as_bytes()).unwrap(), DeliveryContext::new(done, None));
-            context.handle_revoked(8);
+            context.handle_revoked(Incarnation(8));
         });
         delivered.await.unwrap();
         assert_eq!(OFFLINE.count(&juliet).read(&*context.storage).await, Ok(1));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
-use muster_cluster::{Slot, reached, simulation};
+use muster_cluster::{Epoch, Incarnation, reached, simulation};
 use muster_proto::machine::{Input, ToSocket};
 use muster_proto::stanza::Condition;
 use tokio::time::Instant;
@@ -22,14 +22,14 @@ const LEAVE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The move of an entity that was told to leave.
 pub(super) struct Departure {
     /// The next owner, or the [`STORE`].
-    to: u64,
+    to: Incarnation,
     /// The end of the wait for pending effects.
     pub(super) deadline: Instant,
 }
 
 impl<M: EntityKind> EntityActor<M> {
     /// See [`Call::Leave`].
-    pub(super) fn begin_leaving(&mut self, to: u64, ctx: &mut Context<Self>) {
+    pub(super) fn begin_leaving(&mut self, to: Incarnation, ctx: &mut Context<Self>) {
         if matches!(self.state, State::Gone) {
             return self.report_left();
         }
@@ -57,7 +57,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         if to != STORE && self.context.membership.is_dead(to) {
             // The entity stays if its slot has returned. Otherwise another call names the next owner.
-            if self.context.membership.owns(M::ROLE, Slot(self.slot)) {
+            if self.context.membership.owns(M::ROLE, self.slot) {
                 self.exit = Exit::None;
                 self.report_left();
                 self.end_if_idle(ctx);
@@ -80,7 +80,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Sends the machine to the new owner of its slot, or to the [`STORE`].
-    fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
+    fn leave(&mut self, to: Incarnation, ctx: &mut Context<Self>) {
         // Each attempt encodes the machine. So only the timer repeats it while the link is full.
         if self.commits.blocked_steps().is_some() && self.context.is_full(to) {
             return;
@@ -132,7 +132,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// This node keeps a replica, because the new owner could die before it has a backup node.
     /// The replica must exist before the new owner can revoke it.
-    fn send_machine(&self, to: u64, machine: &M, tracker: &DeliveryTracker) -> Result<(), Condition> {
+    fn send_machine(&self, to: Incarnation, machine: &M, tracker: &DeliveryTracker) -> Result<(), Condition> {
         let replicas = &self.context.kinds.of::<M>().replicas;
         let epoch = self.context.membership.epoch();
         let holders = self.replica.replica_holders();
@@ -153,7 +153,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Routes an input that this entity has received, and will not handle. It precedes all inputs that are still on their way.
     pub(super) fn forward_input(&self, input: Input, delivery: DeliveryContext) {
-        let delivery = DeliveryContext { first_epoch: Some(0), ..delivery };
+        let delivery = DeliveryContext { first_epoch: Some(Epoch::ZERO), ..delivery };
         self.context.call(M::ID, &self.address, Call::Input(input, delivery));
     }
 

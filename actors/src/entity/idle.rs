@@ -4,7 +4,6 @@ use std::any::Any;
 use std::time::Duration;
 
 use actix::{ActorContext, AsyncContext, Context};
-use muster_cluster::Slot;
 use muster_proto::machine::ClusterTime;
 use tokio::time::Instant;
 
@@ -122,7 +121,7 @@ impl<M: EntityKind> EntityActor<M> {
         let (context, address) = (&self.context, &self.address);
         let session = (machine.as_ref() as &dyn Any).downcast_ref();
         let account = session.and_then(|session| SleepingAccount::of(session, &context.features));
-        let still_ours = || context.membership.owns(M::ROLE, Slot(self.slot));
+        let still_ours = || context.membership.owns(M::ROLE, self.slot);
         context.kinds.of::<M>().retire_if_quiet(self.slot, address, || account.filter(|_| still_ours()))
     }
 

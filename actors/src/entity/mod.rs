@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorContext, Context, Handler};
 use jid::BareJid;
-use muster_cluster::{hash64, reached, simulation};
+use muster_cluster::{Slot, hash64, reached, simulation};
 use muster_proto::machine::{Effect, Env, Input, Out, Step};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
@@ -78,7 +78,7 @@ use crate::state::registry::{InitialState, MUST_DELIVER_MAX, SessionCount};
 pub struct EntityActor<M: EntityKind> {
     context: Arc<NodeContext>,
     address: BareJid,
-    slot: u16,
+    slot: Slot,
     /// The hash of its address and its kind.
     name_hash: u64,
     mailbox: EntityMailbox<M>,
@@ -108,7 +108,7 @@ impl<M: EntityKind> EntityActor<M> {
         executor: &Executor,
         context: Arc<NodeContext>,
         address: BareJid,
-        slot: u16,
+        slot: Slot,
         initial: InitialState,
     ) -> Recipient<Call> {
         let actor = move |mailbox| {
@@ -130,7 +130,7 @@ impl<M: EntityKind> EntityActor<M> {
         (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
     }
 
-    fn new(context: Arc<NodeContext>, address: BareJid, slot: u16, mailbox: EntityMailbox<M>) -> Self {
+    fn new(context: Arc<NodeContext>, address: BareJid, slot: Slot, mailbox: EntityMailbox<M>) -> Self {
         Self {
             replica: ReplicaSender::new(vec![]),
             name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
@@ -195,7 +195,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// A span that adds the address to log lines of the machine.
     fn span(&self, what: &'static str) -> tracing::Span {
-        tracing::error_span!("of", what, slot = self.slot, jid = %self.context.redacted(&self.address))
+        tracing::error_span!("of", what, slot = self.slot.0, jid = %self.context.redacted(&self.address))
     }
 
     fn refuse_all(&mut self, envelopes: VecDeque<Envelope<Call>>, condition: Condition) {

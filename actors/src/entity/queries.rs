@@ -61,7 +61,7 @@ impl<M: EntityKind> EntityActor<M> {
         let on_reply = move |reply: Result<Reply, StoreError>, owner: &mut Self, ctx: &mut Context<Self>| {
             owner.continuations.count -= 1;
             if reply == Err(StoreError::Stale) {
-                tracing::debug!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
+                tracing::debug!(slot = owner.slot.0, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
 
             owner.finish_write(done.step, ctx);

@@ -6,7 +6,7 @@
 
 use actix::Context;
 use muster_backoff::Backoff;
-use muster_cluster::{Incarnation, reached};
+use muster_cluster::reached;
 use muster_proto::machine::{Effect, Out, SocketCopy, SocketId, Then, ToSocket, UnreplicatedOutput};
 use muster_proto::session::unreplicated::Client;
 
@@ -30,7 +30,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the node of a client fails as independently of this node as the backup node does.
     fn can_hold_copy(&self, (_, socket): &Client) -> bool {
         let (membership, table) = (&self.context.membership, self.context.membership.table());
-        let zone = |node| table.member_of(Incarnation(node)).map(|member| &member.zone);
+        let zone = |node| table.member_of(node).map(|member| &member.zone);
         let here = zone(membership.me());
         socket.node != membership.me()
             && !membership.is_dead(socket.node)

@@ -6,9 +6,10 @@ mod loading;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use muster_cluster::{Incarnation, Slot};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::machine::{Input, SessionRequest, SocketId};
+use muster_proto::machine::{Input, SessionId, SessionRequest, SocketId};
 use muster_proto::options::Limits;
 use muster_proto::session::Session;
 use muster_proto::session::offline::OFFLINE;
@@ -219,7 +220,7 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         let clients = [testing::connection(&context), testing::connection(&context)];
         for number in [1, 2] {
             let request = SessionRequest::Bind { resource: None, anonymous: false, inline: None };
-            let socket = SocketId { node: 7, number };
+            let socket = SocketId { node: Incarnation(7), number };
             let bind = Input::Login { socket, request, instead_of: None };
             context.call(
                 Session::ID,
@@ -267,7 +268,7 @@ fn a_mailbox_holds_the_presence_of_all_contacts_of_several_logins() {
             let call = Call::Input(Input::Stanza(Stanza::new(kind)), DeliveryContext::default());
             let options = context.options.load_full();
             let checks = Some((&*options, &context.store_outage));
-            context.kinds.of::<Session>().call(0, &romeo, call, checks, || true).is_ok()
+            context.kinds.of::<Session>().call(Slot(0), &romeo, call, checks, || true).is_ok()
         };
         let (presence, chat) = (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Chat));
         assert!((0..4 * Limits::default().roster_items_max).all(|_| takes(presence)));
@@ -290,7 +291,7 @@ fn a_connection_that_its_session_does_not_know_is_closed() {
         let stanza = Stanza::parse(
             b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>",
         );
-        let input = Input::Client { sid: 1, stanza: stanza.unwrap() };
+        let input = Input::Client { sid: SessionId(1), stanza: stanza.unwrap() };
         let romeo = "romeo@capulet.lit".parse().unwrap();
         context.call(Session::ID, &romeo, Call::Input(input, DeliveryContext::of_socket(socket, 1)));
         let mut written = String::new();
@@ -305,7 +306,7 @@ async fn refused(from: &str) -> (Arc<NodeContext>, tokio::net::TcpStream) {
     let context = clumsy_world(Arc::default()).await;
     let (socket, client) = open(&context);
     let xml = format!("<message xmlns='jabber:client' {from} to='juliet@capulet.lit' id='m1'/>");
-    let input = Input::Client { sid: 1, stanza: Stanza::parse(xml.as_bytes()).unwrap() };
+    let input = Input::Client { sid: SessionId(1), stanza: Stanza::parse(xml.as_bytes()).unwrap() };
     context.refuse(input, Condition::ResourceConstraint, DeliveryContext::of_socket(socket, 1));
     (context, client)
 }

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use muster_proto::machine::SocketId;
+use muster_cluster::Incarnation;
+use muster_proto::machine::{SessionId, SocketId};
 use muster_proto::sm_queue::is_ahead;
 
 use crate::delivery::completion::CompletionState;
@@ -24,7 +25,7 @@ pub struct UnackedInputs<I> {
 
 /// The inputs of one session's client.
 struct ClientQueue<I> {
-    sid: u64,
+    sid: SessionId,
     /// The index of the first entry.
     first: u64,
     entries: VecDeque<Entry<I>>,
@@ -57,7 +58,7 @@ enum State<I> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SafePrefix {
     /// The number of the session.
-    pub sid: u64,
+    pub sid: SessionId,
     /// The number of the stanza in the managed stream.
     pub number: Option<u32>,
     /// The number of the input at the socket.
@@ -92,7 +93,7 @@ impl<I> UnackedInputs<I> {
     /// Adds an input with a stanza of this size that is being handled.
     pub fn open(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         origin: (SocketId, u64),
         number: Option<u32>,
         bytes: usize,
@@ -106,7 +107,7 @@ impl<I> UnackedInputs<I> {
     }
 
     /// Adds an input that waits until all earlier ones are safe. Returns its index for [`UnackedInputs::release_overdue`].
-    pub fn wait(&mut self, sid: u64, origin: (SocketId, u64), input: I) -> u64 {
+    pub fn wait(&mut self, sid: SessionId, origin: (SocketId, u64), input: I) -> u64 {
         let is_due = is_due(origin.1);
         self.push(
             sid,
@@ -114,7 +115,7 @@ impl<I> UnackedInputs<I> {
         )
     }
 
-    fn push(&mut self, sid: u64, entry: Entry<I>) -> u64 {
+    fn push(&mut self, sid: SessionId, entry: Entry<I>) -> u64 {
         let index = self.queues.iter().position(|queue| queue.sid == sid).unwrap_or_else(|| {
             self.queues.push(ClientQueue {
                 sid,
@@ -140,14 +141,14 @@ impl<I> UnackedInputs<I> {
     }
 
     /// A waiting input is being handled.
-    pub fn begin(&mut self, sid: u64, index: u64, open: Arc<CompletionState>) {
+    pub fn begin(&mut self, sid: SessionId, index: u64, open: Arc<CompletionState>) {
         if let Some(entry) = self.entry(sid, index) {
             entry.state = State::Open(open);
         }
     }
 
     /// Informs a socket on another node than `me` as soon as that input is safe, unless a later input has arrived.
-    pub fn hasten_report(&mut self, sid: u64, index: u64, me: u64) {
+    pub fn hasten_report(&mut self, sid: SessionId, index: u64, me: Incarnation) {
         let is_last = self.entry(sid, index + 1).is_none();
         if let Some(entry) = self.entry(sid, index) {
             entry.is_due |= is_last && entry.origin.0.node != me;
@@ -155,7 +156,7 @@ impl<I> UnackedInputs<I> {
     }
 
     /// Informs the socket as soon as the newest input of the session is safe.
-    pub fn report_promptly(&mut self, sid: u64) {
+    pub fn report_promptly(&mut self, sid: SessionId) {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid);
         if let Some(entry) = queue.and_then(|queue| queue.entries.back_mut()) {
             entry.is_due = true;
@@ -163,14 +164,14 @@ impl<I> UnackedInputs<I> {
     }
 
     /// Whether that input still waits.
-    pub fn is_waiting(&mut self, sid: u64, index: u64) -> bool {
+    pub fn is_waiting(&mut self, sid: SessionId, index: u64) -> bool {
         self.entry(sid, index).is_some_and(|entry| matches!(entry.state, State::Waits(_)))
     }
 
     /// Returns a waiting input although earlier ones are not safe. A copy continues to wait.
     pub fn release_overdue(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         index: u64,
         again: impl FnOnce(&I) -> Option<I>,
     ) -> Option<I> {
@@ -180,20 +181,20 @@ impl<I> UnackedInputs<I> {
         }
     }
 
-    fn entry(&mut self, sid: u64, index: u64) -> Option<&mut Entry<I>> {
+    fn entry(&mut self, sid: SessionId, index: u64) -> Option<&mut Entry<I>> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let index = usize::try_from(index.checked_sub(queue.first)?).ok()?;
         queue.entries.get_mut(index)
     }
 
     /// The next action for a session. Called until there is none.
-    pub fn next(&mut self, sid: u64, again: impl FnOnce(&I) -> Option<I>) -> Option<NextAction<I>> {
+    pub fn next(&mut self, sid: SessionId, again: impl FnOnce(&I) -> Option<I>) -> Option<NextAction<I>> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         queue.next(again)
     }
 
     /// The number of the oldest unsafe input of a session: in its managed stream, or else at its socket.
-    pub fn oldest(&self, sid: u64, is_managed: bool) -> Option<u32> {
+    pub fn oldest(&self, sid: SessionId, is_managed: bool) -> Option<u32> {
         let queue = self.queues.iter().find(|queue| queue.sid == sid)?;
         queue
             .entries
@@ -202,7 +203,7 @@ impl<I> UnackedInputs<I> {
     }
 
     /// The sessions that have inputs.
-    pub fn sids(&self) -> Vec<u64> {
+    pub fn sids(&self) -> Vec<SessionId> {
         self.queues.iter().map(|queue| queue.sid).collect()
     }
 
@@ -218,14 +219,14 @@ impl<I> UnackedInputs<I> {
     }
 
     /// The newest input of a session and the bytes since the last call, if its socket waits for a report of new inputs.
-    pub fn take_new(&mut self, sid: u64) -> Option<((SocketId, u64), usize)> {
+    pub fn take_new(&mut self, sid: SessionId) -> Option<((SocketId, u64), usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);
         Some((queue.entries.back().filter(|_| is_due)?.origin, std::mem::take(&mut queue.new_bytes)))
     }
 
     /// All inputs whose effects are not safe, with their sessions.
-    pub fn in_flight(&self) -> Vec<(u64, Arc<CompletionState>)> {
+    pub fn in_flight(&self) -> Vec<(SessionId, Arc<CompletionState>)> {
         let of = |entry: &Entry<I>| match &entry.state {
             State::Open(open) => Some(open.clone()),
             State::Waits(_) => None,
@@ -326,9 +327,11 @@ mod tests {
     use super::*;
     use crate::delivery::completion::Completion;
 
-    const SOCKET: SocketId = SocketId { node: 1, number: 1 };
+    const SID: SessionId = SessionId(5);
+    const OTHER: SessionId = SessionId(6);
+    const SOCKET: SocketId = SocketId { node: Incarnation(1), number: 1 };
 
-    fn done(sid: u64, origin: u64) -> SafePrefix {
+    fn done(sid: SessionId, origin: u64) -> SafePrefix {
         SafePrefix {
             sid,
             number: u32::try_from(origin).ok(),
@@ -337,30 +340,30 @@ mod tests {
         }
     }
 
-    fn said(unacked: &mut UnackedInputs<&'static str>, sid: u64, number: u32) -> Completion {
+    fn said(unacked: &mut UnackedInputs<&'static str>, sid: SessionId, number: u32) -> Completion {
         let (completion, open) = CompletionState::new();
         unacked.open(sid, (SOCKET, u64::from(number)), Some(number), 100, open);
         completion
     }
 
-    fn next(unacked: &mut UnackedInputs<&'static str>, sid: u64) -> Option<NextAction<&'static str>> {
+    fn next(unacked: &mut UnackedInputs<&'static str>, sid: SessionId) -> Option<NextAction<&'static str>> {
         unacked.next(sid, |input| Some(*input))
     }
 
     #[test]
     fn safe_inputs_are_reported_in_order_and_in_batches() {
         let mut unacked = UnackedInputs::default();
-        let mut receipts: Vec<Completion> = (1..=20).map(|number| said(&mut unacked, 5, number)).collect();
+        let mut receipts: Vec<Completion> = (1..=20).map(|number| said(&mut unacked, SID, number)).collect();
         let first = receipts.remove(0);
         receipts.into_iter().rev().for_each(Completion::settle);
-        assert!(matches!(next(&mut unacked, 5), Some(NextAction::Await(open)) if !open.is_safe()));
+        assert!(matches!(next(&mut unacked, SID), Some(NextAction::Await(open)) if !open.is_safe()));
         first.settle();
         assert!(
-            matches!(next(&mut unacked, 5), Some(NextAction::Report(told)) if told == SafePrefix { is_due: true, ..done(5, 20) })
+            matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told == SafePrefix { is_due: true, ..done(SID, 20) })
         );
-        assert!(next(&mut unacked, 5).is_none());
-        said(&mut unacked, 5, 21).settle();
-        assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(5, 21)]);
+        assert!(next(&mut unacked, SID).is_none());
+        said(&mut unacked, SID, 21).settle();
+        assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(SID, 21)]);
         unacked.shrink();
         assert!(unacked.is_clear() && unacked.is_empty() && unacked.queues.capacity() == 0);
     }
@@ -368,12 +371,18 @@ mod tests {
     #[test]
     fn silence_and_resumptions_during_an_outage_take_no_more_memory() {
         let mut unacked = UnackedInputs::default();
-        let unstored: Vec<_> = (1..=300).map(|number| said(&mut unacked, 5, number)).collect();
+        let unstored: Vec<_> = (1..=300).map(|number| said(&mut unacked, SID, number)).collect();
         let bytes = unacked.bytes();
-        assert_eq!([unacked.take_new(5), unacked.take_new(5)], [Some(((SOCKET, 300), bytes)), None]);
+        assert_eq!([unacked.take_new(SID), unacked.take_new(SID)], [Some(((SOCKET, 300), bytes)), None]);
         for (socket, number) in (2..9).flat_map(|socket| (1..=300).map(move |number| (socket, number))) {
             let (completion, open) = CompletionState::new();
-            unacked.open(5, (SocketId { node: 1, number: socket }, number.into()), Some(number), 100, open);
+            unacked.open(
+                SID,
+                (SocketId { node: Incarnation(1), number: socket }, number.into()),
+                Some(number),
+                100,
+                open,
+            );
             completion.settle();
         }
         assert_eq!((unacked.bytes(), unacked.take_reports().count()), (2 * bytes, 0));
@@ -385,43 +394,45 @@ mod tests {
     fn a_large_stanza_is_reported_at_once() {
         let mut unacked = UnackedInputs::<&str>::default();
         let (completion, open) = CompletionState::new();
-        unacked.open(5, (SOCKET, 1), None, LARGE_STANZA_BYTES, open);
-        assert!(matches!(next(&mut unacked, 5), Some(NextAction::Await(_))));
+        unacked.open(SID, (SOCKET, 1), None, LARGE_STANZA_BYTES, open);
+        assert!(matches!(next(&mut unacked, SID), Some(NextAction::Await(_))));
         completion.settle();
         assert!(
-            matches!(next(&mut unacked, 5), Some(NextAction::Report(told)) if told.origin == (SOCKET, 1))
+            matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told.origin == (SOCKET, 1))
         );
     }
 
     #[test]
     fn ack_requests_wait_for_earlier_writes() {
         let mut unacked = UnackedInputs::default();
-        let one = said(&mut unacked, 5, 1);
-        assert!(next(&mut unacked, 5).is_none(), "nobody waits");
-        let asks = unacked.wait(5, (SOCKET, 2), "asks");
-        let three = said(&mut unacked, 5, 3);
-        assert!(matches!(next(&mut unacked, 5), Some(NextAction::Await(_))));
+        let one = said(&mut unacked, SID, 1);
+        assert!(next(&mut unacked, SID).is_none(), "nobody waits");
+        let asks = unacked.wait(SID, (SOCKET, 2), "asks");
+        let three = said(&mut unacked, SID, 3);
+        assert!(matches!(next(&mut unacked, SID), Some(NextAction::Await(_))));
         three.settle();
         one.settle();
         let (completion, open) = CompletionState::new();
-        let Some(NextAction::Handle(index, "asks", Some(told))) = next(&mut unacked, 5) else { panic!() };
-        assert_eq!((index, told), (asks, done(5, 1)));
-        unacked.begin(5, index, open);
+        let Some(NextAction::Handle(index, "asks", Some(told))) = next(&mut unacked, SID) else { panic!() };
+        assert_eq!((index, told), (asks, done(SID, 1)));
+        unacked.begin(SID, index, open);
         completion.settle();
-        assert!(next(&mut unacked, 5).is_none());
-        assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(5, 3)]);
+        assert!(next(&mut unacked, SID).is_none());
+        assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(SID, 3)]);
     }
 
     #[test]
     fn an_expired_request_does_not_delay_others() {
         let mut unacked = UnackedInputs::default();
-        let _one = said(&mut unacked, 5, 1);
-        let asks = unacked.wait(5, (SOCKET, 2), "asks");
-        said(&mut unacked, 6, 16).settle();
-        assert!(matches!(next(&mut unacked, 6), Some(NextAction::Report(told)) if told == done(6, 16)));
-        assert_eq!(unacked.release_overdue(5, asks, |input| Some(*input)), Some("asks"));
-        assert!(unacked.is_waiting(5, asks), "it hears the rest later");
-        assert_eq!(unacked.release_overdue(5, asks + 1, |input| Some(*input)), None);
+        let _one = said(&mut unacked, SID, 1);
+        let asks = unacked.wait(SID, (SOCKET, 2), "asks");
+        said(&mut unacked, OTHER, 16).settle();
+        assert!(
+            matches!(next(&mut unacked, OTHER), Some(NextAction::Report(told)) if told == done(OTHER, 16))
+        );
+        assert_eq!(unacked.release_overdue(SID, asks, |input| Some(*input)), Some("asks"));
+        assert!(unacked.is_waiting(SID, asks), "it hears the rest later");
+        assert_eq!(unacked.release_overdue(SID, asks + 1, |input| Some(*input)), None);
         assert!(!unacked.is_clear());
     }
 }

@@ -13,7 +13,7 @@ use std::task::{self, Poll, ready};
 
 use actix::{AsyncContext, Context};
 use muster_backoff::Backoff;
-use muster_cluster::{Slot, reached, simulation};
+use muster_cluster::{Epoch, Incarnation, reached, simulation};
 use muster_proto::machine::{Effect, OnPersisted, OnReply, Order};
 use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
@@ -39,7 +39,7 @@ pub(super) struct AcceptedWrites<M: EntityKind> {
     /// So many of them come from a previous owner.
     replayed: usize,
     /// The highest fencing token that one of them has had.
-    epoch: u64,
+    epoch: Epoch,
     /// The number of failures since the last success.
     failures: u32,
     /// The store has rejected the first write for another reason than its fencing token.
@@ -83,7 +83,7 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) {
         self.context.sites.share_memberships(&self.address, &writes, &done.effect);
-        let epoch = if writes.is_empty() { 0 } else { self.write_epoch() };
+        let epoch = if writes.is_empty() { Epoch::ZERO } else { self.write_epoch() };
         let answer = match writes.is_empty() {
             true => Pending::ready(Ok(())),
             false => self.write_in(epoch, writes.clone(), Retry::UntilWritten { held_bytes }),
@@ -94,7 +94,7 @@ impl<M: EntityKind> EntityActor<M> {
             Box::new(AcceptedWrites {
                 queue: VecDeque::new(),
                 replayed: 0,
-                epoch: 0,
+                epoch: Epoch::ZERO,
                 failures: 0,
                 is_rejected: false,
                 pause: None,
@@ -117,15 +117,15 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// A leaving entity does not wait for a store that fails. With the older epoch, its writes cannot follow those of the next owner.
-    fn write_epoch(&self) -> u64 {
+    fn write_epoch(&self) -> Epoch {
         let membership = &self.context.membership;
         let epoch = membership.epoch();
         let may_be_late = self.context.storage.queue_state() != QueueState::Normal
-            && (self.exit.is_handover() || !membership.owns(M::ROLE, Slot(self.slot)));
-        epoch.saturating_sub(may_be_late.into())
+            && (self.exit.is_handover() || !membership.owns(M::ROLE, self.slot));
+        if may_be_late { epoch.previous() } else { epoch }
     }
 
-    fn write_in(&self, epoch: u64, writes: Vec<Write>, retry: Retry) -> Pending<()> {
+    fn write_in(&self, epoch: Epoch, writes: Vec<Write>, retry: Retry) -> Pending<()> {
         let batch = Batch { retry, ..Batch::fenced(self.slot, epoch, writes) };
         match &self.memory {
             Some(share) => share.write(&*self.context.storage, batch),
@@ -134,7 +134,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether the handover to that node waits for writes. While the store fails, it waits only for those that no fence would stop.
-    pub(super) fn awaits_writes(&self, to: u64) -> bool {
+    pub(super) fn awaits_writes(&self, to: Incarnation) -> bool {
         let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else { return false };
         // The owner after a stop needs a new view.
         let is_fenced = to == STORE || writes.epoch < self.context.membership.epoch();

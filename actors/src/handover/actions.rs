@@ -1,10 +1,9 @@
 //! Performs the actions of the state machines of moving slots. Slots that need the same action share its work.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use muster_cluster::handover::{Action, Transfer};
-use muster_cluster::{Incarnation, Role};
+use muster_cluster::{Epoch, Incarnation, Role, Slot};
 
 use super::HandoverDriver;
 use crate::message::NodeMessage;
@@ -46,7 +45,7 @@ impl HandoverDriver<'_> {
 
     /// Asks each state machine for its next action, and removes those that have finished.
     fn begin_actions(&self, moves: &mut Moves, slots: Vec<SlotKey>) -> Actions {
-        let applied_epoch = self.handovers.applied_epoch.load(Ordering::Acquire);
+        let applied_epoch = self.handovers.applied_epoch();
         let acknowledged_epoch = self.acknowledged_epoch(moves);
         let mut actions = Actions::default();
 
@@ -66,7 +65,7 @@ impl HandoverDriver<'_> {
     fn perform_action(&self, action: Action, slots: &[SlotKey]) -> bool {
         match action {
             Action::Promote(owner) => {
-                let promoted = self.promote(&slots.iter().map(|slot_key| (*slot_key, owner.0)).collect());
+                let promoted = self.promote(&slots.iter().map(|slot_key| (*slot_key, owner)).collect());
                 self.resume_promoted(&promoted);
             }
             Action::RestoreSnapshots => {
@@ -87,7 +86,7 @@ impl HandoverDriver<'_> {
                 for role in Role::ALL {
                     let slots = slots.iter().filter(|it| it.0 == role).map(|it| it.1).collect();
                     self.send_slots_moved(
-                        to.0,
+                        to,
                         role,
                         slots,
                         Transfer { epoch, replicas_of: None },
@@ -99,11 +98,11 @@ impl HandoverDriver<'_> {
         true
     }
 
-    fn release_parked(&self, slots: &[SlotKey], before: u64, to: Option<Incarnation>) {
+    fn release_parked(&self, slots: &[SlotKey], before: Epoch, to: Option<Incarnation>) {
         for slot_key in slots {
             let calls = self.handovers.with_slot(*slot_key, |moving| moving.parked.take_before(before));
             for ParkedCall { kind, address, call } in calls.unwrap_or_default() {
-                self.context.call_after_waiting(kind, &address, call, to.map(|node| node.0));
+                self.context.call_after_waiting(kind, &address, call, to);
             }
         }
     }
@@ -111,9 +110,9 @@ impl HandoverDriver<'_> {
     /// See [`NodeMessage::SlotsMoved`].
     pub(super) fn send_slots_moved(
         &self,
-        to: u64,
+        to: Incarnation,
         role: Role,
-        slots: Vec<u16>,
+        slots: Vec<Slot>,
         transfer: Transfer,
         may_lack_state: bool,
     ) {
@@ -129,9 +128,9 @@ impl HandoverDriver<'_> {
     /// See [`NodeMessage::SlotsMoved`].
     pub fn handle_slots_moved(
         &self,
-        from: u64,
+        from: Incarnation,
         role: Role,
-        slots: &[u16],
+        slots: &[Slot],
         transfer: Transfer,
         may_lack_state: bool,
     ) {
@@ -139,7 +138,7 @@ impl HandoverDriver<'_> {
         self.handovers.with(|moves| {
             for slot_key in &slots {
                 let Some(moving) = moves.slots.get_mut(*slot_key) else { continue };
-                moving.handover.receive(Incarnation(from), transfer);
+                moving.handover.receive(from, transfer);
                 if may_lack_state {
                     moving.handover.suspect_loss();
                 }

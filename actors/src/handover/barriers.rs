@@ -3,8 +3,8 @@
 //! A barrier does not wait for a member that is still joining. Such a member has no entities and no connections.
 
 use futures_util::future::join_all;
-use muster_cluster::critical;
 use muster_cluster::handover::Action;
+use muster_cluster::{Epoch, Incarnation, critical};
 
 use super::HandoverDriver;
 use crate::message::NodeMessage;
@@ -14,7 +14,7 @@ use crate::state::moving_slots::{Moves, SlotKey};
 impl HandoverDriver<'_> {
     /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
     /// one. The report follows the events that sockets repeat after a failover.
-    pub(super) fn send_view_ack(&self, epoch: u64) {
+    pub(super) fn send_view_ack(&self, epoch: Epoch) {
         let context = self.context.clone();
         actix_rt::spawn(critical::task("view-ack", async move {
             context.sockets.failovers_handled().await;
@@ -31,7 +31,7 @@ impl HandoverDriver<'_> {
     }
 
     /// That node has applied the view of this epoch.
-    pub fn handle_view_ack(&self, node: u64, epoch: u64) {
+    pub fn handle_view_ack(&self, node: Incarnation, epoch: Epoch) {
         let was_last = self.handovers.with(|moves| {
             let before = moves.barriers.acknowledged_by([node]);
             moves.barriers.acknowledge(node, epoch);
@@ -44,14 +44,14 @@ impl HandoverDriver<'_> {
     }
 
     /// The last epoch that this node and all active members have acknowledged.
-    pub(super) fn acknowledged_epoch(&self, moves: &Moves) -> u64 {
+    pub(super) fn acknowledged_epoch(&self, moves: &Moves) -> Epoch {
         moves
             .barriers
             .acknowledged_by(self.membership.active_others().into_iter().chain([self.membership.me()]))
     }
 
     /// That node has answered the running flush.
-    pub fn handle_flushed(&self, node: u64) {
+    pub fn handle_flushed(&self, node: Incarnation) {
         self.handovers.with(|moves| moves.barriers.answer_flush(node));
         self.advance_slots(Vec::new());
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, Member, Role, Slot, State, View, hash64, reached};
+use muster_cluster::{Epoch, Incarnation, Member, Role, Slot, State, View, hash64, reached};
 use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::session::Session;
 
@@ -25,7 +25,7 @@ fn hash_of(address: &BareJid) -> u64 {
 }
 
 /// The epoch of the last view that removed a node which was up, among this view and its history.
-fn last_death(view: &View) -> Option<u64> {
+fn last_death(view: &View) -> Option<Epoch> {
     let views: Vec<View> = std::iter::successors(Some(view.clone()), View::before).collect();
     views.iter().zip(&views[1..]).find_map(|(after, before)| {
         let is_gone =
@@ -43,7 +43,7 @@ impl HandoverDriver<'_> {
     ///
     /// That needs two deaths. They are in this view, or a node has died before it had replaced the replicas of an earlier one.
     pub(super) fn may_lack_replicas(&self, old: &View, diff: &TableDiff) -> bool {
-        let was_up = |node: u64| old.member_of(Incarnation(node)).is_some_and(|it| it.state == State::Up);
+        let was_up = |node: Incarnation| old.member_of(node).is_some_and(|it| it.state == State::Up);
         let mut owners = diff.dead.clone();
         let last_failover = self.handovers.with(|moves| {
             owners.retain(|node| was_up(*node) || moves.old_owners.contains_key(node));
@@ -67,7 +67,7 @@ impl HandoverDriver<'_> {
         let mut survivors = vec![];
         for registry in self.context.kinds.iter() {
             registry.call_each(|address| {
-                let slot_key = (registry.kind.role, Slot::of(address.as_str().as_bytes()).0);
+                let slot_key = (registry.kind.role, Slot::of(address.as_str().as_bytes()));
                 survivors.extend(slots.contains(&slot_key).then(|| hash_of(address)));
                 None
             });
@@ -82,7 +82,7 @@ impl HandoverDriver<'_> {
     }
 
     /// Tells an entity that has just started here about the losses that it can have missed on its way.
-    pub(crate) fn repeat_losses(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+    pub(crate) fn repeat_losses(&self, registry: &EntityRegistry, slot: Slot, address: &BareJid) {
         let losses = self.handovers.with_slot((registry.kind.role, slot), |moving| moving.losses.clone());
         for is_lost in losses.unwrap_or_default() {
             registry.call_if_running(
@@ -107,7 +107,7 @@ impl HandoverDriver<'_> {
             .with(|moves| moves.slots.values().filter_map(|moving| moving.handover.destination()).collect());
         let lost = LostState { epoch, slots, survivors: lost.survivors.clone() };
         for node in next_owners {
-            self.context.send_essential(node.0, NodeMessage::LostState(lost.clone()));
+            self.context.send_essential(node, NodeMessage::LostState(lost.clone()));
         }
     }
 
@@ -127,7 +127,7 @@ impl HandoverDriver<'_> {
                 return false;
             }
             let (role, slot) = context.slot_of(address);
-            slots.contains(&(role, slot.0)) && !survivors.contains(&hash_of(address))
+            slots.contains(&(role, slot)) && !survivors.contains(&hash_of(address))
         });
 
         self.handovers.with(|moves| {

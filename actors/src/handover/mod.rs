@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use jid::BareJid;
 use muster_cluster::handover::Source;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Incarnation, RoutingTable, Slot, View, reached};
+use muster_cluster::{Epoch, Incarnation, RoutingTable, Slot, View, reached};
 
 use crate::context::NodeContext;
 use crate::message::call::Call;
@@ -33,7 +33,7 @@ use crate::state::replicas::EntityName;
 use crate::state::stops::{STORE, Stage};
 
 /// Handles a message of that node which has waited for a table.
-type Handler = fn(&Arc<NodeContext>, u64, NodeMessage);
+type Handler = fn(&Arc<NodeContext>, Incarnation, NodeMessage);
 
 /// Runs the state machines of the moving slots of a node.
 pub struct HandoverDriver<'a> {
@@ -58,15 +58,15 @@ impl HandoverDriver<'_> {
         if new.epoch() <= acted || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             return;
         }
-        let is_mine = |view: &View| view.member_of(Incarnation(self.membership.me())).is_some();
+        let me = self.membership.me();
+        let is_mine = |view: &View| view.member_of(me).is_some();
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
         let before = std::iter::successors(new.view().before(), View::before);
         let missed: Vec<View> = before.take_while(is_missed).collect();
 
-        let me = Incarnation(self.membership.me());
         let is_active = |view: &View| view.member_of(me).is_some_and(|member| member.is_active());
         let oldest = missed.last().unwrap_or(new.view());
-        if oldest.epoch > acted + 1 && is_active(oldest) {
+        if oldest.epoch > acted.next() && is_active(oldest) {
             if !is_active(new.view()) {
                 return self.apply_next_table(new, handle);
             }
@@ -75,7 +75,7 @@ impl HandoverDriver<'_> {
             return;
         }
 
-        reached!("missed-view", if acted > 0 && !missed.is_empty());
+        reached!("missed-view", if acted > Epoch::ZERO && !missed.is_empty());
         missed
             .into_iter()
             .rev()
@@ -118,7 +118,7 @@ impl HandoverDriver<'_> {
         }
 
         // Only now do the state machines know all effects of the view.
-        self.handovers.applied_epoch.store(new.epoch(), Ordering::Release);
+        self.handovers.applied_epoch.store(new.epoch().0, Ordering::Release);
         if !diff.dead.is_empty() {
             self.request_slots();
         }
@@ -131,8 +131,8 @@ impl HandoverDriver<'_> {
     fn update_replicas(&self, old: &RoutingTable, new: &RoutingTable) {
         let me = self.membership.me();
         let pair = |table: &RoutingTable, role, slot| {
-            let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
-            (of(table.owner(role, Slot(slot))), of(table.backup(role, Slot(slot))))
+            let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation);
+            (of(table.owner(role, slot)), of(table.backup(role, slot)))
         };
         self.context.replicate_to_new_backups(|role, slot| {
             let (owner, backup) = pair(new, role, slot);
@@ -151,7 +151,7 @@ impl HandoverDriver<'_> {
         [old, new]: [&RoutingTable; 2],
         diff: &TableDiff,
         may_lack_replicas: bool,
-    ) -> HashMap<SlotKey, u64> {
+    ) -> HashMap<SlotKey, Incarnation> {
         let me = self.membership.me();
         let others = active_others(new, me);
         let needs_snapshots = from_store::expect(self.context, new);
@@ -164,13 +164,13 @@ impl HandoverDriver<'_> {
                 let (source, asked) = match previous_owner {
                     None if can_start => continue,
                     None => (Source::Nobody, vec![]),
-                    Some(owner) if diff.is_alive(owner) => (Source::Owner(Incarnation(owner)), vec![]),
+                    Some(owner) if diff.is_alive(owner) => (Source::Owner(owner), vec![]),
                     Some(owner) if can_start && previous_backup == Some(me) && settled.contains(&owner) => {
                         taken.insert(slot_key, owner);
                         continue;
                     }
                     Some(_) if diff.state_lost.contains(&slot_key) => (Source::Nobody, others.clone()),
-                    Some(owner) => (Source::ReplicasOf(Incarnation(owner)), others.clone()),
+                    Some(owner) => (Source::ReplicasOf(owner), others.clone()),
                 };
 
                 let handover = &mut moves.slots.add(slot_key).handover;
@@ -199,16 +199,16 @@ impl HandoverDriver<'_> {
 
             for ((role, slot), moving) in moves.slots.iter_mut() {
                 let handover = &mut moving.handover;
-                let loses_source = handover.requests().any(|(node, _)| diff.dead.contains(&node.0));
+                let loses_source = handover.requests().any(|(node, _)| diff.dead.contains(&node));
                 reached!("old-owner-dies-during-handover", if loses_source);
-                reached!("new-owner-dies-during-handover", if handover.destination().is_some_and(|to| diff.dead.contains(&to.0)));
+                reached!("new-owner-dies-during-handover", if handover.destination().is_some_and(|to| diff.dead.contains(&to)));
                 // If only this node is left, the source may have had no backup node.
                 if may_lack_replicas || loses_source && others.is_empty() {
                     handover.suspect_loss();
                 }
 
-                let owner = new.owner(role, Slot(slot)).map(|owner| owner.incarnation);
-                handover.remove_members(new.epoch(), &others, owner.filter(|owner| owner.0 != me));
+                let owner = new.owner(role, slot).map(|owner| owner.incarnation);
+                handover.remove_members(new.epoch(), &others, owner.filter(|owner| *owner != me));
                 moving.parked.discard_from(|node| diff.dead.contains(&node));
             }
         });
@@ -219,13 +219,13 @@ impl HandoverDriver<'_> {
         self.handovers.with(|moves| {
             for (slot_key, to) in &diff.leaving {
                 let moving = moves.slots.add(*slot_key);
-                moving.handover.depart(old.epoch(), new.epoch(), Incarnation(*to));
+                moving.handover.depart(old.epoch(), new.epoch(), *to);
             }
         });
 
         let leaving: SlotSet = self.handovers.select(|handover| handover.destination().is_some());
         for registry in self.context.kinds.iter() {
-            registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, Slot(slot)));
+            registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, slot));
             if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
                 continue;
             }
@@ -239,7 +239,7 @@ impl HandoverDriver<'_> {
     }
 
     /// Tells a received entity to leave again if its slot is leaving.
-    pub fn forward_entity(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+    pub fn forward_entity(&self, registry: &EntityRegistry, slot: Slot, address: &BareJid) {
         let to = self.handovers.add_leaving((registry.kind.role, slot), (registry.kind.id, address.clone()));
         if self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             registry.call_if_running(slot, address, Call::Leave(STORE));
@@ -267,7 +267,10 @@ impl HandoverDriver<'_> {
     fn handle_deaths(&self, diff: &TableDiff, is_failover: bool) {
         reached!("slots-moved-before-view-of-death", if !diff.dead.is_empty() && self.handovers.early.lock().waiting.iter().any(|it| matches!(it.1, NodeMessage::SlotsMoved { .. })));
         for node in &diff.dead {
-            tracing::debug!(incarnation = node, "a node is gone; the sessions of its connections were told");
+            tracing::debug!(
+                incarnation = node.0,
+                "a node is gone; the sessions of its connections were told"
+            );
             self.context.kinds.iter().for_each(|registry| registry.report_death(*node));
             self.context.requests.report_death(*node);
             self.context.end_revocations(*node);

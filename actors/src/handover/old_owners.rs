@@ -2,24 +2,22 @@
 //! So these sockets fail over, although their slots keep the new owner.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_cluster::Role;
+use muster_cluster::{Epoch, Incarnation, Role, Slot};
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
 use super::HandoverDriver;
 use crate::context::NodeContext;
 use crate::requests::Request;
-use crate::state::moving_slots::SLOTS;
 use crate::state::moving_slots::table_diff::TableDiff;
 
 /// All nodes have received the messages of this node for the slots that it has given away up to this epoch.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HandoverEnd {
-    node: u64,
-    epoch: u64,
+    node: Incarnation,
+    epoch: Epoch,
 }
 
 impl Request for HandoverEnd {
@@ -38,7 +36,7 @@ impl Request for HandoverEnd {
 
 impl HandoverDriver<'_> {
     /// Records the handovers of a new view. Returns for each slot whether its sockets must fail over, unless none must.
-    pub(super) fn track_old_owners(&self, diff: &TableDiff, epoch: u64) -> Option<Vec<bool>> {
+    pub(super) fn track_old_owners(&self, diff: &TableDiff, epoch: Epoch) -> Option<Vec<bool>> {
         let mut interrupted = diff.owner_died.clone();
         self.handovers.with(|moves| {
             for (slot, node) in &diff.moved {
@@ -55,16 +53,16 @@ impl HandoverDriver<'_> {
             }
         });
 
-        let mut lost = vec![false; usize::from(SLOTS)];
+        let mut lost = vec![false; usize::from(Slot::COUNT)];
         for (_, slot) in interrupted.into_iter().filter(|it| it.0 == Role::Sessions) {
-            lost[usize::from(slot)] = true;
+            lost[slot.index()] = true;
         }
         lost.contains(&true).then_some(lost)
     }
 
     /// Tells all nodes that the slots of this node have left. `None`: some have not left, or all nodes know it.
     pub fn announce_handover_end(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let (node, epoch) = (self.membership.me(), self.handovers.applied_epoch.load(Ordering::Acquire));
+        let (node, epoch) = (self.membership.me(), self.handovers.applied_epoch());
         let is_old_owner = self.handovers.with(|moves| moves.old_owners.contains_key(&node));
         if !is_old_owner || self.handovers.leaving_count() > 0 {
             return None;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jid::BareJid;
 use muster_cluster::handover::Transfer;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Role, reached};
+use muster_cluster::{Epoch, Incarnation, Role, Slot, reached};
 
 use super::HandoverDriver;
 use crate::kinds::KindId;
@@ -22,18 +22,18 @@ use crate::state::replicas::{EntityName, slot_of};
 
 impl HandoverDriver<'_> {
     /// Those of these nodes that had all their entities and replicas in the view of that epoch, by their last gossip.
-    pub(super) fn settled_nodes(&self, nodes: &HashSet<u64>, epoch: u64) -> HashSet<u64> {
+    pub(super) fn settled_nodes(&self, nodes: &HashSet<Incarnation>, epoch: Epoch) -> HashSet<Incarnation> {
         let Some(cluster) = self.context.cluster().filter(|_| !nodes.is_empty()) else {
             return HashSet::default();
         };
         let reports = cluster.status().members.into_iter().filter_map(|member| member.gossip);
         let settled = reports.filter(|it| it.load.is_replicated(epoch) && it.load.arriving == 0);
-        settled.map(|it| it.incarnation.0).filter(|node| nodes.contains(node)).collect()
+        settled.map(|it| it.incarnation).filter(|node| nodes.contains(node)).collect()
     }
 
     /// Asks each node for the slots that wait for it. Called after a death, and periodically.
     pub fn request_slots(&self) {
-        let mut requests: BTreeMap<_, Vec<u16>> = BTreeMap::new();
+        let mut requests: BTreeMap<_, Vec<Slot>> = BTreeMap::new();
         self.handovers.with(|moves| {
             for ((role, slot), moving) in moves.slots.iter() {
                 for (node, transfer) in moving.handover.requests() {
@@ -44,15 +44,20 @@ impl HandoverDriver<'_> {
 
         let epoch = self.membership.epoch();
         for ((node, role, transfer), slots) in requests {
-            if self.context.send(node.0, NodeMessage::RequestSlots { epoch, role, slots, transfer }).is_err()
-            {
+            if self.context.send(node, NodeMessage::RequestSlots { epoch, role, slots, transfer }).is_err() {
                 count_dropped("slot_request"); // the request is repeated later
             }
         }
     }
 
     /// See [`NodeMessage::RequestSlots`].
-    pub fn handle_slot_request(&self, new_owner: u64, role: Role, mut slots: Vec<u16>, transfer: Transfer) {
+    pub fn handle_slot_request(
+        &self,
+        new_owner: Incarnation,
+        role: Role,
+        mut slots: Vec<Slot>,
+        transfer: Transfer,
+    ) {
         // A full link would take an answer to each repetition.
         if self.context.is_full(new_owner) {
             return;
@@ -61,14 +66,14 @@ impl HandoverDriver<'_> {
         // A leaving entity adds a replica here, so the departures are checked first.
         let count = slots.len();
         self.handovers.with(|moves| {
-            let handover = |slot: &u16| moves.slots.get((role, *slot)).map(|moving| &moving.handover);
+            let handover = |slot: &Slot| moves.slots.get((role, *slot)).map(|moving| &moving.handover);
             slots.retain(|slot| handover(slot).is_none_or(|it| it.has_handed_over(transfer.epoch)));
         });
         reached!("slot-waits-for-earlier-owner", if transfer.replicas_of.is_some() && slots.len() < count);
 
         if let Some(dead_owner) = transfer.replicas_of {
             let failed =
-                self.context.send_orphans(dead_owner.0, new_owner, role, &slots.iter().copied().collect());
+                self.context.send_orphans(dead_owner, new_owner, role, &slots.iter().copied().collect());
             slots.retain(|slot| !failed.contains(slot));
         }
         self.send_slots_moved(new_owner, role, slots, transfer, false);
@@ -86,7 +91,7 @@ impl HandoverDriver<'_> {
     /// Turns the replicas of these slots into entities. Each slot comes with its dead owner.
     ///
     /// Only that owner's replicas have all commits. A replica from an earlier owner can be older than the store.
-    pub(super) fn promote(&self, slots: &HashMap<SlotKey, u64>) -> Vec<EntityName> {
+    pub(super) fn promote(&self, slots: &HashMap<SlotKey, Incarnation>) -> Vec<EntityName> {
         if slots.is_empty() {
             return Vec::new();
         }

@@ -19,7 +19,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::Role;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    Clocks, ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
@@ -101,7 +101,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// Completes a replica with the copy of each session. Returns the work for a later step.
-    fn recover(&mut self, _copies: Vec<(u64, Option<SocketCopy>)>, _: &Features) -> Then<Self, ()> {
+    fn recover(&mut self, _copies: Vec<(SessionId, Option<SocketCopy>)>, _: &Features) -> Then<Self, ()> {
         Box::new(|_, (), _| {})
     }
 
@@ -167,22 +167,22 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// The numbers of the sessions of all clients, also of those without a connection.
-    fn session_ids(&self) -> impl Iterator<Item = u64> {
+    fn session_ids(&self) -> impl Iterator<Item = SessionId> {
         std::iter::empty()
     }
 
     /// Whether a connection has the session of that number here.
-    fn has_connection(&self, _sid: u64) -> bool {
+    fn has_connection(&self, _sid: SessionId) -> bool {
         false
     }
 
     /// The queue of that session, if it is managed.
-    fn queue(&self, _sid: u64) -> Option<&SmQueue> {
+    fn queue(&self, _sid: SessionId) -> Option<&SmQueue> {
         None
     }
 
     /// All inputs of a connection up to the stanza of that number are safe.
-    fn count(&mut self, _sid: u64, _number: u32, _step: &mut Step<'_, Self>) {}
+    fn count(&mut self, _sid: SessionId, _number: u32, _step: &mut Step<'_, Self>) {}
 
     /// Commits a change without content, so that the replica gets the key of the input and the effects of the step.
     /// Only a kind that answers requests needs this.

@@ -2,7 +2,7 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::external::partition;
-use muster_proto::machine::{Clocks, Step};
+use muster_proto::machine::{Clocks, SessionId, Step};
 use muster_proto::options::{Options, RemoteKind};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::sm_queue::SmQueue;
@@ -37,15 +37,15 @@ impl EntityKind for RemoteDomain {
         self.connections.iter().map(Peer::external).collect()
     }
 
-    fn has_connection(&self, sid: u64) -> bool {
+    fn has_connection(&self, sid: SessionId) -> bool {
         self.connection(sid).is_some()
     }
 
-    fn queue(&self, sid: u64) -> Option<&SmQueue> {
+    fn queue(&self, sid: SessionId) -> Option<&SmQueue> {
         Some(&self.connection(sid)?.queue)
     }
 
-    fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+    fn count(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         Self::count(self, sid, number, step);
     }
 }

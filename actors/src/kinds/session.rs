@@ -5,7 +5,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    Clocks, ClusterTime, Env, Input, Machine, Out, SocketCopy, Step, Then, UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
@@ -69,7 +69,11 @@ impl EntityKind for Session {
         Self::defer_change(self, deferred, change)
     }
 
-    fn recover(&mut self, copies: Vec<(u64, Option<SocketCopy>)>, features: &Features) -> Then<Self, ()> {
+    fn recover(
+        &mut self,
+        copies: Vec<(SessionId, Option<SocketCopy>)>,
+        features: &Features,
+    ) -> Then<Self, ()> {
         Self::recover(self, copies, features)
     }
 
@@ -106,15 +110,15 @@ impl EntityKind for Session {
         !self.exists
     }
 
-    fn session_ids(&self) -> impl Iterator<Item = u64> {
+    fn session_ids(&self) -> impl Iterator<Item = SessionId> {
         self.resources.iter().map(|client| client.sid)
     }
 
-    fn has_connection(&self, sid: u64) -> bool {
+    fn has_connection(&self, sid: SessionId) -> bool {
         self.resource(sid).is_some()
     }
 
-    fn queue(&self, sid: u64) -> Option<&SmQueue> {
+    fn queue(&self, sid: SessionId) -> Option<&SmQueue> {
         self.resource(sid)?.managed.as_deref()
     }
 
@@ -126,7 +130,7 @@ impl EntityKind for Session {
         Self::backlog_pause(self, env)
     }
 
-    fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+    fn count(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         Self::mark_handled(self, sid, number, step);
     }
 }

@@ -4,7 +4,8 @@
 //! The receiver restores the single messages in their order, so keys, numbers and views apply as without a batch.
 
 use jid::BareJid;
-use muster_proto::machine::{Input, SocketId, ToSocket};
+use muster_cluster::Epoch;
+use muster_proto::machine::{Input, SessionId, SocketId, ToSocket};
 use muster_proto::session::{Session, SmEvent};
 use muster_proto::stanza::{PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
@@ -28,11 +29,11 @@ pub struct Acks {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientAck {
     /// The epoch of the sender's view.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// The account of the client.
     pub address: BareJid,
     /// The number of its session.
-    pub sid: u64,
+    pub sid: SessionId,
     /// Its connection.
     pub socket: SocketId,
     /// The number of the last stanza that the client has handled.
@@ -83,7 +84,7 @@ pub struct Batch {
     numbers: Vec<u64>,
     outputs: Vec<Output>,
     /// The epoch of the sender's view, and the receiver of `stanzas`.
-    entity: Option<(u64, KindId, BareJid)>,
+    entity: Option<(Epoch, KindId, BareJid)>,
     stanzas: Vec<(Option<IdempotencyKey>, Stanza)>,
 }
 
@@ -141,7 +142,7 @@ impl Batch {
 
     /// Adds a message. Gives the message back if it shares nothing with the others.
     pub(crate) fn add(&mut self, message: NodeMessage) -> Option<NodeMessage> {
-        let is_for = |epoch: u64, kind: KindId, address: &BareJid| {
+        let is_for = |epoch: Epoch, kind: KindId, address: &BareJid| {
             self.entity.as_ref().is_none_or(|it| it.0 == epoch && it.1 == kind && it.2 == *address)
         };
         match message {
@@ -227,7 +228,7 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
-    use muster_cluster::{bench, encoded_len};
+    use muster_cluster::{Incarnation, bench, encoded_len};
 
     use super::*;
 
@@ -239,12 +240,12 @@ mod tests {
 
     fn output(number: u64, body: &str) -> NodeMessage {
         NodeMessage::Socket {
-            socket: SocketId { node: 7, number },
+            socket: SocketId { node: Incarnation(7), number },
             message: ToSocket::SmStanza(3, stanza(number, body)),
         }
     }
 
-    fn delivery(epoch: u64, number: u64, to: &str) -> NodeMessage {
+    fn delivery(epoch: Epoch, number: u64, to: &str) -> NodeMessage {
         let routed =
             RoutedMessage::Input(KindId(0), BareJid::new(to).unwrap(), Input::Stanza(stanza(number, "a")));
         let key = Some(IdempotencyKey::single(number));
@@ -267,17 +268,19 @@ mod tests {
         let long = "x".repeat(1_000);
         let mut batch = merged(vec![output(1, &long), output(1, "b"), output(2, &long), output(3, &long)]);
         assert!(encoded_len(&batch) < 2_000);
-        assert!(batch.add(output(4, "unrelated")).is_some() && batch.add(delivery(1, 1, "a@b")).is_some());
+        assert!(
+            batch.add(output(4, "unrelated")).is_some() && batch.add(delivery(Epoch(1), 1, "a@b")).is_some()
+        );
         batch.outputs[2].original = Some(2);
         assert!(batch.unpack(drop).is_none());
     }
 
     #[test]
     fn deliveries_are_merged_only_for_one_entity_and_one_view() {
-        let mut batch = merged(vec![delivery(1, 5, "a@b"), delivery(1, 7, "a@b")]);
+        let mut batch = merged(vec![delivery(Epoch(1), 5, "a@b"), delivery(Epoch(1), 7, "a@b")]);
         let head: BatchHead = (Acks::default(), vec![], vec![5, 7]);
         assert!(bench::payload(&batch).unwrap().starts_with(&bench::payload(&head).unwrap()));
-        for other in [delivery(2, 8, "a@b"), delivery(1, 8, "c@b"), output(1, "a")] {
+        for other in [delivery(Epoch(2), 8, "a@b"), delivery(Epoch(1), 8, "c@b"), output(1, "a")] {
             assert!(batch.add(other).is_some());
         }
     }

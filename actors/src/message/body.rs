@@ -24,7 +24,7 @@ pub type ChangesBody<C> = (BareJid, Vec<C>, TrackerDelta);
 pub struct DecodedBody {
     content: Option<Box<dyn Any + Send>>,
     /// The slot of the address in the content.
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
 }
 
 impl DecodedBody {
@@ -43,13 +43,13 @@ pub trait AnyMachine: Any + Send {
     fn send_orphan(
         &self,
         cluster: &Cluster<NodeMessage>,
-        to: u64,
+        to: Incarnation,
         address: &BareJid,
         tracker: &DeliveryTracker,
     ) -> bool;
 
     /// The incarnations of the nodes that have the machine's connections. A compressed machine has none.
-    fn socket_nodes(&self) -> Vec<u64> {
+    fn socket_nodes(&self) -> Vec<Incarnation> {
         Vec::new()
     }
 
@@ -73,16 +73,16 @@ impl<M: EntityKind> AnyMachine for M {
     fn send_orphan(
         &self,
         cluster: &Cluster<NodeMessage>,
-        to: u64,
+        to: Incarnation,
         address: &BareJid,
         tracker: &DeliveryTracker,
     ) -> bool {
         let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
-        let sent = cluster.send_with(Incarnation(to), message, &(address, self, tracker));
+        let sent = cluster.send_with(to, message, &(address, self, tracker));
         !matches!(sent, Err(SendError::Full(_) | SendError::Unreachable(_)))
     }
 
-    fn socket_nodes(&self) -> Vec<u64> {
+    fn socket_nodes(&self) -> Vec<Incarnation> {
         self.peers().iter().map(|peer| peer.socket.node).collect()
     }
 
@@ -99,7 +99,7 @@ impl<M: EntityKind> AnyMachine for Compressed<M> {
     fn send_orphan(
         &self,
         cluster: &Cluster<NodeMessage>,
-        to: u64,
+        to: Incarnation,
         address: &BareJid,
         tracker: &DeliveryTracker,
     ) -> bool {
@@ -129,7 +129,7 @@ impl NodeMessage {
 /// # Errors
 /// The bytes do not have the type of that kind.
 pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<DecodedBody, BodyError> {
-    let slot_of = |address: &BareJid| Slot::of(address.as_str().as_bytes()).0;
+    let slot_of = |address: &BareJid| Slot::of(address.as_str().as_bytes());
     if let NodeMessage::Changes { .. } = message {
         let changes: ChangesBody<M::Change> = body.decode()?;
         return Ok(DecodedBody { slot: slot_of(&changes.0), content: Some(Box::new(changes)) });
@@ -146,5 +146,5 @@ pub struct EntitySnapshot {
     /// The tracker of its previous owner.
     pub tracker: DeliveryTracker,
     /// The other nodes that keep a replica. The entity revokes these replicas before its next commit.
-    pub old_holders: Vec<u64>,
+    pub old_holders: Vec<Incarnation>,
 }

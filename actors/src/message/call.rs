@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use muster_cluster::{Encoded, Lsn};
-use muster_proto::machine::{Input, SocketCopy, SocketId};
+use muster_cluster::{Encoded, Incarnation, Lsn};
+use muster_proto::machine::{Input, SessionId, SocketCopy, SocketId};
 use muster_proto::stanza::Condition;
 
 use crate::delivery::completion::DeliveryContext;
@@ -19,7 +19,7 @@ pub enum Call {
     /// An input for its machine.
     Input(Input, DeliveryContext),
     /// A pending input of this session's client is safe.
-    InputSafe(u64),
+    InputSafe(SessionId),
     /// The pending effects of that number are safe.
     EffectsSafe(u32),
     /// The entity was restored from a replica: repeat the pending effects of its previous owner.
@@ -27,13 +27,13 @@ pub enum Call {
     /// The node of this connection has the changes that the replica lacks.
     SocketCopy(SocketId, Box<SocketCopy>),
     /// Move to the node with this incarnation, or to the store.
-    Leave(u64),
+    Leave(Incarnation),
     /// That node holds a replica with every change up to this one.
-    ReplicaAck(u64, Lsn),
+    ReplicaAck(Incarnation, Lsn),
     /// That node has no replica, or could not apply the change of that number.
-    ReplicaNack(u64, Lsn, ReplicaError),
+    ReplicaNack(Incarnation, Lsn, ReplicaError),
     /// That node has dropped its replica, or a view has removed the node.
-    ReplicaRevoked(u64),
+    ReplicaRevoked(Incarnation),
     /// The slot may have another backup: send it a snapshot if it has none.
     Replicate,
     /// The snapshot of that number was encoded, or could not be.

@@ -73,7 +73,7 @@ impl BatchDraft {
 #[derive(Clone, Copy)]
 pub struct Link<'a> {
     pub(crate) cluster: Option<&'a Cluster<NodeMessage>>,
-    pub(crate) node: u64,
+    pub(crate) node: Incarnation,
 }
 
 impl Link<'_> {
@@ -121,7 +121,7 @@ impl Link<'_> {
 
     fn edit(self, edit: impl FnOnce(&mut BatchDraft, &mut DraftLink<'_>)) {
         if let Some(cluster) = self.cluster {
-            cluster.with_draft::<BatchDraft, ()>(Incarnation(self.node), edit);
+            cluster.with_draft::<BatchDraft, ()>(self.node, edit);
         }
     }
 }

@@ -7,7 +7,7 @@ pub mod draft;
 
 use jid::{BareJid, Jid};
 use muster_cluster::handover::Transfer;
-use muster_cluster::{Message, Role, SendError};
+use muster_cluster::{Epoch, Incarnation, Message, Role, SendError, Slot};
 use muster_proto::machine::{Arrival, Input, SocketCopy, SocketId, ToSocket};
 use muster_proto::options::Options;
 use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
@@ -27,11 +27,11 @@ pub enum NodeMessage {
     /// An input from a socket, which keeps it until the entity has handled it.
     Input {
         /// The epoch of the sender's view.
-        epoch: u64,
+        epoch: Epoch,
         /// The socket from which the input came, and its number there.
         origin: Option<(SocketId, u64)>,
         /// See [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch). `None`: it equals `epoch`.
-        first_epoch: Option<u64>,
+        first_epoch: Option<Epoch>,
         /// The kind of the entity.
         kind: KindId,
         /// Its address.
@@ -42,13 +42,13 @@ pub enum NodeMessage {
     /// For entities of the receiver. The receiver confirms the message when it is safe.
     Delivery {
         /// The epoch of the sender's view.
-        epoch: u64,
+        epoch: Epoch,
         /// Its number among the sender's messages to the receiver.
         number: u64,
         /// Identifies the message if it can be repeated.
         key: Option<IdempotencyKey>,
         /// See [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch). `None`: it equals `epoch`.
-        first_epoch: Option<u64>,
+        first_epoch: Option<Epoch>,
         /// The content.
         routed: RoutedMessage,
         /// The entry that has brought it from another site.
@@ -66,9 +66,9 @@ pub enum NodeMessage {
     /// An entity moves to the receiver.
     Handover {
         /// The epoch of the sender's view.
-        epoch: u64,
+        epoch: Epoch,
         /// The nodes that keep replicas of the entity, besides the sender.
-        holders: Vec<u64>,
+        holders: Vec<Incarnation>,
         /// The kind of the entity.
         kind: KindId,
         /// A [`MachineBody`](body::MachineBody). Its bytes follow the message.
@@ -78,11 +78,11 @@ pub enum NodeMessage {
     /// The sender has sent all that it has of these slots.
     SlotsMoved {
         /// The epoch of the sender's view.
-        epoch: u64,
+        epoch: Epoch,
         /// The role whose slots these are.
         role: Role,
         /// The slots.
-        slots: Vec<u16>,
+        slots: Vec<Slot>,
         /// The extent of that statement.
         transfer: Transfer,
         /// Some entities may have died with all their replicas.
@@ -91,7 +91,7 @@ pub enum NodeMessage {
     /// A snapshot of an entity. The receiver keeps it as a replica.
     Snapshot {
         /// The epoch of the owner's view.
-        epoch: u64,
+        epoch: Epoch,
         /// The number of the last change.
         lsn: u64,
         /// The kind of the entity.
@@ -103,7 +103,7 @@ pub enum NodeMessage {
     /// Changes of an entity. The receiver has its replica.
     Changes {
         /// The epoch of the owner's view.
-        epoch: u64,
+        epoch: Epoch,
         /// The number of the last change.
         lsn: u64,
         /// The kind of the entity.
@@ -133,7 +133,7 @@ pub enum NodeMessage {
     /// The sender has applied the view of that epoch. All messages that it sent with an older view have arrived.
     ViewAck {
         /// The epoch.
-        epoch: u64,
+        epoch: Epoch,
     },
     /// The password of an account was changed, or the account was removed.
     KeysChanged {
@@ -144,11 +144,11 @@ pub enum NodeMessage {
     /// Its answer omits the slots that are still leaving.
     RequestSlots {
         /// The epoch.
-        epoch: u64,
+        epoch: Epoch,
         /// The role whose slots these are.
         role: Role,
         /// The slots.
-        slots: Vec<u16>,
+        slots: Vec<Slot>,
         /// The extent of the request.
         transfer: Transfer,
     },
@@ -180,7 +180,7 @@ pub enum NodeMessage {
         /// The connection.
         socket: SocketId,
         /// The previous owner.
-        dead_owner: u64,
+        dead_owner: Incarnation,
     },
     /// The answer to [`Self::RequestCopy`].
     SocketCopy {
@@ -196,7 +196,7 @@ pub enum NodeMessage {
     /// The sender wants to commit without the receiver's replica of an entity. The receiver drops it, whichever owner has sent it.
     RevokeReplica {
         /// The epoch of the sender's view.
-        epoch: u64,
+        epoch: Epoch,
         /// The kind of the entity.
         kind: KindId,
         /// Its address.
@@ -207,13 +207,13 @@ pub enum NodeMessage {
     /// The receiver answers when it has passed on all earlier messages of the sender.
     Flush {
         /// The epoch of the sender's view.
-        epoch: u64,
+        epoch: Epoch,
     },
     /// The answer to [`Self::Flush`].
     Flushed,
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
-    Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
+    Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] Epoch),
 }
 
 /// Why a node cannot keep a replica.
@@ -278,7 +278,7 @@ impl NodeMessage {
     }
 
     /// The epoch of the view by which the sender chose the receiver. None: neither that nor the order matters.
-    pub fn epoch(&self) -> Option<u64> {
+    pub fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Input { epoch, .. }
             | Self::Delivery { epoch, .. }
@@ -294,7 +294,7 @@ impl NodeMessage {
             // node's messages.
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
-            Self::Orphan { .. } | Self::DropReplica { .. } => Some(0),
+            Self::Orphan { .. } | Self::DropReplica { .. } => Some(Epoch::ZERO),
             Self::Socket { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => None,
             Self::ReplicaNack { .. } | Self::Unreadable { .. } | Self::ReplicaRevoked | Self::Flushed => None,
             Self::Request(_) | Self::RequestCopy { .. } | Self::SocketCopy { .. } => None,
@@ -332,9 +332,9 @@ pub fn with_condition<M>(error: SendError<M>) -> (M, Condition) {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LostState {
     /// The epoch of the view in which the sender owns the slots.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// The slots, each with its role.
-    pub slots: Vec<(Role, u16)>,
+    pub slots: Vec<(Role, Slot)>,
     /// The [`muster_cluster::hash64`] of the address of each entity that was not lost.
     pub survivors: Vec<u64>,
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_cluster::{critical, simulation};
+use muster_cluster::{Incarnation, critical, simulation};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -134,7 +134,7 @@ impl Round {
 /// The credit of a node for bulk work.
 pub struct Pacer {
     /// The credit for work on one node, or on unknown nodes.
-    bulk: Mutex<BTreeMap<Option<u64>, BulkRound>>,
+    bulk: Mutex<BTreeMap<Option<Incarnation>, BulkRound>>,
     executors: Vec<Executor>,
     membership: Arc<Membership>,
     requests: Arc<Requests>,
@@ -185,12 +185,16 @@ impl Pacer {
     }
 
     /// As [`Self::pace`], for work that reaches only these nodes. The delays of other nodes do not slow it down.
-    pub fn pace_on(self: &Arc<Self>, nodes: &[u64], cost: usize) -> Option<impl Future<Output = ()> + use<>> {
+    pub fn pace_on(
+        self: &Arc<Self>,
+        nodes: &[Incarnation],
+        cost: usize,
+    ) -> Option<impl Future<Output = ()> + use<>> {
         let admitted: Vec<_> = nodes.iter().filter_map(|node| self.acquire(Some(*node), cost)).collect();
         (!admitted.is_empty()).then_some(async { drop(timeout(WAIT_MAX, join_all(admitted)).await) })
     }
 
-    fn acquire(self: &Arc<Self>, node: Option<u64>, cost: usize) -> Option<oneshot::Receiver<()>> {
+    fn acquire(self: &Arc<Self>, node: Option<Incarnation>, cost: usize) -> Option<oneshot::Receiver<()>> {
         let mut rounds = self.bulk.lock();
         if !rounds.contains_key(&node) {
             rounds
@@ -239,7 +243,7 @@ impl Pacer {
     }
 
     /// This node and some others.
-    fn sample_nodes(&self) -> Vec<u64> {
+    fn sample_nodes(&self) -> Vec<Incarnation> {
         let mut nodes = self.membership.others();
         while nodes.len() > NODES_MAX {
             nodes.swap_remove(simulation::random() as usize % nodes.len());
@@ -249,7 +253,7 @@ impl Pacer {
     }
 
     /// Runs rounds until no producer waits.
-    async fn run_bulk_rounds(self: Arc<Self>, node: Option<u64>) {
+    async fn run_bulk_rounds(self: Arc<Self>, node: Option<Incarnation>) {
         loop {
             let nodes = node.map_or_else(|| self.sample_nodes(), |node| vec![node]);
             let delays =

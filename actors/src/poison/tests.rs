@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Role, Slot, State};
+use muster_cluster::{Incarnation, Role, Slot, State};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Effect, Machine, OpenRequest, Order, Timestamp};
 use muster_proto::options::Limits;
@@ -88,7 +88,7 @@ fn juliet() -> BareJid {
 /// The node takes over the account of Juliet.
 fn inherit(context: &Arc<NodeContext>, tracker: DeliveryTracker) {
     let replica = EntitySnapshot { machine: Box::new(Session::new(juliet())), tracker, old_holders: vec![] };
-    context.kinds.of::<Session>().inherit(slot(juliet().as_str()).0, &juliet(), replica);
+    context.kinds.of::<Session>().inherit(slot(juliet().as_str()), &juliet(), replica);
     context.call_if_running(Session::ID, &juliet(), crate::message::call::Call::Resume);
 }
 
@@ -256,13 +256,18 @@ fn an_unconfirmed_delivery_outlasts_many_deaths_of_its_owner() {
         let table =
             |other| Arc::new(testing::table(other, &[("alone", 7, State::Up), ("other", other, State::Up)]));
         let first = table(10);
-        let is_remote = |to: &String| first.owner(Role::Sessions, slot(to)).unwrap().incarnation.0 != 7;
+        let is_remote =
+            |to: &String| first.owner(Role::Sessions, slot(to)).unwrap().incarnation != Incarnation(7);
         let to = (0..).map(|number| format!("user{number}@capulet.lit")).find(is_remote).unwrap();
         context.membership.set_table(first);
         context.route(message(&to, "honest"), DeliveryContext::default());
         for dead in 10..10 + DEATHS {
-            context.change_table(&table(dead + 1), &HashSet::from_iter([dead]));
-            let kept = context.deliveries.of(dead + 1).lock().messages[0].as_ref().unwrap().routed.clone();
+            context.change_table(&table(dead + 1), &HashSet::from_iter([Incarnation(dead)]));
+            let kept = context.deliveries.of(Incarnation(dead + 1)).lock().messages[0]
+                .as_ref()
+                .unwrap()
+                .routed
+                .clone();
             assert_eq!(kept.stanza(), Some(&message(&to, "honest")));
         }
     });
@@ -283,7 +288,7 @@ fn a_socket_repeats_a_stanza_after_many_deaths() {
             if death == DEATHS {
                 context.membership.set_table(alone.clone());
             }
-            context.sockets.begin_failover(vec![true; u16::MAX.into()]);
+            context.sockets.begin_failover(vec![true; Slot::COUNT.into()]);
             context.sockets.finish_failover();
         }
         exchange(&mut client, "", "first!").await;

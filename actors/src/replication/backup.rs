@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, Role, RoutingTable, Slot, reached};
+use muster_cluster::{Epoch, Incarnation, Role, RoutingTable, Slot, reached};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
@@ -19,11 +19,11 @@ impl NodeContext {
     /// Sends the replicas of a dead owner in these slots to its successor. Returns the slots for which the link had no room.
     pub fn send_orphans(
         &self,
-        dead_owner: u64,
-        new_owner: u64,
+        dead_owner: Incarnation,
+        new_owner: Incarnation,
         role: Role,
-        slots: &HashSet<u16>,
-    ) -> HashSet<u16> {
+        slots: &HashSet<Slot>,
+    ) -> HashSet<Slot> {
         let mut failed = HashSet::default();
         for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
             let orphans = registry.replicas.take(|owner, slot| owner == dead_owner && slots.contains(&slot));
@@ -35,7 +35,7 @@ impl NodeContext {
                     self.send_drop_replica(snapshot.old_holders, registry.kind.id, &address);
                 } else {
                     failed.insert(slot_of(&address));
-                    registry.replicas.insert(dead_owner, (0, lsn), address, snapshot);
+                    registry.replicas.insert(dead_owner, (Epoch::ZERO, lsn), address, snapshot);
                 }
             }
         }
@@ -51,11 +51,10 @@ impl NodeContext {
     pub fn drop_replicas_of_returning_owners(&self, old: &RoutingTable, new: &RoutingTable) {
         for registry in self.kinds.iter() {
             let owns = |table: &RoutingTable, node, slot| {
-                table.owner(registry.kind.role, Slot(slot)).is_some_and(|owner| owner.incarnation.0 == node)
+                table.owner(registry.kind.role, slot).is_some_and(|owner| owner.incarnation == node)
             };
             let is_awaited = |owner, slot| {
-                self.handovers
-                    .with_slot((registry.kind.role, slot), |it| it.handover.awaits_owner(Incarnation(owner)))
+                self.handovers.with_slot((registry.kind.role, slot), |it| it.handover.awaits_owner(owner))
                     == Some(true)
             };
 
@@ -79,8 +78,8 @@ impl NodeContext {
         let (table, me) = (self.membership.table(), self.membership.me());
         for registry in self.kinds.iter() {
             registry.replicas.mark_stale(|of, slot| {
-                let owner = table.owner(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
-                let backup = table.backup(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
+                let owner = table.owner(registry.kind.role, slot).map(|member| member.incarnation);
+                let backup = table.backup(registry.kind.role, slot).map(|member| member.incarnation);
                 backup != Some(me) || owner != Some(of)
             });
         }
@@ -98,26 +97,33 @@ impl NodeContext {
     }
 
     /// Tells an owner that its replica here lacks the change of that number.
-    pub fn send_replica_error(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: ReplicaError) {
+    pub fn send_replica_error(
+        &self,
+        of: Incarnation,
+        kind: KindId,
+        address: BareJid,
+        lsn: u64,
+        why: ReplicaError,
+    ) {
         self.send_essential(of, NodeMessage::ReplicaNack { kind, address, lsn, why });
     }
 
     /// Tells these nodes that their replicas are no longer needed.
-    pub fn send_drop_replica(&self, holders: Vec<u64>, kind: KindId, address: &BareJid) {
+    pub fn send_drop_replica(&self, holders: Vec<Incarnation>, kind: KindId, address: &BareJid) {
         for holder in holders {
             self.send_essential(holder, NodeMessage::DropReplica { kind, address: address.clone() });
         }
     }
 
     /// The owner no longer needs its replica here, and no other node needs the older ones.
-    pub fn drop_replica(&self, of: u64, kind: KindId, address: &BareJid) {
+    pub fn drop_replica(&self, of: Incarnation, kind: KindId, address: &BareJid) {
         if let Some(registry) = self.kinds.get(kind) {
             self.send_drop_replica(registry.replicas.forget(of, address), kind, address);
         }
     }
 
     /// Sends snapshots of all entities whose slot has another backup now.
-    pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, u16) -> bool) {
+    pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, Slot) -> bool) {
         for registry in self.kinds.iter() {
             registry.call_in_slots(|(role, slot)| moved(role, slot), |_, _| Some(Call::Replicate));
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use muster_cluster::{Encoded, Incarnation, simulation};
+use muster_cluster::{Encoded, Epoch, Incarnation, Slot, simulation};
 use muster_proto::stanza::Condition;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -34,7 +34,7 @@ const QUEUED_MAX: usize = 4_096;
 pub struct Encoding {
     number: u64,
     /// The epoch in which the snapshot was made.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// When the encoding began.
     pub began: Instant,
     /// The messages that wait for it, in order. An error stands for one that could not be encoded.
@@ -42,15 +42,15 @@ pub struct Encoding {
 }
 
 /// Whether encoding a snapshot of the machine would delay the other entities of its thread.
-pub fn is_needed<M: EntityKind>(machine: &M, slot: u16) -> bool {
-    machine.records() > LARGE_RECORDS || simulation::is_active() && slot.is_multiple_of(SIMULATED.0)
+pub fn is_needed<M: EntityKind>(machine: &M, slot: Slot) -> bool {
+    machine.records() > LARGE_RECORDS || simulation::is_active() && slot.0.is_multiple_of(SIMULATED.0)
 }
 
 impl Encoding {
     /// Encodes a snapshot for this node. The entity gets the result as [`Call::Encoded`].
     pub fn begin<M: EntityKind>(
         context: &Arc<NodeContext>,
-        to: u64,
+        to: Incarnation,
         message: NodeMessage,
         (address, machine, tracker): MachineRef<'_, M>,
     ) -> Self {
@@ -86,10 +86,9 @@ impl Encoding {
     ///
     /// # Errors
     /// As [`NodeContext::send`].
-    pub fn send(self, context: &NodeContext, to: u64, encoded: Encoded) -> Result<(), Condition> {
+    pub fn send(self, context: &NodeContext, to: Incarnation, encoded: Encoded) -> Result<(), Condition> {
         let cluster = context.cluster().ok_or(Condition::RecipientUnavailable)?;
-        let send =
-            |message| cluster.send_encoded(Incarnation(to), message).map_err(|error| with_condition(error).1);
+        let send = |message| cluster.send_encoded(to, message).map_err(|error| with_condition(error).1);
         send(encoded)?;
         self.queued.into_iter().try_for_each(|message| send(message?))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use jid::BareJid;
-use muster_cluster::Role;
+use muster_cluster::{Role, Slot};
 
 use crate::context::NodeContext;
 use crate::kinds::{EntityKind, KindId};
@@ -15,14 +15,14 @@ use crate::state::replicas::{EntityName, IN_FLIGHT_MAX, slot_of};
 /// Lists an entity without a replica until it is dropped.
 pub struct MissingReplica {
     context: Arc<NodeContext>,
-    slot: (Role, u16),
+    slot: (Role, Slot),
     entity: EntityName,
     in_flight: bool,
 }
 
 impl MissingReplica {
     /// An entity of this slot has no replica.
-    pub fn new<M: EntityKind>(context: &Arc<NodeContext>, slot: u16, address: &BareJid) -> Self {
+    pub fn new<M: EntityKind>(context: &Arc<NodeContext>, slot: Slot, address: &BareJid) -> Self {
         let (slot, entity) = ((M::ROLE, slot), (M::ID, address.clone()));
         context.repair.missing.lock().entry(slot).or_default().push(entity.clone());
         Self { context: context.clone(), slot, entity, in_flight: false }

@@ -1,7 +1,7 @@
 //! The messages with which an owner revokes a replica before it commits without it: see [`muster_cluster::ReplicaSet`].
 
 use jid::BareJid;
-use muster_cluster::reached;
+use muster_cluster::{Incarnation, reached};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
@@ -11,7 +11,7 @@ use crate::message::call::Call;
 impl NodeContext {
     /// Asks a node to drop its replica. The entity gets [`Call::ReplicaRevoked`] later.
     /// Returns `false`, and does nothing, if the node is no longer a member.
-    pub(super) fn revoke_replica(&self, holder: u64, kind: KindId, address: &BareJid) -> bool {
+    pub(super) fn revoke_replica(&self, holder: Incarnation, kind: KindId, address: &BareJid) -> bool {
         // The lock gives the queue the order of the link. It also keeps this call from missing the death of the holder.
         let mut revocations = self.repair.revocations.lock();
         if self.membership.is_dead(holder) {
@@ -25,7 +25,7 @@ impl NodeContext {
     }
 
     /// See [`NodeMessage::RevokeReplica`].
-    pub fn handle_revocation(&self, owner: u64, kind: KindId, address: &BareJid) {
+    pub fn handle_revocation(&self, owner: Incarnation, kind: KindId, address: &BareJid) {
         // A removed owner must never commit again, because its replicas belong to its successor now.
         if self.membership.is_dead(owner) {
             return;
@@ -38,7 +38,7 @@ impl NodeContext {
     }
 
     /// See [`NodeMessage::ReplicaRevoked`].
-    pub fn handle_revoked(&self, holder: u64) {
+    pub fn handle_revoked(&self, holder: Incarnation) {
         let mut revocations = self.repair.revocations.lock();
         let entity = revocations.get_mut(&holder).and_then(|queue| queue.pop_front());
         revocations.retain(|_, queue| !queue.is_empty());
@@ -50,7 +50,7 @@ impl NodeContext {
     }
 
     /// A view has removed that node. A removed node drops all its replicas before it joins again.
-    pub(crate) fn end_revocations(&self, dead: u64) {
+    pub(crate) fn end_revocations(&self, dead: Incarnation) {
         let waiting = self.repair.revocations.lock().remove(&dead);
         for (kind, address) in waiting.into_iter().flatten() {
             reached!("view-ends-revocation");

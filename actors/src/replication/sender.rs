@@ -61,33 +61,27 @@ struct ReplicaFailure {
 
 impl<C: Serialize> ReplicaSender<C> {
     /// No replica yet, except for those of previous owners and their backups.
-    pub fn new(old_holders: Vec<u64>) -> Self {
-        Self {
-            log: ReplicaSet::new(old_holders.into_iter().map(Incarnation)),
-            missing: None,
-            encoding: None,
-            failure: None,
-            unsent: None,
-        }
+    pub fn new(old_holders: Vec<Incarnation>) -> Self {
+        Self { log: ReplicaSet::new(old_holders), missing: None, encoding: None, failure: None, unsent: None }
     }
 
     /// The node that gets the changes.
-    fn holder(&self) -> Option<u64> {
-        self.log.backup().map(|node| node.0)
+    fn holder(&self) -> Option<Incarnation> {
+        self.log.backup()
     }
 
     /// The node that should hold the replica.
-    fn replica_holder(&self, context: &NodeContext, role: Role, slot: u16) -> Option<u64> {
+    fn replica_holder(&self, context: &NodeContext, role: Role, slot: Slot) -> Option<Incarnation> {
         // A table look-up costs more than this check while there is no other node.
         if self.is_unreplicated(context) {
             return None;
         }
         let membership = &context.membership;
-        if membership.owns(role, Slot(slot)) {
+        if membership.owns(role, slot) {
             return membership.backup(role, slot);
         }
 
-        let next_owner = || Some(membership.table().owner(role, Slot(slot))?.incarnation.0);
+        let next_owner = || Some(membership.table().owner(role, slot)?.incarnation);
         let present = self.holder().filter(|node| !membership.is_dead(*node));
         present.or_else(next_owner).filter(|node| *node != membership.me())
     }
@@ -165,7 +159,7 @@ impl<C: Serialize> ReplicaSender<C> {
     pub fn append<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
         mut changes: Vec<C>,
         mut delta: TrackerDelta,
@@ -195,7 +189,7 @@ impl<C: Serialize> ReplicaSender<C> {
     pub fn flush<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
     ) {
         if self.has_batch() {
@@ -217,7 +211,7 @@ impl<C: Serialize> ReplicaSender<C> {
     pub fn flush_done<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
     ) {
         let Some(mut deferred) = self.unsent.take_if(|unsent| unsent.can_wait()) else {
@@ -241,8 +235,8 @@ impl<C: Serialize> ReplicaSender<C> {
     fn send_changes<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
-        at: u64,
+        slot: Slot,
+        at: Incarnation,
         state: MachineRef<'_, M>,
         (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, TrackerDelta),
     ) {
@@ -273,32 +267,32 @@ impl<C: Serialize> ReplicaSender<C> {
     pub fn refresh<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
     ) {
         let wanted = self.replica_holder(context, M::ROLE, slot);
         if wanted.is_none() || wanted != self.holder() {
-            reached!("backup-dies-during-handover", if self.holder().is_some() && !context.membership.owns(M::ROLE, Slot(slot)));
+            reached!("backup-dies-during-handover", if self.holder().is_some() && !context.membership.owns(M::ROLE, slot));
             self.replace(context, slot, state);
         }
     }
 
     /// Whether this node owns the slot, and has not sent a snapshot to its backup yet.
-    pub fn is_behind(&self, context: &NodeContext, role: Role, slot: u16) -> bool {
+    pub fn is_behind(&self, context: &NodeContext, role: Role, slot: Slot) -> bool {
         let holder = self.replica_holder(context, role, slot);
-        holder.is_some() && holder != self.holder() && context.membership.owns(role, Slot(slot))
+        holder.is_some() && holder != self.holder() && context.membership.owns(role, slot)
     }
 
     /// Marks the entity as lacking a replica, until it has one or needs none.
-    pub fn mark_missing<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, address: &BareJid) {
+    pub fn mark_missing<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: Slot, address: &BareJid) {
         self.missing.get_or_insert_with(|| Box::new(MissingReplica::new::<M>(context, slot, address)));
     }
 
     fn send_snapshot<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
-        backup: u64,
+        slot: Slot,
+        backup: Incarnation,
         state: MachineRef<'_, M>,
     ) {
         self.send_snapshot_with(context, slot, backup, state, encoding::is_needed(state.1, slot));
@@ -308,8 +302,8 @@ impl<C: Serialize> ReplicaSender<C> {
     fn send_snapshot_with<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
-        backup: u64,
+        slot: Slot,
+        backup: Incarnation,
         state: MachineRef<'_, M>,
         in_background: bool,
     ) {
@@ -333,7 +327,7 @@ impl<C: Serialize> ReplicaSender<C> {
 
         reached!("incomplete-replica-is-replaced", if self.log.unconfirmed_snapshot().is_some() && self.holder() != Some(backup));
         self.retire_holder();
-        self.log.set_backup(Incarnation(backup));
+        self.log.set_backup(backup);
         self.failure = None;
         self.encoding = begun;
         self.missing.iter_mut().for_each(|lack| lack.set_in_flight(true));
@@ -343,7 +337,7 @@ impl<C: Serialize> ReplicaSender<C> {
     pub fn encoded<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
         number: u64,
         encoded: Result<Encoded, Condition>,
@@ -374,7 +368,7 @@ impl<C: Serialize> ReplicaSender<C> {
     fn pause<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         address: &BareJid,
         began: Instant,
         condition: Condition,
@@ -388,7 +382,7 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// The backup node lacks a change. The next change or the repair sends a snapshot.
-    pub fn fail<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, address: &BareJid) {
+    pub fn fail<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: Slot, address: &BareJid) {
         if self.is_unreplicated(context) {
             return self.drop_backup::<M>(context, address);
         }
@@ -422,15 +416,15 @@ impl<C: Serialize> ReplicaSender<C> {
 
     fn revoke<M: EntityKind>(&mut self, context: &NodeContext, address: &BareJid, holders: Vec<Incarnation>) {
         for holder in holders {
-            if sabotage::is_on(sabotage::REPLICAS_STAY) || !context.revoke_replica(holder.0, M::ID, address) {
+            if sabotage::is_on(sabotage::REPLICAS_STAY) || !context.revoke_replica(holder, M::ID, address) {
                 self.log.revoked(holder);
             }
         }
     }
 
     /// That node has dropped its replica, or a view has removed the node.
-    pub fn on_revoked(&mut self, holder: u64) {
-        self.log.revoked(Incarnation(holder));
+    pub fn on_revoked(&mut self, holder: Incarnation) {
+        self.log.revoked(holder);
     }
 
     /// See [`ReplicaSet::is_quiet`].
@@ -449,10 +443,10 @@ impl<C: Serialize> ReplicaSender<C> {
         &mut self,
         context: &Arc<NodeContext>,
         address: &BareJid,
-        by: u64,
+        by: Incarnation,
         lsn: Lsn,
     ) {
-        let former_holders = self.log.confirm(Incarnation(by), lsn);
+        let former_holders = self.log.confirm(by, lsn);
         self.revoke::<M>(context, address, former_holders);
 
         if self.missing.is_some() && self.holder() == Some(by) && self.log.unconfirmed_snapshot().is_none() {
@@ -464,9 +458,9 @@ impl<C: Serialize> ReplicaSender<C> {
     pub fn on_nack<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
-        by: u64,
+        by: Incarnation,
         (lsn, why): (Lsn, ReplicaError),
     ) {
         if self.holder() != Some(by) {
@@ -489,12 +483,12 @@ impl<C: Serialize> ReplicaSender<C> {
     fn replace<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
-        slot: u16,
+        slot: Slot,
         state: MachineRef<'_, M>,
     ) {
         match self.replica_holder(context, M::ROLE, slot) {
             // The next owner gets the whole entity soon, and no effect waits.
-            Some(_) if !self.is_in_flight() && !context.membership.owns(M::ROLE, Slot(slot)) => {
+            Some(_) if !self.is_in_flight() && !context.membership.owns(M::ROLE, slot) => {
                 self.retire_holder();
                 self.missing = None;
             }
@@ -512,8 +506,8 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// The nodes that have, or may have, a replica.
-    pub fn replica_holders(&self) -> Vec<u64> {
-        self.log.holders().map(|node| node.0).collect()
+    pub fn replica_holders(&self) -> Vec<Incarnation> {
+        self.log.holders().collect()
     }
 
     /// The entity ends at once, and does not wait until its replicas are gone.

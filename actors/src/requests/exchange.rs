@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_cluster::map::HashMap;
-use muster_cluster::simulation;
+use muster_cluster::{Incarnation, simulation};
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Trace;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use crate::runtime::metrics::count_dropped;
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;
 /// The requests by id. Each names the asked node, unless any node can answer.
-pub(super) type PendingTable = Arc<Mutex<HashMap<u64, (Option<u64>, oneshot::Sender<Response>)>>>;
+pub(super) type PendingTable = Arc<Mutex<HashMap<u64, (Option<Incarnation>, oneshot::Sender<Response>)>>>;
 
 /// A request or a response on a link. The asking node chooses the id at random.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,14 +37,14 @@ pub enum RequestMessage {
 /// The links that carry requests.
 pub(crate) trait NodeLinks: Send + Sync {
     /// The round-trip time of the link to a node. It is zero without a link.
-    fn rtt(&self, node: u64) -> Duration;
+    fn rtt(&self, node: Incarnation) -> Duration;
     /// The site of this node.
     fn site(&self) -> SiteId;
     /// Passes a message to [`Requests::receive`] of a node, at once if it is this node.
-    fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError>;
+    fn deliver(&self, to: Incarnation, message: RequestMessage) -> Result<(), RequestError>;
 
     /// Sends a response. If that fails, the asking node reports a timeout.
-    fn respond(&self, to: u64, response: RequestMessage) {
+    fn respond(&self, to: Incarnation, response: RequestMessage) {
         self.deliver(to, response).unwrap_or_else(|_| count_dropped("response"));
     }
 }
@@ -73,7 +73,7 @@ impl Requests {
     /// Asks a node, which can be this one. The request leaves at once, and the future waits at most [`Request::TIME_MAX`].
     pub fn ask<R: Request>(
         &self,
-        node: u64,
+        node: Incarnation,
         request: &R,
     ) -> impl Future<Output = Result<R::Response, RequestError>> + use<R> {
         let pending = self.expect_response(Some(node));
@@ -87,7 +87,7 @@ impl Requests {
     /// Asks these nodes at once. The results have the order of the nodes.
     pub fn ask_each<R: Request>(
         &self,
-        nodes: Vec<u64>,
+        nodes: Vec<Incarnation>,
         request: &R,
     ) -> impl Future<Output = Vec<Result<R::Response, RequestError>>> + use<R> {
         join_all(nodes.into_iter().map(|node| self.ask(node, request)))
@@ -105,7 +105,7 @@ impl Requests {
     ///
     /// # Errors
     /// The request was not sent.
-    pub fn tell<R: Request>(&self, node: u64, request: &R) -> Result<(), RequestError> {
+    pub fn tell<R: Request>(&self, node: Incarnation, request: &R) -> Result<(), RequestError> {
         self.send(node, None, request)
     }
 
@@ -113,7 +113,7 @@ impl Requests {
     /// arrived by then. The barrier leaves at once. It is no [`Request`], because the pacer measures its duration.
     pub fn barrier(
         &self,
-        node: u64,
+        node: Incarnation,
         time_max: Duration,
     ) -> impl Future<Output = Result<(), RequestError>> + use<> {
         let pending = self.expect_response(Some(node));
@@ -125,7 +125,7 @@ impl Requests {
     }
 
     /// The time that a barrier to a node spends in queues, up to `delay_max`. The distance to the node does not count.
-    pub(crate) async fn queueing_delay(&self, node: u64, delay_max: Duration) -> Duration {
+    pub(crate) async fn queueing_delay(&self, node: Incarnation, delay_max: Duration) -> Duration {
         let rtt = self.links().map(|links| links.rtt(node)).unwrap_or_default();
         // The additional half covers jitter.
         let (distance, since) = (rtt * 3 / 2, tokio::time::Instant::now());
@@ -134,7 +134,7 @@ impl Requests {
     }
 
     /// Reserves an id. It is unpredictable, so that no client can forge the response to a stanza.
-    pub(crate) fn expect_response(&self, from: Option<u64>) -> PendingRequest {
+    pub(crate) fn expect_response(&self, from: Option<Incarnation>) -> PendingRequest {
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
         self.pending.lock().insert(id, (from, sender));
@@ -142,12 +142,12 @@ impl Requests {
     }
 
     /// Ends the requests to a node that has left the view, with [`RequestError::Timeout`].
-    pub(crate) fn report_death(&self, node: u64) {
+    pub(crate) fn report_death(&self, node: Incarnation) {
         self.pending.lock().retain(|_, (asked, _)| *asked != Some(node));
     }
 
     /// Handles a message of a node.
-    pub(crate) fn receive(&self, from: u64, message: RequestMessage) {
+    pub(crate) fn receive(&self, from: Incarnation, message: RequestMessage) {
         let Ok(links) = self.links() else { return };
         match message {
             RequestMessage::Barrier(id) => {
@@ -169,7 +169,7 @@ impl Requests {
         }
     }
 
-    fn send<R: Request>(&self, node: u64, id: Option<u64>, request: &R) -> Result<(), RequestError> {
+    fn send<R: Request>(&self, node: Incarnation, id: Option<u64>, request: &R) -> Result<(), RequestError> {
         let json = serde_json::to_string(request)?;
         self.links()?.deliver(node, RequestMessage::Request(id, R::NAME.into(), json.into()))
     }

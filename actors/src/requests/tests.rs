@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use muster_cluster::Incarnation;
 use serde_json::json;
 
 use super::*;
@@ -39,7 +40,7 @@ impl Request for Endless {
     }
 }
 
-fn with_node(test: impl AsyncFnOnce(&Requests, u64, Arc<AtomicU32>)) {
+fn with_node(test: impl AsyncFnOnce(&Requests, Incarnation, Arc<AtomicU32>)) {
     actix::System::new().block_on(async {
         let features = muster_proto::hooks::Features::new(vec![]);
         let (context, sum) = (crate::testing::context(features, Default::default()).await, Arc::default());
@@ -66,7 +67,7 @@ fn each_failure_has_its_own_error() {
     with_node(async |requests, me, sum| {
         assert_eq!(requests.ask(me, &Endless).await, Err(RequestError::Unknown("endless".into())));
         assert_eq!(requests.ask(me, &Add(0)).await, Err(RequestError::Failed("zero".into())));
-        assert_eq!(requests.ask(me + 1, &Add(1)).await, Err(RequestError::Unreachable));
+        assert_eq!(requests.ask(Incarnation(me.0 + 1), &Add(1)).await, Err(RequestError::Unreachable));
         requests.register::<Endless>(&sum);
         requests.answers.forget_permits(ANSWERS_MAX - 1);
         assert_eq!(requests.ask(me, &Endless).await, Err(RequestError::Timeout));
@@ -77,7 +78,7 @@ fn each_failure_has_its_own_error() {
 #[test]
 fn a_request_ends_with_the_asked_node() {
     with_node(async |requests, me, _| {
-        for (dead, expected) in [(me + 1, Ok(1)), (me, Err(RequestError::Timeout))] {
+        for (dead, expected) in [(Incarnation(me.0 + 1), Ok(1)), (me, Err(RequestError::Timeout))] {
             let response = requests.ask(me, &Add(1));
             requests.report_death(dead);
             assert_eq!(response.await, expected);

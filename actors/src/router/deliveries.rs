@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, RoutingTable, Slot, reached};
+use muster_cluster::{Epoch, Incarnation, RoutingTable, Slot, reached};
 use muster_proto::machine::{Arrival, Input};
 use muster_proto::session::Session;
 use muster_proto::stanza::Condition;
@@ -55,7 +55,7 @@ impl NodeContext {
     /// Gives the message back.
     fn deliver(
         self: &Arc<Self>,
-        to: u64,
+        to: Incarnation,
         table: &Arc<RoutingTable>,
         routed: RoutedMessage,
         mut delivery: DeliveryContext,
@@ -108,7 +108,7 @@ impl NodeContext {
     }
 
     /// Sends the messages that wait for a link, until it is full again. After another error the message is repeated later.
-    fn send_unsent(&self, to: u64, unconfirmed: &mut UnconfirmedMessages) {
+    fn send_unsent(&self, to: Incarnation, unconfirmed: &mut UnconfirmedMessages) {
         while let Some(next) = unconfirmed.unsent.pop_front() {
             match next {
                 Unsent::Barrier(message) => self.send_essential(to, *message),
@@ -124,7 +124,7 @@ impl NodeContext {
     }
 
     /// Sends a kept message. Returns `false` if the link is full.
-    fn try_send(&self, to: u64, number: u64, in_flight: &mut InFlight) -> bool {
+    fn try_send(&self, to: Incarnation, number: u64, in_flight: &mut InFlight) -> bool {
         let epoch = self.membership.epoch();
         let message = NodeMessage::Delivery {
             epoch,
@@ -140,7 +140,7 @@ impl NodeContext {
     }
 
     /// Sends an essential message after all deliveries that wait for room on the link.
-    pub(crate) fn send_after_deliveries(&self, to: u64, message: NodeMessage) {
+    pub(crate) fn send_after_deliveries(&self, to: Incarnation, message: NodeMessage) {
         let nodes = self.deliveries.unconfirmed.read();
         let mut unconfirmed = nodes.get(&to).map(|it| it.lock());
         match unconfirmed.as_mut().filter(|it| !it.unsent.is_empty()) {
@@ -156,7 +156,7 @@ impl NodeContext {
     /// Gives the message back if `table` is no longer the current one.
     pub(super) fn deliver_or_refuse(
         self: &Arc<Self>,
-        to: u64,
+        to: Incarnation,
         table: &Arc<RoutingTable>,
         routed: RoutedMessage,
         delivery: DeliveryContext,
@@ -171,7 +171,7 @@ impl NodeContext {
         Ok(())
     }
 
-    fn take_back(&self, from: u64, number: u64) -> Option<InFlight> {
+    fn take_back(&self, from: Incarnation, number: u64) -> Option<InFlight> {
         self.deliveries.unconfirmed.read().get(&from).and_then(|unconfirmed| unconfirmed.lock().take(number))
     }
 
@@ -193,7 +193,7 @@ impl NodeContext {
     }
 
     /// That node cannot decode a message. Repeating it would not help.
-    pub fn undelivered(self: &Arc<Self>, by: u64, number: u64) {
+    pub fn undelivered(self: &Arc<Self>, by: Incarnation, number: u64) {
         if let Some(InFlight { routed, delivery, .. }) = self.take_back(by, number) {
             self.refuse_routed(routed, delivery, Condition::FeatureNotImplemented);
         }
@@ -202,10 +202,10 @@ impl NodeContext {
     /// Receives a message from another node.
     pub fn receive(
         self: &Arc<Self>,
-        from: u64,
+        from: Incarnation,
         number: u64,
         key: Option<IdempotencyKey>,
-        first_epoch: u64,
+        first_epoch: Epoch,
         routed: RoutedMessage,
         arrival: Option<Box<Arrival>>,
     ) {
@@ -247,7 +247,7 @@ impl NodeContext {
     }
 
     /// That node confirms these messages.
-    pub fn confirmed(&self, by: u64, numbers: impl Iterator<Item = u64>) {
+    pub fn confirmed(&self, by: Incarnation, numbers: impl Iterator<Item = u64>) {
         let messages: Vec<InFlight> = {
             let nodes = self.deliveries.unconfirmed.read();
             let Some(unconfirmed) = nodes.get(&by) else { return };
@@ -259,9 +259,8 @@ impl NodeContext {
     }
 
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
-    pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<u64>) {
-        let is_new_here =
-            self.membership.table().view().member_of(Incarnation(self.membership.me())).is_none();
+    pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<Incarnation>) {
+        let is_new_here = self.membership.table().view().member_of(self.membership.me()).is_none();
         let (mut refused, mut void) = (Vec::new(), Vec::new());
         {
             let mut unconfirmed = self.deliveries.unconfirmed.write();
@@ -336,8 +335,8 @@ impl NodeContext {
     }
 }
 
-fn owner_of(routed: &RoutedMessage, kinds: &Kinds, table: &RoutingTable) -> Option<u64> {
+fn owner_of(routed: &RoutedMessage, kinds: &Kinds, table: &RoutingTable) -> Option<Incarnation> {
     let RoutedMessage::Input(kind, address, _) = routed else { return None };
     let role = kinds.get(*kind)?.kind.role;
-    table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation.0)
+    table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation)
 }

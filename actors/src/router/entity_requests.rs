@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::Jid;
+use muster_cluster::Incarnation;
 use muster_proto::stanza::Stanza;
 use tokio::sync::oneshot;
 
@@ -29,9 +30,9 @@ pub(crate) fn parse_response(xml: &str) -> Result<Stanza, RequestError> {
 }
 
 /// The node and the id of the request in this address.
-fn parse_request_address(jid: &Jid) -> Option<(u64, u64)> {
+fn parse_request_address(jid: &Jid) -> Option<(Incarnation, u64)> {
     let (node, number) = jid.resource()?.as_str().strip_prefix(RESOURCE_PREFIX)?.split_once('-')?;
-    Some((node.parse().ok()?, number.parse().ok()?))
+    Some((Incarnation(node.parse().ok()?), number.parse().ok()?))
 }
 
 impl NodeContext {
@@ -103,7 +104,10 @@ mod tests {
     #[test]
     fn the_address_of_a_request_names_its_node_and_id() {
         let asked = |jid: &str| parse_request_address(&Jid::new(jid).unwrap());
-        assert_eq!(asked("capulet.lit/muster-1700000000000001-7"), Some((1_700_000_000_000_001, 7)));
+        assert_eq!(
+            asked("capulet.lit/muster-1700000000000001-7"),
+            Some((Incarnation(1_700_000_000_000_001), 7))
+        );
         assert_eq!(asked("capulet.lit/muster-x-7"), None);
         assert_eq!(asked("capulet.lit/orchard"), None);
         assert_eq!(asked("capulet.lit"), None);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{RoutingTable, Slot, reached};
+use muster_cluster::{Incarnation, RoutingTable, Slot, reached};
 use muster_proto::external::partition;
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
@@ -121,12 +121,12 @@ impl NodeContext {
         let to =
             if let Some(sites) = self.sites.others() { sites.fanout(&stanza, to, &delivery) } else { to };
         let table = self.membership.table();
-        let mut elsewhere: HashMap<u64, Vec<Jid>> = HashMap::default();
+        let mut elsewhere: HashMap<Incarnation, Vec<Jid>> = HashMap::default();
         for receiver in to {
             let slot = Slot::of(receiver.as_bare_str().as_bytes());
             match table.owner(Session::ROLE, slot) {
-                Some(owner) if owner.incarnation.0 != self.membership.me() && self.is_account(&receiver) => {
-                    elsewhere.entry(owner.incarnation.0).or_default().push(receiver);
+                Some(owner) if owner.incarnation != self.membership.me() && self.is_account(&receiver) => {
+                    elsewhere.entry(owner.incarnation).or_default().push(receiver);
                 }
                 _ => {
                     let delivery = delivery.copy_for(&receiver);
@@ -161,7 +161,7 @@ impl NodeContext {
         delivery: impl Fn(Completion) -> DeliveryContext,
     ) -> Result<(), RequestError> {
         // An account that waits for its own operation cannot leave, so the order must not wait for it at the next owner.
-        let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()).0);
+        let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()));
         if self.handovers.with_slot((registry.kind.role, slot), |it| it.handover.is_leaving()) == Some(true) {
             let call = |done| Call::Input(Input::Order(order.clone()), delivery(done));
             if until_safe(|done| registry.call_if_running(slot, account, call(done))).await.is_ok() {
@@ -204,12 +204,11 @@ impl NodeContext {
         let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
         loop {
             let table = self.membership.table();
-            let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation.0);
+            let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation);
 
             // A new call for another owner is newer than all that wait here, and goes straight to that owner.
             if self.handovers.has_moves() && (receiver == Some(self.membership.me()) || was_routed(&call)) {
-                call = match self.handovers.park(&self.membership, kind, slot.0, address, table.epoch(), call)
-                {
+                call = match self.handovers.park(&self.membership, kind, slot, address, table.epoch(), call) {
                     ParkResult::Waits => return,
                     ParkResult::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
                     ParkResult::ToOwner(call) => call,
@@ -232,7 +231,7 @@ impl NodeContext {
 
             let options = self.options.load();
             let checks = Some((&**options, &self.store_outage));
-            match registry.call(slot.0, address, call, checks, || self.membership.is_current_table(&table)) {
+            match registry.call(slot, address, call, checks, || self.membership.is_current_table(&table)) {
                 Ok(()) => return,
                 Err(Undelivered::Full(full)) => return self.refuse_call(full, Condition::ResourceConstraint),
                 Err(Undelivered::Frozen(unconfirmed)) => return drop(unconfirmed),
@@ -253,7 +252,7 @@ impl NodeContext {
         kind: KindId,
         address: &BareJid,
         call: Call,
-        next_owner: Option<u64>,
+        next_owner: Option<Incarnation>,
     ) {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
@@ -264,13 +263,13 @@ impl NodeContext {
             return self.call_in(registry, address, call);
         }
 
-        let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
+        let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation);
         let delivered = match next_owner.or(owner).filter(|node| *node != self.membership.me()) {
             Some(other) => {
                 reached!("parked-message-moves-on");
                 self.call_remote(other, &table, kind, address, call).map_err(Undelivered::Moved)
             }
-            None => registry.call(slot.0, address, call, None, || self.membership.is_current_table(&table)),
+            None => registry.call(slot, address, call, None, || self.membership.is_current_table(&table)),
         };
         match delivered {
             Ok(()) => {}
@@ -284,7 +283,7 @@ impl NodeContext {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
-        let slot = Slot::of(address.as_str().as_bytes()).0;
+        let slot = Slot::of(address.as_str().as_bytes());
         let Some(call) = self.handovers.park_repetition(&registry.kind, slot, address, call) else { return };
         if registry.call(slot, address, call, None, || true).is_err() {
             count_dropped("delivery");
@@ -294,7 +293,7 @@ impl NodeContext {
     /// Sends a call to another node. Gives the call back if `table` is no longer the current one.
     fn call_remote(
         self: &Arc<Self>,
-        owner: u64,
+        owner: Incarnation,
         table: &Arc<RoutingTable>,
         kind: KindId,
         address: &BareJid,

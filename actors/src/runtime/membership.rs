@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use muster_cluster::{Incarnation, Member, Role, RoutingTable, Slot, State};
+use muster_cluster::{Epoch, Incarnation, Member, Role, RoutingTable, Slot, State};
 
 /// The members of the cluster and their slots, as this node has applied them.
 pub struct Membership {
@@ -26,20 +26,20 @@ pub fn slot_of_name(name: &str) -> (Role, Slot) {
 }
 
 /// The members of a table that are up or draining, without the node `me`.
-pub fn active_others(table: &RoutingTable, me: u64) -> Vec<Incarnation> {
+pub fn active_others(table: &RoutingTable, me: Incarnation) -> Vec<Incarnation> {
     let active = table.view().members.iter().filter(|member| member.is_active());
-    active.map(|member| member.incarnation).filter(|node| node.0 != me).collect()
+    active.map(|member| member.incarnation).filter(|node| *node != me).collect()
 }
 
 impl Membership {
     /// This node's incarnation.
-    pub fn me(&self) -> u64 {
-        self.me.load(Ordering::Acquire)
+    pub fn me(&self) -> Incarnation {
+        Incarnation(self.me.load(Ordering::Acquire))
     }
 
     /// Sets the incarnation after the node has joined again.
-    pub fn set_me(&self, incarnation: u64) {
-        self.me.store(incarnation, Ordering::Release);
+    pub fn set_me(&self, incarnation: Incarnation) {
+        self.me.store(incarnation.0, Ordering::Release);
     }
 
     /// The current table of owners.
@@ -49,7 +49,7 @@ impl Membership {
 
     /// Replaces the table of owners.
     pub fn set_table(&self, table: Arc<RoutingTable>) {
-        let others = |member: &Member| member.incarnation.0 != self.me();
+        let others = |member: &Member| member.incarnation != self.me();
         self.alone.store(!table.view().members.iter().any(others), Ordering::Release);
         self.table.store(table);
     }
@@ -66,57 +66,57 @@ impl Membership {
     }
 
     /// The epoch of the current table.
-    pub fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> Epoch {
         self.table.load().epoch()
     }
 
     /// The node that keeps the replicas of a slot that this node owns, if there is one.
-    pub fn backup(&self, role: Role, slot: u16) -> Option<u64> {
+    pub fn backup(&self, role: Role, slot: Slot) -> Option<Incarnation> {
         if self.is_alone() {
             return None;
         }
-        let backup = self.table.load().backup(role, Slot(slot)).map(|member| member.incarnation.0);
+        let backup = self.table.load().backup(role, slot).map(|member| member.incarnation);
         backup.filter(|backup| *backup != self.me())
     }
 
     /// Whether this node owns a slot by its current table.
     pub fn owns(&self, role: Role, slot: Slot) -> bool {
-        self.table().owner(role, slot).is_some_and(|owner| owner.incarnation.0 == self.me())
+        self.table().owner(role, slot).is_some_and(|owner| owner.incarnation == self.me())
     }
 
     /// The node that does the background work for a name.
-    pub fn owner_of_name(&self, name: &str) -> Option<u64> {
+    pub fn owner_of_name(&self, name: &str) -> Option<Incarnation> {
         let (role, slot) = slot_of_name(name);
-        self.table.load().owner(role, slot).map(|owner| owner.incarnation.0)
+        self.table.load().owner(role, slot).map(|owner| owner.incarnation)
     }
 
     /// The same for one partition of that work. The partitions go round-robin to the nodes, beginning at the owner of the name.
     ///
     /// With a hash for each of a few partitions, one node could keep half of them while the cluster grows.
-    pub fn owner_of_partition(&self, name: &str, partition: u8) -> Option<u64> {
+    pub fn owner_of_partition(&self, name: &str, partition: u8) -> Option<Incarnation> {
         let (table, (role, slot)) = (self.table.load(), slot_of_name(name));
         let owner = table.owner(role, slot)?;
         let is_eligible =
             |it: &&Member| it.state == State::Up && it.roles.contains(role.flag()) && it.can_own();
         let nodes = table.view().members.iter().filter(is_eligible);
         let first = nodes.clone().position(|it| it.node == owner.node)?;
-        nodes.cycle().nth(first + usize::from(partition)).map(|it| it.incarnation.0)
+        nodes.cycle().nth(first + usize::from(partition)).map(|it| it.incarnation)
     }
 
     /// The other members that are up or draining.
-    pub fn active_others(&self) -> Vec<u64> {
-        active_others(&self.table.load(), self.me()).into_iter().map(|node| node.0).collect()
+    pub fn active_others(&self) -> Vec<Incarnation> {
+        active_others(&self.table.load(), self.me())
     }
 
     /// The other members that are not down.
-    pub fn others(&self) -> Vec<u64> {
-        let is_there = |member: &&Member| member.state != State::Down && member.incarnation.0 != self.me();
-        self.table().view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
+    pub fn others(&self) -> Vec<Incarnation> {
+        let is_there = |member: &&Member| member.state != State::Down && member.incarnation != self.me();
+        self.table().view().members.iter().filter(is_there).map(|member| member.incarnation).collect()
     }
 
     /// Whether that node is no member any more, by the current table.
-    pub fn is_dead(&self, node: u64) -> bool {
-        self.table().member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
+    pub fn is_dead(&self, node: Incarnation) -> bool {
+        self.table().member_of(node).is_none_or(|member| member.state == State::Down)
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
                     Vec::from_iter((0..8).map(|it| membership.owner_of_partition(name, it).unwrap()));
                 let counts = owners.iter().map(|owner| owners.iter().filter(|it| *it == owner).count());
                 assert_eq!(counts.max(), Some(8_usize.div_ceil(members.len() - 3)), "{owners:?}");
-                assert!(owners.iter().all(|owner| *owner > 3), "{owners:?}");
+                assert!(owners.iter().all(|owner| *owner > Incarnation(3)), "{owners:?}");
             }
         }
     }

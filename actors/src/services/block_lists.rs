@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::Jid;
 use muster_backoff::Backoff;
-use muster_cluster::simulation;
+use muster_cluster::{Epoch, simulation};
 use muster_proto::rules::block_lists::{
     BLOCK_LIST, BLOCK_LIST_REVISIONS, BlockList, ENTRIES_MAX, Hashes, ListChange, ListEvent,
 };
@@ -109,7 +109,7 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let (state, source) = (state.clone(), assignment.work.clone());
         let mut subscriber =
-            Subscriber { state, source, due: Instant::now(), failures: 0, failure: None, epoch: 0 };
+            Subscriber { state, source, due: Instant::now(), failures: 0, failure: None, epoch: Epoch::ZERO };
         async move || subscriber.step().await
     });
     let (node, mut copies) = (context.clone(), Copies::new());
@@ -170,7 +170,7 @@ struct Subscriber {
     /// The reason why the stored list can differ from that of the service.
     failure: Option<String>,
     /// The epoch of the last step.
-    epoch: u64,
+    epoch: Epoch,
 }
 
 impl Subscriber {

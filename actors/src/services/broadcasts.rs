@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, join, join_all};
 use jid::Jid;
-use muster_cluster::{Incarnation, Member, Role, Slot};
+use muster_cluster::{Member, Role, Slot};
 use muster_proto::accounts::AccountQuery;
 use muster_proto::groups::GroupId;
 use muster_proto::machine::{self, Read};
@@ -218,7 +218,7 @@ impl NodeContext {
     pub fn report_queue_state(&self) {
         // No message waits for the writes of a node that has not gone up.
         let (outage, table) = (&self.store_outage, self.membership.table());
-        let is_active = table.member_of(Incarnation(self.membership.me())).is_some_and(Member::is_active);
+        let is_active = table.member_of(self.membership.me()).is_some_and(Member::is_active);
         let state = if is_active { self.storage.queue_state() } else { QueueState::Normal };
         if outage.report(self.membership.me(), state) || state != QueueState::Normal {
             for node in self.membership.others() {
@@ -237,7 +237,7 @@ impl NodeContext {
         }
         let (table, account) = (self.membership.table(), account.to_bare());
         let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
-        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
+        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation).copied());
         report.map_or(QueueState::Normal, |(state, _)| state)
     }
 }

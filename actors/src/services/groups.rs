@@ -96,7 +96,7 @@ impl NodeContext {
 
     /// Tells those of these entities that run on this node about a change. The pauses let other work pass.
     async fn wake(&self, registry: &EntityRegistry, addresses: impl Iterator<Item = &BareJid>) {
-        let with_slots = addresses.map(|address| (Slot::of(address.as_str().as_bytes()).0, address));
+        let with_slots = addresses.map(|address| (Slot::of(address.as_str().as_bytes()), address));
         for (index, (slot, address)) in
             (1..).zip(with_slots.filter(|(slot, it)| registry.is_running(*slot, it)))
         {

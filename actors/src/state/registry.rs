@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{Body, BodyError, Role, hash64};
+use muster_cluster::{Body, BodyError, Incarnation, Role, Slot, hash64};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::options::Options;
@@ -46,9 +46,10 @@ pub const MUST_DELIVER_MAX: usize = 32_768;
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
 /// Starts the actor for an address and its slot.
-type Start = Box<dyn Fn(&Executor, BareJid, u16, InitialState) -> Recipient<Call> + Send + Sync>;
+type Start = Box<dyn Fn(&Executor, BareJid, Slot, InitialState) -> Recipient<Call> + Send + Sync>;
 /// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
-type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, TrackerTime) -> Option<(BareJid, bool)>;
+type Apply =
+    fn(&Replicas, &PanicGuard, (Incarnation, u64), DecodedBody, TrackerTime) -> Option<(BareJid, bool)>;
 
 /// The state with which an actor starts.
 pub enum InitialState {
@@ -121,7 +122,7 @@ pub struct EntityRegistry {
 /// An entity in memory.
 struct RunningEntity {
     activity: Activity,
-    slot: u16,
+    slot: Slot,
     /// A Bloom filter of the nodes on which the entity has or had connections: see [`node_bit`].
     socket_nodes: u64,
 }
@@ -141,15 +142,15 @@ impl RunningEntity {
     }
 }
 
-fn node_bit(node: u64) -> u64 {
-    1 << (hash64(&node.to_le_bytes()) % 64)
+fn node_bit(node: Incarnation) -> u64 {
+    1 << (hash64(&node.0.to_le_bytes()) % 64)
 }
 
 struct Shard {
     executor: Executor,
     actors: Mutex<HashMap<BareJid, RunningEntity>>,
     /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is locked after `actors`.
-    sleeping: Mutex<BTreeMap<u16, SortedMap<BareJid, SleepingAccount>>>,
+    sleeping: Mutex<BTreeMap<Slot, SortedMap<BareJid, SleepingAccount>>>,
     /// Each [`PassiveEntity::due`]. It is locked after `actors`.
     timers: Mutex<BTreeSet<(Instant, BareJid)>>,
 }
@@ -162,7 +163,7 @@ impl Shard {
     /// Decides for a stanza to an account, which can have this entity. `None`: the entity gets the stanza.
     fn decide(
         &self,
-        (slot, address): (u16, &BareJid),
+        (slot, address): (Slot, &BareJid),
         entity: Option<&RunningEntity>,
         stanza: &Stanza,
         options: &Options,
@@ -212,7 +213,7 @@ impl EntityRegistry {
     /// No entity has received the call.
     pub fn call(
         &self,
-        slot: u16,
+        slot: Slot,
         address: &BareJid,
         call: Call,
         checks: Option<(&Options, &StoreOutage)>,
@@ -308,7 +309,7 @@ impl EntityRegistry {
     /// Replaces the actor with the result of `passive`, unless a call waits. `passive` is evaluated under the lock of the shard.
     pub fn passivate_if_quiet<A: actix::Actor>(
         &self,
-        slot: u16,
+        slot: Slot,
         address: &BareJid,
         mailbox: &Mailbox<A>,
         passive: impl FnOnce() -> Option<PassiveEntity>,
@@ -324,12 +325,12 @@ impl EntityRegistry {
     }
 
     /// Whether the entity at this address is in memory, and is not passive.
-    pub fn has_actor(&self, slot: u16, address: &BareJid) -> bool {
+    pub fn has_actor(&self, slot: Slot, address: &BareJid) -> bool {
         self.shard(slot).actors().get(address).is_some_and(|it| it.mailbox().is_some())
     }
 
-    fn start(&self, slot: u16, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
-        tracing::trace!(slot, has_snapshot = snapshot.is_some(), "an entity starts");
+    fn start(&self, slot: Slot, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
+        tracing::trace!(slot = slot.0, has_snapshot = snapshot.is_some(), "an entity starts");
         let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
         let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
         let initial = snapshot.map_or(InitialState::Stored, InitialState::Snapshot);
@@ -338,19 +339,19 @@ impl EntityRegistry {
     }
 
     /// Whether the entity at this address is in memory, or is being loaded.
-    pub fn is_running(&self, slot: u16, address: &BareJid) -> bool {
+    pub fn is_running(&self, slot: Slot, address: &BareJid) -> bool {
         self.shard(slot).actors().contains_key(address)
     }
 
     /// Calls the entity at this address if it is running.
-    pub fn call_if_running(&self, slot: u16, address: &BareJid, call: Call) {
+    pub fn call_if_running(&self, slot: Slot, address: &BareJid, call: Call) {
         if let Some(entity) = self.shard(slot).actors().get_mut(address) {
             drop(self.send(address, entity, call, usize::MAX));
         }
     }
 
     /// Starts an entity from the replica of a dead owner, unless it is running already.
-    pub fn inherit(&self, slot: u16, address: &BareJid, mut snapshot: EntitySnapshot) {
+    pub fn inherit(&self, slot: Slot, address: &BareJid, mut snapshot: EntitySnapshot) {
         snapshot.tracker.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
@@ -363,7 +364,7 @@ impl EntityRegistry {
     }
 
     /// Starts an entity from a machine that another node handed over.
-    pub fn adopt(&self, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
+    pub fn adopt(&self, slot: Slot, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         self.forget_sleeping(slot, address);
@@ -375,7 +376,7 @@ impl EntityRegistry {
     }
 
     /// Removes an entity, if it is still the one at its address.
-    pub fn retire<A: actix::Actor>(&self, slot: u16, address: &BareJid, mailbox: &Mailbox<A>) {
+    pub fn retire<A: actix::Actor>(&self, slot: Slot, address: &BareJid, mailbox: &Mailbox<A>) {
         let mut actors = self.shard(slot).actors();
         if actors.get(address).and_then(RunningEntity::mailbox).is_some_and(|it| it.is(mailbox)) {
             actors.remove(address);
@@ -386,7 +387,7 @@ impl EntityRegistry {
     /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated under the lock of the shard.
     pub fn retire_if_quiet(
         &self,
-        slot: u16,
+        slot: Slot,
         address: &BareJid,
         account: impl FnOnce() -> Option<SleepingAccount>,
     ) -> bool {
@@ -406,19 +407,19 @@ impl EntityRegistry {
     }
 
     /// Removes a sleeping account, and returns its state.
-    pub(crate) fn take_sleeping(&self, slot: u16, address: &BareJid) -> Option<Compressed<Session>> {
+    pub(crate) fn take_sleeping(&self, slot: Slot, address: &BareJid) -> Option<Compressed<Session>> {
         let account = self.shard(slot).sleeping.lock().get_mut(&slot)?.remove(address)?;
         self.uncount(&account);
         account.machine
     }
 
     /// Removes a sleeping account. Its next input loads it from the store.
-    pub fn forget_sleeping(&self, slot: u16, address: &BareJid) {
+    pub fn forget_sleeping(&self, slot: Slot, address: &BareJid) {
         self.take_sleeping(slot, address);
     }
 
     /// Removes the sleeping accounts of the slots that this node has lost.
-    pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(u16) -> bool) {
+    pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(Slot) -> bool) {
         for shard in &self.shards {
             let lost: Vec<_> = shard.sleeping.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
             for (_, mut all) in lost {
@@ -452,7 +453,7 @@ impl EntityRegistry {
     }
 
     /// See [`Summary::pings`]. An account without a summary gives `None`, too.
-    pub(crate) fn pings(&self, slot: u16, address: &BareJid, date: Timestamp) -> Option<Vec<Stanza>> {
+    pub(crate) fn pings(&self, slot: Slot, address: &BareJid, date: Timestamp) -> Option<Vec<Stanza>> {
         self.shard(slot).sleeping.lock().get(&slot)?.get(address)?.summary.pings(date)
     }
 
@@ -472,7 +473,7 @@ impl EntityRegistry {
     }
 
     /// Tells the entities that can have connections on a dead node.
-    pub(crate) fn report_death(&self, node: u64) {
+    pub(crate) fn report_death(&self, node: Incarnation) {
         let (bit, call) = (node_bit(node), || Call::Input(Input::NodeLost(node), DeliveryContext::default()));
         self.call_matching(|_, it| (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call));
     }
@@ -498,8 +499,8 @@ impl EntityRegistry {
     /// As [`Self::call_each`] for some slots, one after the other. So the first slot of a handover does not wait for the last.
     pub(crate) fn call_in_slots(
         &self,
-        is_selected: impl Fn((Role, u16)) -> bool,
-        mut call: impl FnMut((Role, u16), &BareJid) -> Option<Call>,
+        is_selected: impl Fn((Role, Slot)) -> bool,
+        mut call: impl FnMut((Role, Slot), &BareJid) -> Option<Call>,
     ) {
         for shard in &self.shards {
             let mut actors = shard.actors();
@@ -548,8 +549,8 @@ impl EntityRegistry {
             .fetch_add(difference(now.sleeping_devices, before.sleeping_devices), Ordering::Relaxed);
     }
 
-    fn shard(&self, slot: u16) -> &Shard {
-        &self.shards[usize::from(slot) % self.shards.len()]
+    fn shard(&self, slot: Slot) -> &Shard {
+        &self.shards[slot.index() % self.shards.len()]
     }
 }
 
@@ -661,7 +662,7 @@ mod tests {
     async fn a_death_wakes_only_the_accounts_with_connections_on_that_node() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
         let (_client, registry) = (client(&context).await, context.kinds.of::<Session>());
-        for (node, is_told) in [(8, false), (context.membership.me(), true)] {
+        for (node, is_told) in [(Incarnation(8), false), (context.membership.me(), true)] {
             registry.report_death(node);
             assert_eq!(
                 registry.shards[0].actors().values().any(|it| !it.mailbox().unwrap().is_empty()),
@@ -674,17 +675,17 @@ mod tests {
     async fn entities_are_called_in_the_order_of_their_slots() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
         let (registry, mut called) = (context.kinds.of::<Session>(), Vec::new());
-        for slot in 0..20 {
+        for slot in Slot::all().take(20) {
             let address = BareJid::new(&format!("u{slot}@capulet.lit")).unwrap();
             assert!(registry.call(slot, &address, Call::Replicate, None, || true).is_ok());
         }
         registry.call_in_slots(
-            |(_, slot)| slot >= 5,
+            |(_, slot)| slot >= Slot(5),
             |(_, slot), _| {
                 called.push(slot);
                 None
             },
         );
-        assert_eq!(called, Vec::from_iter(5..20));
+        assert_eq!(called, Vec::from_iter((5..20).map(Slot)));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Role, Slot};
+use muster_cluster::{Epoch, Incarnation, Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -47,10 +47,10 @@ struct Shard {
 
 pub(crate) struct Replica {
     /// The incarnation of the owner.
-    pub(crate) owner: u64,
-    pub(crate) slot: u16,
+    pub(crate) owner: Incarnation,
+    pub(crate) slot: Slot,
     /// The epoch of the view in which the snapshot was made.
-    epoch: u64,
+    epoch: Epoch,
     /// The number of the last applied change.
     pub(crate) lsn: u64,
     /// The replica. If this node handed the machine over, the snapshot also lists the nodes that keep the older replicas.
@@ -104,7 +104,7 @@ impl Replicas {
 
     /// Runs `apply` on the thread of the slot, or earlier on a thread that needs the replicas.
     /// `apply` must use no method of this type except [`Self::apply`].
-    pub fn queue(&self, executors: &[Executor], slot: u16, apply: impl FnOnce() + Send + 'static) {
+    pub fn queue(&self, executors: &[Executor], slot: Slot, apply: impl FnOnce() + Send + 'static) {
         let shard = self.shard(slot);
         let count = {
             let mut queued = shard.queued.lock();
@@ -113,7 +113,7 @@ impl Replicas {
         };
         if count == 1 {
             let shard = shard.clone();
-            executors[usize::from(slot) % executors.len()].run(move || shard.apply_queued());
+            executors[slot.index() % executors.len()].run(move || shard.apply_queued());
         } else if count >= QUEUED_MAX {
             shard.apply_queued();
         }
@@ -122,8 +122,8 @@ impl Replicas {
     /// Stores a snapshot, unless a newer one is there. Returns whether it did.
     pub fn insert(
         &self,
-        owner: u64,
-        (epoch, lsn): (u64, u64),
+        owner: Incarnation,
+        (epoch, lsn): (Epoch, u64),
         address: BareJid,
         snapshot: EntitySnapshot,
     ) -> bool {
@@ -149,7 +149,7 @@ impl Replicas {
     pub fn apply<M: EntityKind>(
         &self,
         panic_guard: &PanicGuard,
-        of: u64,
+        of: Incarnation,
         address: &BareJid,
         lsn: u64,
         changes: Vec<M::Change>,
@@ -182,7 +182,7 @@ impl Replicas {
     }
 
     /// The replica is no longer needed. Returns the nodes that can drop older ones.
-    pub fn forget(&self, of: u64, address: &BareJid) -> Vec<u64> {
+    pub fn forget(&self, of: Incarnation, address: &BareJid) -> Vec<Incarnation> {
         let mut machines = self.machines(address);
         let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
         let removed = is_its.then(|| machines.remove(address)).flatten();
@@ -208,7 +208,7 @@ impl Replicas {
     }
 
     /// Removes and returns replicas, selected by owner and slot.
-    pub(crate) fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
+    pub(crate) fn take(&self, mut wanted: impl FnMut(Incarnation, Slot) -> bool) -> Vec<(BareJid, Replica)> {
         self.take_if(|_, replica| wanted(replica.owner, replica.slot))
     }
 
@@ -225,7 +225,7 @@ impl Replicas {
     }
 
     /// Marks replicas as stale, selected by owner and slot.
-    pub fn mark_stale(&self, is_stale: impl Fn(u64, u16) -> bool) {
+    pub fn mark_stale(&self, is_stale: impl Fn(Incarnation, Slot) -> bool) {
         let now = Instant::now();
         for shard in &self.shards {
             let mut machines = shard.machines();
@@ -247,7 +247,7 @@ impl Replicas {
     }
 
     /// The number of replicas of the selected owners.
-    pub fn count_of(&self, is_selected: impl Fn(u64) -> bool) -> usize {
+    pub fn count_of(&self, is_selected: impl Fn(Incarnation) -> bool) -> usize {
         self.shards
             .iter()
             .map(|shard| shard.machines().values().filter(|replica| is_selected(replica.owner)).count())
@@ -259,8 +259,8 @@ impl Replicas {
         self.shards.iter().map(|shard| shard.machines.lock().len()).sum()
     }
 
-    fn shard(&self, slot: u16) -> &Arc<Shard> {
-        &self.shards[usize::from(slot) % self.shards.len()]
+    fn shard(&self, slot: Slot) -> &Arc<Shard> {
+        &self.shards[slot.index() % self.shards.len()]
     }
 
     fn machines(&self, address: &BareJid) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
@@ -268,8 +268,8 @@ impl Replicas {
     }
 }
 
-pub(crate) fn slot_of(address: &BareJid) -> u16 {
-    Slot::of(address.as_str().as_bytes()).0
+pub(crate) fn slot_of(address: &BareJid) -> Slot {
+    Slot::of(address.as_str().as_bytes())
 }
 
 /// Snapshots that are sent at once.
@@ -282,11 +282,11 @@ pub struct ReplicaRepair {
     /// The number of copies that a committed change needs, including the owner's: one or two.
     pub copies_min: u8,
     /// The entities without a replica, by slot.
-    pub(crate) missing: Mutex<HashMap<(Role, u16), Vec<EntityName>>>,
+    pub(crate) missing: Mutex<HashMap<(Role, Slot), Vec<EntityName>>>,
     pub(crate) in_flight: AtomicUsize,
     pub(crate) waiting: Mutex<VecDeque<EntityName>>,
     /// The entities whose revocations each node has not answered, in the order of the requests.
-    pub(crate) revocations: Mutex<HashMap<u64, VecDeque<EntityName>>>,
+    pub(crate) revocations: Mutex<HashMap<Incarnation, VecDeque<EntityName>>>,
 }
 
 impl ReplicaRepair {
@@ -326,15 +326,15 @@ mod tests {
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone()));
         replicas.insert(
-            1,
-            (1, 5),
+            Incarnation(1),
+            (Epoch(1), 5),
             address.clone(),
             EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] },
         );
         let apply = |of, lsn, count| {
             replicas.apply::<Session>(
                 &panic_guard,
-                of,
+                Incarnation(of),
                 &address,
                 lsn,
                 vec![Change::OfflineStored(lsn); count],
@@ -358,7 +358,7 @@ mod tests {
             let (replicas, applied) = (Replicas::new(1), Arc::new(AtomicUsize::new(0)));
             let queue = |number: usize| {
                 let applied = applied.clone();
-                replicas.queue(&[Executor::Local], 0, move || {
+                replicas.queue(&[Executor::Local], Slot(0), move || {
                     assert_eq!(applied.fetch_add(1, Ordering::Relaxed), number)
                 });
             };
@@ -379,7 +379,12 @@ mod tests {
         let mut session = Session::new(address.clone());
         session.apply(Change::OfflineStored(1));
         let (machine, tracker) = (Box::new(session.clone()), DeliveryTracker::default());
-        replicas.insert(1, (1, 1), address.clone(), EntitySnapshot { machine, tracker, old_holders: vec![] });
+        replicas.insert(
+            Incarnation(1),
+            (Epoch(1), 1),
+            address.clone(),
+            EntitySnapshot { machine, tracker, old_holders: vec![] },
+        );
         let read = || {
             let machines = replicas.machines(&address);
             (machines[&address].snapshot.machine.as_ref() as &dyn Any).downcast_ref::<Session>().cloned()
@@ -391,7 +396,14 @@ mod tests {
             assert_eq!(read(), None, "the replica is compressed");
             let tracker = (TrackerDelta::default(), time);
             let changes = vec![Change::OfflineStored(lsn)];
-            assert!(replicas.apply::<Session>(&PanicGuard::new(None), 1, &address, lsn, changes, tracker));
+            assert!(replicas.apply::<Session>(
+                &PanicGuard::new(None),
+                Incarnation(1),
+                &address,
+                lsn,
+                changes,
+                tracker
+            ));
             session.apply(Change::OfflineStored(lsn));
             assert_eq!(read().as_ref(), Some(&session));
         }
@@ -405,7 +417,7 @@ mod tests {
             let machine = Box::new(Session::new(address.clone()));
             let snapshot =
                 EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
-            replicas.insert(1, (1, 1), address, snapshot);
+            replicas.insert(Incarnation(1), (Epoch(1), 1), address, snapshot);
         }
         let romeo = slot_of(&BareJid::new("romeo@montague.lit").unwrap());
         let counts = |times: [Duration; 2]| {

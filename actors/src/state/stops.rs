@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use jid::BareJid;
-use muster_cluster::Slot;
+use muster_cluster::{Epoch, Incarnation, Slot};
 use muster_proto::machine::{Clocks, ClusterTime, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
@@ -22,7 +22,6 @@ use tokio::sync::Notify;
 use crate::delivery::tracker::DeliveryTracker;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::body::EntitySnapshot;
-use crate::state::moving_slots::SLOTS;
 use crate::state::registry::KindInfo;
 use crate::state::replicas::slot_of;
 use crate::storage::{Batch, Record, Storage, compress_frame, decompress_frame};
@@ -40,7 +39,7 @@ muster_proto::store::table! {
 /// Precedes the incarnation of a node that restores snapshots. If that node dies, the remaining snapshots are incomplete.
 pub(crate) const RESTORER_PREFIX: &str = "restorer ";
 /// The destination of an entity that moves to the store. No node has this incarnation.
-pub(crate) const STORE: u64 = u64::MAX;
+pub(crate) const STORE: Incarnation = Incarnation(u64::MAX);
 /// The number of records in [`SNAPSHOTS`].
 pub(crate) const PARTITIONS: u16 = 64;
 /// A longer time between a stop and a start counts as this time, in milliseconds: one year. The wall clock can be wrong.
@@ -97,7 +96,7 @@ pub(crate) struct Stop {
     pub(crate) time: ClusterTime,
     pub(crate) date: Timestamp,
     /// The other nodes that have owned slots at the end.
-    pub(crate) peers: Vec<u64>,
+    pub(crate) peers: Vec<Incarnation>,
     /// The node has stored all its entities, and no slot was moving to it or from it.
     pub(crate) is_complete: bool,
     /// A command has changed the stored data of accounts and rooms since.
@@ -128,7 +127,7 @@ pub fn is_record_of_stop(record: &Record<'_>) -> bool {
 /// Whether any member may write this fenced batch: it changes only records of stops, or raises the fence of one.
 pub fn is_batch_of_stop(batch: &Batch) -> bool {
     let has_fence_of =
-        |owner: &str| batch.fence.is_some_and(|fence| fence.slot == Slot::of(owner.as_bytes()).0);
+        |owner: &str| batch.fence.is_some_and(|fence| fence.slot == Slot::of(owner.as_bytes()));
     if batch.writes.is_empty() {
         return has_fence_of(CLUSTER) || (0..PARTITIONS).any(|it| has_fence_of(&partition_name(it)));
     }
@@ -147,12 +146,12 @@ pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
 }
 
 /// Writes to the record of this owner. The fence is in the record's slot, so every store checks it atomically.
-pub(crate) fn fenced_batch(owner: &str, epoch: u64, writes: Vec<Write>) -> Batch {
-    Batch::fenced(Slot::of(owner.as_bytes()).0, epoch, writes)
+pub(crate) fn fenced_batch(owner: &str, epoch: Epoch, writes: Vec<Write>) -> Batch {
+    Batch::fenced(Slot::of(owner.as_bytes()), epoch, writes)
 }
 
 /// Makes the store refuse writes of older epochs to the record of this owner.
-pub(crate) async fn raise_fence(store: &dyn Storage, owner: &str, epoch: u64) -> Result<(), StoreError> {
+pub(crate) async fn raise_fence(store: &dyn Storage, owner: &str, epoch: Epoch) -> Result<(), StoreError> {
     match store.write(fenced_batch(owner, epoch, Vec::new())).await {
         // The fence is higher already.
         Err(StoreError::Stale) => Ok(()),
@@ -201,7 +200,7 @@ impl SnapshotName {
     }
 
     pub(crate) fn partition(&self) -> u16 {
-        slot_of(&self.address) / (SLOTS / PARTITIONS)
+        slot_of(&self.address).0 / (Slot::COUNT / PARTITIONS)
     }
 }
 
@@ -210,7 +209,7 @@ impl SnapshotName {
 #[serde(default)]
 struct Header {
     /// The incarnation of the node that has stored the snapshot.
-    node: u64,
+    node: Incarnation,
     /// The version of the records.
     version: u8,
     /// See [`EntityKind::prepare_stop`]. Each is XML.
@@ -219,7 +218,7 @@ struct Header {
 
 /// The stored form of an entity of that node. If the machine cannot be encoded, the result has only the header.
 pub(crate) fn encode<M: EntityKind>(
-    node: u64,
+    node: Incarnation,
     mut machine: Box<M>,
     tracker: &DeliveryTracker,
     clocks: Clocks,
@@ -251,7 +250,7 @@ pub(crate) fn has_entity(value: &[u8]) -> bool {
 pub(crate) fn decode(
     value: &[u8],
     kind: Option<KindInfo>,
-    is_valid: impl Fn(u64) -> bool,
+    is_valid: impl Fn(Incarnation) -> bool,
 ) -> Result<EntitySnapshot, Vec<Stanza>> {
     let (header, body) = split(value);
     let Header { node, version, undelivered } = serde_json::from_slice(header).unwrap_or_default();
@@ -281,11 +280,11 @@ mod tests {
         world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Hist!\n</body></message>");
         let session = Box::new(world.session("juliet@capulet.lit").unwrap().clone());
         let clocks = Clocks { now: ClusterTime::from_millis(0), date: Timestamp(0) };
-        let value = encode(7, session, &DeliveryTracker::default(), clocks);
+        let value = encode(Incarnation(7), session, &DeliveryTracker::default(), clocks);
         let (kind, own) = (Some(KindInfo::of::<Session>()), wire::VERSION);
         let messages = |value: &[u8], kind, reader, node| {
             let _version = VersionGuard::new(reader);
-            decode(value, kind, |it| it == node).err().map(|messages| messages.len())
+            decode(value, kind, |it| it == Incarnation(node)).err().map(|messages| messages.len())
         };
         assert_eq!([own, own + 1].map(|reader| messages(&value, kind, reader, 7)), [None; 2]);
         assert_eq!([own - 1, own + 2].map(|reader| messages(&value, kind, reader, 7)), [Some(1); 2]);
@@ -303,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_batch_of_a_stop_has_only_its_tables_and_their_fence() {
-        let is_of_stop = |owner: &str, writes| is_batch_of_stop(&fenced_batch(owner, 1, writes));
+        let is_of_stop = |owner: &str, writes| is_batch_of_stop(&fenced_batch(owner, Epoch(1), writes));
         let similar = Write::Remove(muster_proto::store::Key::new("stop-words", CLUSTER));
 
         assert!(is_of_stop(CLUSTER, vec![STOPS.clear(CLUSTER)]));

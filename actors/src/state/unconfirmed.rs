@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use jid::Jid;
 use muster_backoff::Backoff;
 use muster_cluster::map::HashMap;
-use muster_cluster::simulation;
+use muster_cluster::{Incarnation, simulation};
 use muster_proto::machine::{ClusterTime, Input};
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
@@ -33,7 +33,7 @@ const OPEN_SHARDS: usize = 32;
 #[derive(Default)]
 pub struct Deliveries {
     /// Each node has its own lock. A change of the table locks the whole map.
-    pub(crate) unconfirmed: RwLock<HashMap<u64, Mutex<UnconfirmedMessages>>>,
+    pub(crate) unconfirmed: RwLock<HashMap<Incarnation, Mutex<UnconfirmedMessages>>>,
     /// When writes last waited for the store.
     pub(crate) last_outage: Mutex<Option<Instant>>,
     /// For how long receivers on this node recognise a repetition.
@@ -45,8 +45,8 @@ pub struct Deliveries {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DeliveryId {
     pub(crate) number: u64,
-    pub(crate) from: u64,
-    pub(crate) to: u64,
+    pub(crate) from: Incarnation,
+    pub(crate) to: Incarnation,
 }
 
 /// The received messages on which this node still works. It ignores their repetitions.
@@ -155,7 +155,7 @@ impl UnconfirmedMessages {
 
 impl Deliveries {
     /// The messages to one node. The table does not change while the guard exists.
-    pub(crate) fn of(&self, node: u64) -> MappedRwLockReadGuard<'_, Mutex<UnconfirmedMessages>> {
+    pub(crate) fn of(&self, node: Incarnation) -> MappedRwLockReadGuard<'_, Mutex<UnconfirmedMessages>> {
         RwLockReadGuard::try_map(self.unconfirmed.read(), |nodes| nodes.get(&node)).unwrap_or_else(|guard| {
             drop(guard);
             let mut nodes = self.unconfirmed.write();
@@ -169,7 +169,7 @@ impl Deliveries {
     pub(crate) fn expect_receipt(
         &self,
         membership: &Membership,
-        node: u64,
+        node: Incarnation,
         stanza: &Stanza,
         completion: &Completion,
     ) -> Option<u64> {
@@ -187,7 +187,7 @@ impl Deliveries {
     }
 
     /// As [`Self::is_any_half_full`], for one node.
-    pub fn is_half_full(&self, node: u64) -> bool {
+    pub fn is_half_full(&self, node: Incarnation) -> bool {
         self.unconfirmed.read().get(&node).is_some_and(|it| it.lock().is_half_full())
     }
 

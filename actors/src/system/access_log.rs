@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use muster_cluster::Incarnation;
 use muster_proto::site::SiteId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -45,10 +46,10 @@ impl Request for KeepAccessChanges {
 
 /// The members that lack changes, each with the time of the first. `None`: it lacks all.
 #[derive(Default)]
-struct Lagging(Mutex<BTreeMap<u64, Option<Instant>>>);
+struct Lagging(Mutex<BTreeMap<Incarnation, Option<Instant>>>);
 
 impl Lagging {
-    fn add(&self, node: u64, since: Option<Instant>) {
+    fn add(&self, node: Incarnation, since: Option<Instant>) {
         self.0.lock().entry(node).and_modify(|known| *known = since.min(*known)).or_insert(since);
     }
 }
@@ -67,16 +68,16 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             }
         }
     });
-    let (context, mut known, mut new) = (node.clone(), Vec::new(), Vec::<u64>::new());
+    let (context, mut known, mut new) = (node.clone(), Vec::new(), Vec::<Incarnation>::new());
     node.tasks.every("access-changes", INTERVAL, async move || {
         let (me, others) = (context.membership.me(), context.membership.others());
         // The oldest member has the most changes. It sends them after one interval, when all writers know the new member.
-        let is_sender = |node: &&u64| others.iter().all(|other| me < *other || other == *node);
+        let is_sender = |node: &&Incarnation| others.iter().all(|other| me < *other || other == *node);
         new.iter().filter(is_sender).for_each(|node| lagging.add(*node, None));
         new = others.iter().copied().filter(|node| !known.contains(node)).collect();
         known = others;
         let due = std::mem::take(&mut *lagging.0.lock()).into_iter().filter(|(node, _)| known.contains(node));
-        let catch_up = async |(node, since): (u64, Option<Instant>)| {
+        let catch_up = async |(node, since): (Incarnation, Option<Instant>)| {
             if send_recent(&context, &log, node, since).await.is_err() {
                 lagging.add(node, since);
             }
@@ -89,7 +90,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
 async fn send_recent(
     context: &NodeContext,
     log: &AccessLog,
-    node: u64,
+    node: Incarnation,
     since: Option<Instant>,
 ) -> Result<(), RequestError> {
     // A node without a link causes no copy of the changes.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use jid::BareJid;
+use muster_cluster::Slot;
 use muster_proto::component::Component;
 use muster_proto::host::Host;
 use muster_proto::pubsub::PubsubNode;
@@ -31,7 +32,7 @@ fn built_in() -> Vec<KindSpec> {
     ]
 }
 
-type Start = fn(&Executor, Arc<NodeContext>, BareJid, u16, InitialState) -> Recipient<Call>;
+type Start = fn(&Executor, Arc<NodeContext>, BareJid, Slot, InitialState) -> Recipient<Call>;
 
 /// An [`EntityKind`] without its type, and the function that starts its actors.
 #[derive(Clone, Copy, Debug)]

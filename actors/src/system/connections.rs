@@ -50,7 +50,7 @@ fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
         resumable: session.resources.len() - nodes.len(),
         nodes,
         // The number of a session is its start in microseconds.
-        since: Some(session.resources.iter().map(|resource| resource.sid / 1_000_000).min()?),
+        since: Some(session.resources.iter().map(|resource| resource.sid.started_at().0 / 1_000).min()?),
         is_guest: session.anonymous,
     };
     Some((session.address.to_string(), account))
@@ -77,7 +77,7 @@ impl System {
         let inspect: Inspector =
             Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&report));
         for address in accounts.filter_map(|address| BareJid::stored(address).ok()) {
-            let (slot, call) = (Slot::of(address.as_str().as_bytes()).0, Call::Inspect(inspect.clone()));
+            let (slot, call) = (Slot::of(address.as_str().as_bytes()), Call::Inspect(inspect.clone()));
             self.context().kinds.of::<Session>().call_if_running(slot, &address, call);
         }
         drop(inspect);

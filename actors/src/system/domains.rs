@@ -1,6 +1,7 @@
 //! The effects of a change of the hosted domains on the actors of a node.
 
 use jid::BareJid;
+use muster_cluster::Epoch;
 use muster_proto::domains::DomainState;
 use muster_proto::machine::Input;
 use muster_proto::room::Room;
@@ -34,7 +35,7 @@ impl System {
     }
 
     /// The epoch of the view by which this node acts. It rises when a node joins or leaves.
-    pub fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> Epoch {
         self.context.membership.epoch()
     }
 }

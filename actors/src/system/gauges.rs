@@ -49,5 +49,5 @@ pub(super) fn set(context: &NodeContext, load: Load) {
     muster_logins_waiting().set(load.waiting_logins as f64);
     muster_load().set(load.level());
     muster_users_delay_seconds().set(context.overload.users_delay(&*context.storage).as_secs_f64());
-    muster_epoch().set(context.membership.epoch() as f64);
+    muster_epoch().set(context.membership.epoch().0 as f64);
 }

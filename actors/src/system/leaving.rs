@@ -147,7 +147,7 @@ impl System {
     async fn wait_for_replicas(&self, progress: &mut Progress) -> bool {
         while !progress.wait_while("copies", || self.needed_replicas() + self.needed_orphans()).await {
             let membership = &self.context.membership;
-            let state = membership.table().member_of(Incarnation(membership.me())).map(|member| member.state);
+            let state = membership.table().member_of(membership.me()).map(|member| member.state);
             let is_needed =
                 !self.all_owners_report(|load| load.is_replicated(membership.epoch()) && load.arriving == 0);
             if !is_needed || state != Some(State::Draining) || self.context.is_fenced() {
@@ -201,7 +201,7 @@ impl System {
 
     /// Whether the member is another node and up.
     pub(super) fn is_other_up_member(&self, member: &Member) -> bool {
-        member.state == State::Up && member.incarnation.0 != self.context.membership.me()
+        member.state == State::Up && member.incarnation != self.context.membership.me()
     }
 
     /// Whether no other node is up that could take over from this one.

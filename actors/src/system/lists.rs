@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_cluster::Epoch;
 use muster_proto::lists::index::{self, ListWriter};
 use muster_proto::machine::Timestamp;
 use muster_proto::site::SiteId;
@@ -81,7 +82,7 @@ impl System {
     }
 
     fn check_lists(self, due: Rc<DueLists>) {
-        let (mut epoch, mut next) = (0, Instant::now());
+        let (mut epoch, mut next) = (Epoch::ZERO, Instant::now());
         self.tasks().clone().every("list-checks", UPDATE_INTERVAL, async move || {
             let mut outcome = Ok(Next::Interval);
             if self.is_ready().is_err() {

@@ -35,7 +35,7 @@ use actix_rt::task::JoinHandle;
 use futures_util::future::{LocalBoxFuture, join_all};
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State,
+    Cluster, Epoch, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State,
     TlsMaterial, TransitionError,
 };
 use muster_proto::domains::DomainRef;
@@ -403,10 +403,10 @@ impl System {
         if let Some(why) = self.why_withdrawn() {
             return Err(why);
         }
-        if self.context.is_fenced() && self.context.membership.epoch() > 0 {
+        if self.context.is_fenced() && self.context.membership.epoch() > Epoch::ZERO {
             return Err(self.why_no_lease());
         }
-        if !self.cluster.is_ready() || self.context.membership.epoch() == 0 {
+        if !self.cluster.is_ready() || self.context.membership.epoch() == Epoch::ZERO {
             return Err("not a member of the view, or isolated from most of its members");
         }
         // The current table may be older than the view.
@@ -518,7 +518,7 @@ impl System {
                     );
                     self.end_incarnation().await;
                     match self.cluster.rejoin().await {
-                        Ok(incarnation) => self.context.membership.set_me(incarnation.0),
+                        Ok(incarnation) => self.context.membership.set_me(incarnation),
                         Err(TransitionError::Stopped) => return,
                         Err(error) => tracing::warn!(%error, "this node could not join again yet"),
                     }
@@ -586,7 +586,7 @@ impl System {
 
     async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
-        let (mut before, mut announcing) = (0, None);
+        let (mut before, mut announcing) = (Epoch::ZERO, None);
         let handover_stall = muster_metrics::Outage::of("handover", "");
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
@@ -644,7 +644,7 @@ impl System {
             self.context.membership.epoch(),
         ) {
             (true, _) => Phase::Draining,
-            (false, 0) => Phase::Starting,
+            (false, Epoch::ZERO) => Phase::Starting,
             (false, _) => Phase::Serving,
         };
         Load {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use jid::BareJid;
+use muster_cluster::Incarnation;
 use muster_proto::machine::{Input, Order};
 use muster_proto::pubsub::PubsubNode;
 use muster_proto::room::Room;
@@ -56,7 +57,7 @@ impl Request for ReloadEntities {
 /// Finds rollbacks of the store that can include writes of a stopped node. No other node has those writes.
 #[derive(Default)]
 struct StoppedWriters {
-    members: Vec<u64>,
+    members: Vec<Incarnation>,
     /// When a member last left the view.
     left_at: Option<Instant>,
     /// A member that leaves in this period can have lost writes.
@@ -67,7 +68,7 @@ impl StoppedWriters {
     /// Takes the other members and the beginning of a new rollback. Returns whether writes can be lost.
     fn observe(
         &mut self,
-        members: Vec<u64>,
+        members: Vec<Incarnation>,
         rollback: Option<Instant>,
         grace: Duration,
         now: Instant,
@@ -185,7 +186,11 @@ mod tests {
         for (leaves, reported) in [(9, vec![]), (11, vec![20]), (23, vec![23]), (26, vec![])] {
             let mut stopped = StoppedWriters::default();
             let is_loss = |second: &u64| {
-                let members = if *second < leaves { vec![1, 2] } else { vec![1] };
+                let members = if *second < leaves {
+                    vec![Incarnation(1), Incarnation(2)]
+                } else {
+                    vec![Incarnation(1)]
+                };
                 stopped.observe(members, (*second == 20).then(|| at(10)), Duration::ZERO, at(*second))
             };
             assert_eq!(Vec::from_iter((0..40).filter(is_loss)), reported, "{leaves}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use muster_cluster::map::HashSet;
-use muster_cluster::{Incarnation, Role, RoutingTable, Slot, State, reached};
+use muster_cluster::{Epoch, Incarnation, Role, RoutingTable, State, reached};
 use muster_metrics::Outage;
 use muster_proto::machine::{Input, Timestamp};
 use muster_proto::stanza::Stanza;
@@ -80,15 +80,17 @@ impl System {
         let _restoring = state.restoring.lock().await;
         let (table, me) = (context.membership.table(), context.membership.me());
         // A node does not apply all views before its first one.
-        if state.has_reached(Stage::Frozen) || table.member_of(Incarnation(me)).is_none() {
+        if state.has_reached(Stage::Frozen) || table.member_of(me).is_none() {
             return Ok(());
         }
 
         let slots = context.handovers.awaiting_snapshots();
         let records = read_stops(context, table.epoch()).await?;
-        let stops = records.iter().filter_map(|(field, stop)| Some((field.parse().ok()?, stop.clone())));
-        let restorers =
-            records.iter().filter_map(|(field, _)| field.strip_prefix(RESTORER_PREFIX)?.parse().ok());
+        let stops =
+            records.iter().filter_map(|(field, stop)| Some((Incarnation(field.parse().ok()?), stop.clone())));
+        let restorers = records
+            .iter()
+            .filter_map(|(field, _)| field.strip_prefix(RESTORER_PREFIX)?.parse().ok().map(Incarnation));
         let restore =
             Restore { context, me, slots, stops: Arc::new(stops.collect()), restorers: restorers.collect() };
         let have_ended = restore.stops.keys().all(|node| has_ended(&table, *node));
@@ -98,7 +100,7 @@ impl System {
             state.expects_snapshots.store(true, Ordering::Release);
             restore.continue_time();
             // A node that has not joined has no slots.
-            let state = table.member_of(Incarnation(me)).map(|member| member.state);
+            let state = table.member_of(me).map(|member| member.state);
             if restore.slots.is_empty() && !matches!(state, Some(State::Up | State::Draining)) {
                 return Ok(());
             }
@@ -138,18 +140,18 @@ impl System {
 }
 
 /// Reads the stops. Afterwards, a node that is no member in this epoch cannot add or complete one.
-async fn read_stops(context: &NodeContext, epoch: u64) -> Result<Vec<(String, Stop)>, StoreError> {
+async fn read_stops(context: &NodeContext, epoch: Epoch) -> Result<Vec<(String, Stop)>, StoreError> {
     let fenced_epoch = &context.lifecycle.stops.fenced_epoch;
-    if fenced_epoch.load(Ordering::Relaxed) < epoch {
+    if fenced_epoch.load(Ordering::Relaxed) < epoch.0 {
         stops::raise_fence(&*context.storage, CLUSTER, epoch).await?;
-        fenced_epoch.store(epoch, Ordering::Relaxed);
+        fenced_epoch.store(epoch.0, Ordering::Relaxed);
     }
 
     STOPS.all(CLUSTER).read(&*context.storage).await
 }
 
-fn has_ended(table: &RoutingTable, node: u64) -> bool {
-    table.member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
+fn has_ended(table: &RoutingTable, node: Incarnation) -> bool {
+    table.member_of(node).is_none_or(|member| member.state == State::Down)
 }
 
 /// The snapshots that one pass has found.
@@ -164,12 +166,12 @@ struct Counts {
 /// One pass over the snapshots.
 struct Restore<'a> {
     context: &'a Arc<NodeContext>,
-    me: u64,
+    me: Incarnation,
     /// The slots that waited before the pass began. Their previous owners have written all snapshots.
     slots: HashSet<SlotKey>,
-    stops: Arc<BTreeMap<u64, Stop>>,
+    stops: Arc<BTreeMap<Incarnation, Stop>>,
     /// The nodes that have begun to remove the snapshots of these stops.
-    restorers: Vec<u64>,
+    restorers: Vec<Incarnation>,
 }
 
 impl Restore<'_> {
@@ -207,14 +209,14 @@ impl Restore<'_> {
     /// The deadlines in the snapshots need the cluster time of the stop. The first node adds the downtime by its wall clock.
     fn continue_time(&self) {
         let table = self.context.membership.table();
-        let is_first = table.view().members.iter().all(|it| it.incarnation.0 == self.me || !it.is_active());
+        let is_first = table.view().members.iter().all(|it| it.incarnation == self.me || !it.is_active());
         let date = if is_first { self.context.clocks().date } else { Timestamp(0) };
         let time = self.stops.values().map(|stop| stop.time_at(date)).max().unwrap_or_default();
         self.context.cluster().inspect(|cluster| cluster.advance_time(time.since_origin()));
     }
 
     fn owns(&self, (role, slot): SlotKey) -> bool {
-        self.context.membership.me() == self.me && self.context.membership.owns(role, Slot(slot))
+        self.context.membership.me() == self.me && self.context.membership.owns(role, slot)
     }
 
     /// The slot of a snapshot. Any owner of sessions can deliver the messages of an unknown kind.
@@ -308,7 +310,7 @@ impl Restore<'_> {
         let values = Vec::from_iter(values.into_iter().filter_map(with_kind));
         let (sender, decoded) = oneshot::channel();
         context.executors[usize::from(partition) % context.executors.len()].run(move || {
-            let is_valid = |node: u64| stops.get(&node).is_some_and(|stop| !stop.is_outdated);
+            let is_valid = |node: Incarnation| stops.get(&node).is_some_and(|stop| !stop.is_outdated);
             let all =
                 values.into_iter().map(|(name, kind, value)| (name, stops::decode(&value, kind, is_valid)));
             // The task can have ended with its node.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{Role, Slot};
+use muster_cluster::{Epoch, Incarnation, Role, Slot};
 use muster_proto::events::sessions::{self, ANNOUNCED};
 use muster_proto::hooks::FEATURES;
 use muster_proto::machine::{ClusterTime, Order};
@@ -51,10 +51,10 @@ struct LastCheck {
     /// The time at which all slots are due again.
     expires: ClusterTime,
     /// The incarnation of this node.
-    node: u64,
-    epoch: u64,
+    node: Incarnation,
+    epoch: Epoch,
     /// The slots that this node owned.
-    slots: BTreeSet<u16>,
+    slots: BTreeSet<Slot>,
 }
 
 impl System {
@@ -138,17 +138,19 @@ async fn check_partition(
     if last.epoch == epoch {
         return Ok(());
     }
-    let owns = |slot: u16| context.membership.owns(Role::Sessions, Slot(slot));
-    let own: BTreeSet<u16> = sleeping::partition_slots(partition).filter(|slot| owns(*slot)).collect();
+    let owns = |slot: Slot| context.membership.owns(Role::Sessions, slot);
+    let own: BTreeSet<Slot> =
+        sleeping::partition_slots(partition).map(Slot).filter(|slot| owns(*slot)).collect();
     let mut due = &own - &last.slots;
     let table = if index == Index::Sleeping { &SLEEPING } else { &ANNOUNCED };
     let mut pages = table.pages(sleeping::partition_name(partition), PAGE_SIZE);
     while let Some(first) = due.first().copied() {
         // A page begins in a due slot, so a node skips the long lists of other nodes.
-        pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
+        pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first.0));
         let Some(fields) = pages.next_names(&*context.storage).await? else { break };
         let (mut pause, mut stanzas, mut announced) = (Duration::ZERO, Vec::new(), Vec::new());
         for (slot, account) in fields.iter().filter_map(|field| sleeping::read_field(field)) {
+            let slot = Slot(slot);
             due = due.split_off(&slot);
             if due.contains(&slot) && owns(slot) {
                 pause += match index {
@@ -182,7 +184,7 @@ async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>, announ
 /// Adds an account to those that must check their sessions, and returns the pause for it.
 async fn check_sessions(
     context: &NodeContext,
-    slot: u16,
+    slot: Slot,
     account: BareJid,
     announced: &mut Vec<BareJid>,
 ) -> Result<Duration, StoreError> {
@@ -201,7 +203,7 @@ async fn check_sessions(
 /// Adds the stanzas that check an account, and returns the pause for it.
 async fn check_account(
     context: &Arc<NodeContext>,
-    slot: u16,
+    slot: Slot,
     account: &BareJid,
     stanzas: &mut Vec<Stanza>,
 ) -> Result<Duration, StoreError> {

@@ -33,7 +33,7 @@ impl System {
         let (role, slot) = self.context.slot_of(&jid.to_bare());
         let preference = table.preference(role, slot).iter().map(|member| member.node.to_string()).collect();
         let owner = table.owner(role, slot).map(|member| member.node.to_string());
-        RingStatus { jid: jid.to_bare().to_string(), slot: slot.0, owner, preference }
+        RingStatus { jid: jid.to_bare().to_string(), slot, owner, preference }
     }
 
     /// The owners and backups of this number of slots, evenly spread.

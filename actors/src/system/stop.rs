@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_cluster::{Incarnation, Liveness, Member, TransitionError};
+use muster_cluster::{Epoch, Incarnation, Liveness, Member, TransitionError};
 use muster_proto::site::SiteId;
 use muster_proto::store::{CLUSTER, StoreError, Write};
 use serde::{Deserialize, Serialize};
@@ -96,10 +96,10 @@ fn moving_slots(context: &NodeContext) -> usize {
 }
 
 /// The epoch of the newest view, unless this incarnation of the node was removed.
-fn epoch_as_member(context: &NodeContext, me: u64) -> Option<u64> {
+fn epoch_as_member(context: &NodeContext, me: Incarnation) -> Option<Epoch> {
     let cluster = context.cluster()?;
     let table = cluster.table();
-    let is_member = table.member_of(Incarnation(me)).is_some_and(Member::is_active)
+    let is_member = table.member_of(me).is_some_and(Member::is_active)
         && *cluster.liveness().borrow() == Liveness::Member;
 
     is_member.then(|| table.epoch())
@@ -113,7 +113,7 @@ fn epoch_as_member(context: &NodeContext, me: u64) -> Option<u64> {
 /// [`StoreError::Stale`] means that the incarnation was removed.
 pub(super) async fn write_as_member(
     context: &NodeContext,
-    me: u64,
+    me: Incarnation,
     writes: Vec<Write>,
 ) -> Result<(), StoreError> {
     let Some(first) = writes.first() else { return Ok(()) };
@@ -290,19 +290,19 @@ impl System {
     }
 
     /// The other nodes that own slots without a successor by the applied view, and have not left since.
-    fn draining_peers(&self) -> Vec<u64> {
+    fn draining_peers(&self) -> Vec<Incarnation> {
         let table = self.cluster.table();
         let mut peers = self.last_owners();
-        peers.retain(|node| table.member_of(Incarnation(*node)).is_some_and(Member::is_active));
+        peers.retain(|node| table.member_of(*node).is_some_and(Member::is_active));
         peers
     }
 
     /// The other nodes that own slots without a successor, by the applied view.
-    fn last_owners(&self) -> Vec<u64> {
+    fn last_owners(&self) -> Vec<Incarnation> {
         let (table, mut others) = (self.context.membership.table(), self.context.membership.others());
         others.retain(|node| {
-            table.view().is_last_owner(Incarnation(*node))
-                && table.member_of(Incarnation(*node)).is_some_and(|it| !self.is_other_up_member(it))
+            table.view().is_last_owner(*node)
+                && table.member_of(*node).is_some_and(|it| !self.is_other_up_member(it))
         });
         others
     }
@@ -327,7 +327,7 @@ impl System {
     }
 
     /// Writes snapshots until no entity is left, and returns their number.
-    async fn write_snapshots(&self, me: u64) -> Result<usize, IncompleteStop> {
+    async fn write_snapshots(&self, me: Incarnation) -> Result<usize, IncompleteStop> {
         let stops = &self.context.lifecycle.stops;
         let mut count = 0;
         let mut are_encoded = true;
@@ -363,7 +363,7 @@ impl System {
         (is_empty && are_encoded).then_some(count).ok_or(IncompleteStop::Entity)
     }
 
-    async fn write_stop(&self, me: u64, is_complete: bool) -> Result<(), IncompleteStop> {
+    async fn write_stop(&self, me: Incarnation, is_complete: bool) -> Result<(), IncompleteStop> {
         let clocks = self.context.clocks();
         let peers = self.last_owners();
         let stop = Stop { time: clocks.now, date: clocks.date, peers, is_complete, is_outdated: false };
@@ -372,7 +372,7 @@ impl System {
     }
 
     /// A write that exceeds the time limit takes effect before the next owner reads, or never.
-    async fn write_in_time(&self, me: u64, writes: Vec<Write>) -> Result<(), IncompleteStop> {
+    async fn write_in_time(&self, me: Incarnation, writes: Vec<Write>) -> Result<(), IncompleteStop> {
         match timeout(STORE_TIME_MAX, write_as_member(&self.context, me, writes)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(StoreError::Stale)) => Err(IncompleteStop::Removed),

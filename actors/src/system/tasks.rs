@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_cluster::{Member, State};
+use muster_cluster::{Epoch, Member, State};
 
 use super::System;
 use crate::context::NodeContext;
@@ -59,7 +59,7 @@ impl System {
         let rank = |member: &Member| preference.iter().take_while(|it| it.node != member.node).count();
         let eligible = table.view().members.iter().filter(|it| it.state == State::Up && is_eligible(it));
         let owner = eligible.min_by_key(|member| (rank(member), member.node.as_str()));
-        owner.is_some_and(|it| it.incarnation.0 == self.context.membership.me()) && self.can_run_singletons()
+        owner.is_some_and(|it| it.incarnation == self.context.membership.me()) && self.can_run_singletons()
     }
 
     /// A node is not ready during a handover in steps, but the work of its slots must continue.
@@ -79,7 +79,7 @@ pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.serve("quarantine", async move || node.quarantine.save_inputs().await);
-    let (node, mut epoch) = (context.clone(), 0);
+    let (node, mut epoch) = (context.clone(), Epoch::ZERO);
     context.tasks.every("quarantine", Quarantine::REFRESH_INTERVAL, async move || {
         // A restarted node changes the view after it has published its crash.
         if std::mem::replace(&mut epoch, node.membership.epoch()) != epoch || node.quarantine.is_active() {

@@ -8,7 +8,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 use actix_rt::Arbiter;
-use muster_cluster::{Incarnation, Member, NodeId, Roles, RoutingTable, State, View};
+use muster_cluster::{Epoch, Incarnation, Member, NodeId, Roles, RoutingTable, State, View};
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::hooks::Features;
 use muster_proto::machine::SocketId;
@@ -40,7 +40,11 @@ pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> RoutingTable {
         gossip: None,
         messages: 1,
     };
-    RoutingTable::new(View { epoch, members: members.iter().map(member).collect(), ..View::default() })
+    RoutingTable::new(View {
+        epoch: Epoch(epoch),
+        members: members.iter().map(member).collect(),
+        ..View::default()
+    })
 }
 
 /// A single node on this thread, with two accounts.
@@ -88,7 +92,7 @@ pub async fn context_with_kinds(
         log_jids: true,
     };
     let context = assemble(parts, vec![], site_kinds);
-    context.membership.set_me(7);
+    context.membership.set_me(Incarnation(7));
     context.membership.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
     context
 }
@@ -109,5 +113,5 @@ pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (S
         context,
         Connection { transport: AcceptedStream::Tcp(tcp), listener, admission, attempt: None },
     );
-    (SocketId { node: 7, number: 1 }, client)
+    (SocketId { node: Incarnation(7), number: 1 }, client)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use muster_cluster::Slot;
+use muster_cluster::{Epoch, Slot};
 use muster_storage::{Batch, Config, Kind, Storage, Synchronous, open};
 use muster_store::{Key, Query, Write};
 
@@ -23,7 +23,7 @@ fn cpu(process: &str) -> f64 {
 fn append(owner: usize, id: u64) -> Batch {
     let owner = format!("user-{owner}@capulet.lit");
     let write = Write::Append(Key::new("offline", owner.as_str()), id, vec![b'x'; 300]);
-    Batch::fenced(Slot::of(owner.as_bytes()).0, 1, vec![write])
+    Batch::fenced(Slot::of(owner.as_bytes()), Epoch(1), vec![write])
 }
 
 fn document(number: u64) -> Key {

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use muster_cluster::ViewRegister;
+use muster_cluster::{Epoch, Slot, ViewRegister};
 use muster_store::{Query, QueueState, Reply, StoreError, Write};
 
 pub use clock::{ClockOffset, clock_offset};
@@ -217,7 +217,7 @@ impl Batch {
     }
 
     /// Writes of the owner of a slot.
-    pub fn fenced(slot: u16, epoch: u64, writes: Vec<Write>) -> Self {
+    pub fn fenced(slot: Slot, epoch: Epoch, writes: Vec<Write>) -> Self {
         Self { fence: Some(FencingToken { slot, epoch }), writes, retry: Retry::UntilTimeout }
     }
 
@@ -251,9 +251,9 @@ impl Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FencingToken {
     /// The slot that the writer owns.
-    pub slot: u16,
+    pub slot: Slot,
     /// The epoch of the writer's view. Below 2^53.
-    pub epoch: u64,
+    pub epoch: Epoch,
 }
 
 /// Opens the configured store, and the store for archives if there is one. Adds retries, metrics and compression.

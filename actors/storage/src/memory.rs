@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use muster_cluster::{MemoryRegister, ViewRegister};
+use muster_cluster::{Epoch, MemoryRegister, Slot, ViewRegister};
 use muster_store::{Collection, FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -25,7 +25,7 @@ struct State {
     documents: HashMap<RecordKey, Vec<u8>>,
     maps: HashMap<RecordKey, BTreeMap<String, Vec<u8>>>,
     logs: HashMap<RecordKey, BTreeMap<u64, Vec<u8>>>,
-    epochs: HashMap<u16, u64>,
+    epochs: HashMap<Slot, Epoch>,
     batch_numbers: HashMap<(u16, u64), u64>,
     closed: bool,
 }

@@ -28,7 +28,7 @@ pub(super) fn of_queries(queries: &[Query]) -> Option<u16> {
 /// The slots of a batch, without duplicates. The slot of its fence comes first.
 pub(super) fn of_batch(batch: &Batch) -> Vec<u16> {
     let (mut slots, mut seen) = (Vec::with_capacity(1), [0_u64; SLOTS / 64]);
-    let fence = batch.fence.iter().map(|fence| fence.slot);
+    let fence = batch.fence.iter().map(|fence| fence.slot.0);
     for slot in fence.chain(batch.writes.iter().map(|write| slot(write.key()))) {
         let (word, bit) = (&mut seen[usize::from(slot) / 64], 1 << (slot % 64));
         if *word & bit == 0 {

@@ -133,6 +133,7 @@ impl Storage for SplitStorage {
 
 #[cfg(test)]
 mod tests {
+    use muster_cluster::{Epoch, Slot};
     use muster_store::{Key, StoreError};
 
     use super::*;
@@ -148,15 +149,18 @@ mod tests {
         let document = async |store: &dyn Storage| store.query(Query::Document(vcard())).await;
         contract::run(async {
             let writes = vec![Write::Append(archive(), 1, vec![1]), Write::Put(vcard(), vec![2])];
-            assert_eq!(split.write(Batch::fenced(3, 5, writes.clone())).await, Ok(()));
+            assert_eq!(split.write(Batch::fenced(Slot(3), Epoch(5), writes.clone())).await, Ok(()));
             assert_eq!(count(&split, archive()).await, Ok(Reply::Count(1)));
             assert_eq!(count(&*stores[0], archive()).await, Ok(Reply::Count(0)));
             assert_eq!(document(&*stores[0]).await, Ok(Reply::Document(Some(vec![2]))));
             assert_eq!(document(&*stores[1]).await, Ok(Reply::Document(None)));
-            assert_eq!(split.write(Batch::fenced(3, 4, writes.clone())).await, Err(StoreError::Stale));
+            assert_eq!(
+                split.write(Batch::fenced(Slot(3), Epoch(4), writes.clone())).await,
+                Err(StoreError::Stale)
+            );
             stores[1].close().await;
             assert!(matches!(
-                split.write(Batch::fenced(3, 5, writes)).await,
+                split.write(Batch::fenced(Slot(3), Epoch(5), writes)).await,
                 Err(StoreError::Unavailable(_))
             ));
             assert!(!split.is_reachable());

@@ -14,7 +14,7 @@ use crate::link::{Event, LinkContext};
 use crate::log_throttle::LogThrottle;
 use crate::shared::Shared;
 use crate::simulation::Environment;
-use crate::{GossipReport, Member, State, metrics};
+use crate::{Epoch, GossipReport, Member, State, metrics};
 
 /// Interval between two exchanges with the gossip library.
 const GOSSIP_EVERY: Duration = Duration::from_millis(250);
@@ -68,7 +68,7 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
     let mut ticks = ticker(GOSSIP_EVERY);
     loop {
         ticks.tick().await;
-        let known = context.epoch.load(Ordering::Relaxed);
+        let known = context.epoch();
         let load = *shared.load.lock();
         let missing = shared.missing.load(Ordering::Relaxed);
         let fitness = shared.meter.lock().fitness;
@@ -123,7 +123,7 @@ async fn contact_seeds(
 }
 
 /// Evaluates the reports of other nodes.
-fn handle_received(facts: NodeReports, known: u64, shared: &Shared, context: &LinkContext) {
+fn handle_received(facts: NodeReports, known: Epoch, shared: &Shared, context: &LinkContext) {
     if let Some(highest) = facts.values().map(|f| f.epoch).max().filter(|e| *e > known) {
         context.report(Event::Epoch(highest));
     }
@@ -141,7 +141,7 @@ pub(super) async fn simulated_gossip(
     let mut ticks = ticker(GOSSIP_EVERY);
     loop {
         ticks.tick().await;
-        let epoch = context.epoch.load(Ordering::Relaxed);
+        let epoch = context.epoch();
         let load = *shared.load.lock();
         let (incarnation, link, version) = (me.incarnation, me.link, String::new());
         let missing = shared.missing.load(Ordering::Relaxed);

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::admission::probe::Record;
 use crate::lease::PROMISE;
 use crate::membership::Input;
-use crate::{Config, Identity, Incarnation, RegisterError, View, ViewRegister, metrics};
+use crate::{Config, Epoch, Identity, Incarnation, RegisterError, View, ViewRegister, metrics};
 
 /// Time limit of a call to the register.
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(3);
@@ -34,8 +34,8 @@ pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation, confi
     Input::Loaded(Some(view))
 }
 
-pub(super) async fn propose(register: &dyn ViewRegister, expected: u64, view: View) -> Input {
-    let call = register.compare_and_set(expected, view.epoch, view.to_bytes());
+pub(super) async fn propose(register: &dyn ViewRegister, expected: Epoch, view: View) -> Input {
+    let call = register.compare_and_set(expected.0, view.epoch.0, view.to_bytes());
     match timeout(REGISTER_TIME_MAX, call).await {
         Ok(Ok(is_agreed)) => Input::Proposed(is_agreed),
         Ok(Err(error)) => unavailable(&error),
@@ -46,10 +46,10 @@ pub(super) async fn propose(register: &dyn ViewRegister, expected: u64, view: Vi
 pub(super) async fn claim(
     register: &dyn ViewRegister,
     me: Incarnation,
-    epoch: u64,
+    epoch: Epoch,
     requested_at: Duration,
 ) -> Input {
-    let granted = match timeout(REGISTER_TIME_MAX, register.claim(me.0, epoch, PROMISE)).await {
+    let granted = match timeout(REGISTER_TIME_MAX, register.claim(me.0, epoch.0, PROMISE)).await {
         Ok(Ok(granted)) => granted,
         Ok(Err(error)) => {
             tracing::debug!(%error, "the lease key");

@@ -1,7 +1,7 @@
 //! Metrics and log lines about the view, the lease and the links.
 
 use super::MembershipDriver;
-use crate::{Fitness, Incarnation, NodeId, Role, RoutingTable, State, View, metrics};
+use crate::{Epoch, Fitness, Incarnation, NodeId, Role, RoutingTable, State, View, metrics};
 
 /// Metrics of links are updated once in so many ticks.
 const TICKS_PER_REPORT: u32 = 10;
@@ -63,8 +63,9 @@ impl MembershipDriver<'_> {
 
 /// Logs the changes of the other members. The first view of a process has none.
 pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
-    for new in view.members.iter().filter(|new| before.epoch > 0 && new.node != *me) {
-        let (old, member, epoch) = (before.member(&new.node), tracing::field::display(&new.node), view.epoch);
+    for new in view.members.iter().filter(|new| before.epoch > Epoch::ZERO && new.node != *me) {
+        let (old, member, epoch) =
+            (before.member(&new.node), tracing::field::display(&new.node), view.epoch.0);
         let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
         let was = old.map_or(State::Down, |old| old.state);
         match was {
@@ -88,7 +89,7 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
 
 /// Sets the gauges of a new table.
 pub(super) fn report(table: &RoutingTable, me: Incarnation) {
-    metrics::muster_cluster_epoch().set(table.epoch() as f64);
+    metrics::muster_cluster_epoch().set(table.epoch().0 as f64);
     for (label, state) in
         [("joining", State::Joining), ("up", State::Up), ("draining", State::Draining), ("down", State::Down)]
     {

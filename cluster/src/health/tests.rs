@@ -2,14 +2,14 @@
 
 use super::Fitness::{NoDescriptors, NoDisk, NoStore, Normal, Proven, Slow, Stalled};
 use super::*;
-use crate::{GossipReport, Incarnation, NodeId};
+use crate::{Epoch, GossipReport, Incarnation, NodeId};
 
 const TICK: Duration = Duration::from_millis(100);
 
 struct Node {
     health: Health,
     members: Vec<MemberStatus>,
-    epoch: u64,
+    epoch: Epoch,
     now: Duration,
     load: Load,
     /// The share of this node after each change of the view. Zero: it is not up.
@@ -30,7 +30,7 @@ pub(crate) fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
         alive: true,
         incarnation: member.incarnation,
         version: String::new(),
-        epoch: 1,
+        epoch: Epoch(1),
         link: None,
         load: Load::default(),
         missing: 0,
@@ -44,7 +44,7 @@ impl Node {
     fn with_peers(peers: &[Fitness]) -> Self {
         let members = (0..).zip([Normal].iter().chain(peers)).map(member).collect();
         let (health, load) = (Health::default(), Load::default());
-        Self { health, members, epoch: 1, now: Duration::ZERO, load, shares: Vec::new() }
+        Self { health, members, epoch: Epoch(1), now: Duration::ZERO, load, shares: Vec::new() }
     }
 
     fn set_peer_load(&mut self, load: Load) {
@@ -74,7 +74,7 @@ impl Node {
             let own = &mut self.members[0].member;
             if (own.state, own.share_percent) != next {
                 (own.state, own.share_percent) = next;
-                self.epoch += 1;
+                self.epoch = self.epoch.next();
                 self.shares.push(next.1);
             }
         }
@@ -141,7 +141,7 @@ fn a_recurring_fault_keeps_the_node_out_until_its_peers_need_it() {
         node.run(NoStore, 10);
         node.run(Normal, 10);
     }
-    assert_eq!(node.epoch, 4, "the node withdraws, returns and withdraws");
+    assert_eq!(node.epoch, Epoch(4), "the node withdraws, returns and withdraws");
     node.set_peers(Slow);
     assert_eq!(node.run(Normal, 1), State::Up);
 }

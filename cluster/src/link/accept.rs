@@ -157,7 +157,7 @@ async fn serve(
         let welcome = Control::Welcome(Welcome {
             version,
             received: remote.received.load(Ordering::Relaxed),
-            epoch: context.epoch.load(Ordering::Relaxed),
+            epoch: context.epoch(),
         });
         let mut awaiting = context.expected_lanes.expect(&hello.node);
         let ask = Control::Lane { key: awaiting.key };

@@ -13,9 +13,9 @@ use tokio::time::timeout;
 use super::outbox::Outbox;
 use super::stream::Stream;
 use super::{Event, LinkContext, LinkError, Remote, heartbeat};
-use crate::metrics;
 use crate::wire::frame::{self, Kind, PAYLOAD_MAX};
 use crate::wire::{Control, codec};
+use crate::{Epoch, metrics};
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 2 << 10;
@@ -90,7 +90,7 @@ pub(super) async fn run(
     remote: &Arc<Remote>,
     control_stream: BufferedStream,
     lane: BufferedStream,
-    (peer_received, peer_epoch): (u64, u64),
+    (peer_received, peer_epoch): (u64, Epoch),
     turn: OwnedMutexGuard<()>,
 ) {
     let mut reset = pin!(remote.reset.notified());
@@ -101,7 +101,7 @@ pub(super) async fn run(
     remote.outbox.rewind(peer_received);
     remote.control_outbox.rewind(0);
     // The epoch goes first, because it determines the meaning of the following answers.
-    let known = Control::Known { epoch: context.epoch.load(Ordering::Relaxed) };
+    let known = Control::Known { epoch: context.epoch() };
     remote.known_epoch.store(0, Ordering::Relaxed);
     remote.control_outbox.push_control(&codec::control(&known).expect("a number fits into a frame"));
     let guard = LinkGuard::begin(context, remote, peer_epoch);
@@ -139,7 +139,7 @@ struct LinkGuard<'a> {
 }
 
 impl<'a> LinkGuard<'a> {
-    fn begin(context: &'a LinkContext, remote: &'a Remote, peer_epoch: u64) -> LinkGuard<'a> {
+    fn begin(context: &'a LinkContext, remote: &'a Remote, peer_epoch: Epoch) -> LinkGuard<'a> {
         remote.up.send_replace(true);
         metrics::muster_link_up().increment(1);
         context.report(Event::Up(remote.peer.incarnation, peer_epoch));
@@ -188,7 +188,7 @@ fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> 
             heartbeat::handle_pong(context, remote, sent);
         }
         Control::Known { epoch } => {
-            remote.known_epoch.store(epoch, Ordering::Relaxed);
+            remote.known_epoch.store(epoch.0, Ordering::Relaxed);
             context.report(Event::Control(remote.peer.incarnation, control));
         }
         Control::View { .. }

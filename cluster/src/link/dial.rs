@@ -181,7 +181,7 @@ async fn send_hello(
         incarnation: context.me.incarnation,
         expects: remote.peer.incarnation,
         received: remote.received.load(Ordering::Relaxed),
-        epoch: context.epoch.load(Ordering::Relaxed),
+        epoch: context.epoch(),
     };
     connection::write_control(&mut control_stream.stream, &[Control::Hello(hello)]).await?;
     match connection::read_control(&mut control_stream, HANDSHAKE_BYTES_MAX).await? {

@@ -64,6 +64,7 @@ pub(crate) fn check_welcome(answer: &Welcome) -> Result<(), Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Epoch;
 
     fn id(name: &str) -> NodeId {
         NodeId::new(name).unwrap()
@@ -78,7 +79,7 @@ mod tests {
             incarnation: Incarnation(1),
             expects: Incarnation(2),
             received: 0,
-            epoch: 1,
+            epoch: Epoch(1),
         }
     }
 

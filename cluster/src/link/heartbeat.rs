@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{LinkContext, Remote};
 use crate::wire::Control;
-use crate::{reached, simulation};
+use crate::{Epoch, reached, simulation};
 
 /// Interval between two pings, in microseconds.
 const PING_INTERVAL_MICROS: u64 = 250_000;
@@ -98,7 +98,7 @@ pub(super) fn handle_pong(context: &LinkContext, remote: &Remote, sent: u64) {
     }
     let rtt = now(context).saturating_sub(sent);
     remote.rtt.store(rtt.max(1), Ordering::Relaxed);
-    if remote.known_epoch.load(Ordering::Relaxed) <= context.epoch.load(Ordering::Relaxed) {
+    if Epoch(remote.known_epoch.load(Ordering::Relaxed)) <= context.epoch() {
         remote.answered.fetch_max(sent, Ordering::Relaxed);
     }
 }

@@ -35,7 +35,7 @@ use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::frame::FrameError;
 use crate::wire::{Control, Refusal};
-use crate::{Incarnation, Limits, Peer, clock, metrics};
+use crate::{Epoch, Incarnation, Limits, Peer, clock, metrics};
 
 /// The members with whom this node links, by incarnation.
 pub(crate) type Remotes = ArcSwap<HashMap<Incarnation, Arc<Remote>>>;
@@ -67,7 +67,7 @@ pub(crate) struct Receivers {
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The link was established. The peer knew the view of that epoch.
-    Up(Incarnation, u64),
+    Up(Incarnation, Epoch),
     /// The link broke.
     Lost(Incarnation),
     /// No process listens there, or another incarnation does.
@@ -75,7 +75,7 @@ pub(crate) enum Event {
     /// The peer sent a control frame.
     Control(Incarnation, Control),
     /// A peer knows a view of that epoch.
-    Epoch(u64),
+    Epoch(Epoch),
     /// A node that is not in the view asked for a link. It may be a member of a newer view.
     UnknownNode,
 }
@@ -112,6 +112,11 @@ pub(crate) struct LinkContext {
 }
 
 impl LinkContext {
+    /// The epoch of this node's view.
+    pub(crate) fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn now(&self) -> Duration {
         clock::now()
     }

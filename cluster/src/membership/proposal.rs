@@ -34,7 +34,7 @@ impl Membership {
         if self.register_call.is_some() || !self.loaded {
             return;
         }
-        let follows = |view: &View| view.epoch == self.view.epoch + 1;
+        let follows = |view: &View| view.epoch == self.view.epoch.next();
         let of_peer = self.forwarded_proposal.take().filter(follows);
         if let Some(next) = of_peer.or_else(|| self.next(now, out)) {
             self.revoke_promises(&next, now);

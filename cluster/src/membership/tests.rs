@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::{Epoch, Incarnation};
 use world::{Cut, World, member};
 
 fn of(names: &[(&str, u64)]) -> World {
@@ -166,7 +167,7 @@ fn members_that_are_lost_together_are_put_down_by_one_view() {
         }
         world.run(Duration::from_millis(4_000));
         assert_eq!(world.acting(), [1, 2, 3, 4, 5]);
-        assert_eq!(world.register.as_ref().unwrap().epoch, epoch + 1, "late by {late} ms");
+        assert_eq!(world.register.as_ref().unwrap().epoch, epoch.next(), "late by {late} ms");
     }
 }
 
@@ -508,5 +509,8 @@ fn two_nodes_with_the_same_start_time_do_not_conflict() {
     second.handle(Input::Tick, Duration::from_secs(1), &mut out);
     second.handle(Input::Loaded(Some(first)), Duration::from_secs(1), &mut out);
     assert_eq!(out, [Effect::Load, Effect::Evicted]);
-    assert!(!second.is_ready() && second.view().epoch == 0, "it does not take the other's place for its own");
+    assert!(
+        !second.is_ready() && second.view().epoch == Epoch::ZERO,
+        "it does not take the other's place for its own"
+    );
 }

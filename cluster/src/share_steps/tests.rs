@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::health::tests::member;
-use crate::{Fitness, Incarnation, NodeId};
+use crate::{Epoch, Fitness, Incarnation, NodeId};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -19,7 +19,7 @@ impl Node {
         members[0].member.state = state;
         members[1..].iter_mut().for_each(|seen| seen.gossip.as_mut().unwrap().load = peers);
         let (me, incarnation) = (NodeId::new("n0").unwrap(), Incarnation(0));
-        let status = Status { epoch: 0, me, incarnation, register: true, members };
+        let status = Status { epoch: Epoch::ZERO, me, incarnation, register: true, members };
         Self { steps: ShareSteps::new(1_000), status, now: Duration::ZERO }
     }
 

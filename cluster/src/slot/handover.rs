@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Incarnation;
+use crate::{Epoch, Incarnation};
 
 /// The unfinished moves of one slot at one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -27,9 +27,9 @@ pub struct Handover {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Move {
     /// The epoch of the view that has caused the move.
-    epoch: u64,
+    epoch: Epoch,
     /// The move waits until all active members have acknowledged the view of this epoch.
-    barrier: u64,
+    barrier: Epoch,
     direction: Direction,
 }
 
@@ -64,7 +64,7 @@ pub enum Source {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Transfer {
     /// The statement covers all entities and messages from the time before the view of this epoch.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// It also covers the replicas of this dead owner.
     pub replicas_of: Option<Incarnation>,
 }
@@ -73,13 +73,13 @@ pub struct Transfer {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
     /// The last epoch that this node has applied completely.
-    pub applied_epoch: u64,
+    pub applied_epoch: Epoch,
     /// The last epoch that all active members have acknowledged. No message of an older view is on its way to this node.
-    pub acknowledged_epoch: u64,
+    pub acknowledged_epoch: Epoch,
     /// Whether entities that were told to leave are still here.
     pub has_leaving_entities: bool,
     /// The epoch in which the oldest parked message was first routed.
-    pub oldest_parked: Option<u64>,
+    pub oldest_parked: Option<Epoch>,
 }
 
 /// Work for the node. The node calls [`Handover::finish`] after each action.
@@ -94,7 +94,7 @@ pub enum Action {
     /// Pass on the parked messages that were first routed before this epoch, the oldest epoch first.
     Release {
         /// The epoch of the next departure, or the highest number.
-        before: u64,
+        before: Epoch,
         /// The next owner. `None`: the owner by the current view.
         to: Option<Incarnation>,
     },
@@ -105,7 +105,7 @@ pub enum Action {
         /// The next owner.
         to: Incarnation,
         /// The epoch of the departure.
-        epoch: u64,
+        epoch: Epoch,
         /// The next owner must call [`Handover::suspect_loss`].
         may_lack_state: bool,
     },
@@ -141,15 +141,15 @@ impl Move {
 /// The events.
 impl Handover {
     /// The view of this epoch gives the slot to this node. The members in `asked` must answer too.
-    pub fn arrive(&mut self, epoch: u64, source: Source, asked: Vec<Incarnation>, needs_snapshots: bool) {
+    pub fn arrive(&mut self, epoch: Epoch, source: Source, asked: Vec<Incarnation>, needs_snapshots: bool) {
         let direction = Direction::Arrival { source, unanswered: asked, needs_snapshots };
-        self.push(Move { epoch, barrier: 0, direction });
+        self.push(Move { epoch, barrier: Epoch::ZERO, direction });
     }
 
     /// This node has owned the slot in the epoch `owned_in`, and the view of `epoch` gives it to another node.
-    pub fn depart(&mut self, owned_in: u64, epoch: u64, to: Incarnation) {
+    pub fn depart(&mut self, owned_in: Epoch, epoch: Epoch, to: Incarnation) {
         let direction = Direction::Departure { to: Some(to), is_flushed: false };
-        self.push(Move { epoch: owned_in + 1, barrier: epoch, direction });
+        self.push(Move { epoch: owned_in.next(), barrier: epoch, direction });
     }
 
     fn push(&mut self, next: Move) {
@@ -164,7 +164,7 @@ impl Handover {
     ///
     /// Entities and messages for a dead node go straight to that owner, past the owners between them. So each arrival
     /// asks all members, and waits for the messages that they repeat.
-    pub fn remove_members(&mut self, epoch: u64, others: &[Incarnation], owner: Option<Incarnation>) {
+    pub fn remove_members(&mut self, epoch: Epoch, others: &[Incarnation], owner: Option<Incarnation>) {
         for Move { barrier, direction, .. } in &mut self.moves {
             match direction {
                 Direction::Arrival { source, unanswered, .. } => {
@@ -241,7 +241,7 @@ impl Handover {
             // The slot has returned to this node, so the messages wait for that arrival.
             Direction::Arrival { .. } if self.moves.len() > 2 && following?.destination().is_none() => None,
             Direction::Arrival { .. } => {
-                let before = following.filter(|_| self.moves.len() > 2).map_or(u64::MAX, |it| it.epoch);
+                let before = following.filter(|_| self.moves.len() > 2).map_or(Epoch::MAX, |it| it.epoch);
                 let to = following.and_then(Move::destination);
                 (conditions.oldest_parked? < before).then_some(Action::Release { before, to })
             }
@@ -293,11 +293,11 @@ impl Handover {
 
     /// Whether a departure has not finished.
     pub fn is_leaving(&self) -> bool {
-        !self.has_handed_over(u64::MAX)
+        !self.has_handed_over(Epoch::MAX)
     }
 
     /// Whether all departures up to this epoch have finished. Only then does this node answer a [`Transfer`].
-    pub fn has_handed_over(&self, epoch: u64) -> bool {
+    pub fn has_handed_over(&self, epoch: Epoch) -> bool {
         self.moves.iter().all(|it| it.is_arrival() || it.epoch > epoch)
     }
 
@@ -328,7 +328,7 @@ impl Handover {
     }
 
     /// The way of a message that was first routed in this epoch. All messages of one epoch take the same way, which keeps their order.
-    pub fn route(&self, first_epoch: u64) -> Route {
+    pub fn route(&self, first_epoch: Epoch) -> Route {
         let departure = self.moves.front().filter(|first| first_epoch < first.epoch);
         match departure.and_then(Move::destination) {
             Some(next_owner) => Route::Forward(next_owner),

@@ -16,7 +16,7 @@ pub use replica_set::{Lsn, ReplicaSet};
 const SEED: u64 = 0x6d75_7374_6572_2031;
 
 /// One of the 16,384 parts of the key space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Slot(pub u16);
 

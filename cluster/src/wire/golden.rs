@@ -7,7 +7,7 @@ use data_encoding::HEXLOWER;
 
 use super::codec;
 use super::{Control, Hello, Refusal, Welcome};
-use crate::{Incarnation, Member, NodeId, Roles, State, View};
+use crate::{Epoch, Incarnation, Member, NodeId, Roles, State, View};
 
 fn hello() -> Hello {
     Hello {
@@ -18,7 +18,7 @@ fn hello() -> Hello {
         incarnation: Incarnation(1_700_000_000_000_001),
         expects: Incarnation(1_700_000_000_000_002),
         received: 300,
-        epoch: 12,
+        epoch: Epoch(12),
     }
 }
 
@@ -37,7 +37,7 @@ fn view() -> View {
         gossip: None,
         messages: 1,
     };
-    View { epoch: 2, members: vec![member], ..View::default() }
+    View { epoch: Epoch(2), members: vec![member], ..View::default() }
 }
 
 pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
@@ -47,7 +47,7 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
     codec::encode_message(&mut message, 1, &(1u64, "text", vec![1u8, 2, 3]), 100).unwrap();
     vec![
         ("hello", control(Control::Hello(hello()))),
-        ("welcome", control(Control::Welcome(Welcome { version: 1, received: 4, epoch: 5 }))),
+        ("welcome", control(Control::Welcome(Welcome { version: 1, received: 4, epoch: Epoch(5) }))),
         ("refuse-version", control(Control::Refuse(Refusal::Version))),
         ("refuse-cluster", control(Control::Refuse(Refusal::Cluster))),
         ("refuse-name", control(Control::Refuse(Refusal::Name))),
@@ -58,9 +58,9 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
         ("pong", control(Control::Pong { sent: 1_000_000, received: 250 })),
         ("ack", control(Control::Ack { received: 70_000 })),
         ("view-frame", control(Control::View { bytes: b"{}".to_vec() })),
-        ("ask", control(Control::RequestVote { epoch: 3, suspect })),
-        ("vote", control(Control::Vote { epoch: 3, suspect, agree: true })),
-        ("known", control(Control::Known { epoch: 70_000 })),
+        ("ask", control(Control::RequestVote { epoch: Epoch(3), suspect })),
+        ("vote", control(Control::Vote { epoch: Epoch(3), suspect, agree: true })),
+        ("known", control(Control::Known { epoch: Epoch(70_000) })),
         ("lane", control(Control::Lane { key: 70_000 })),
         ("propose", control(Control::Propose { bytes: b"{}".to_vec() })),
         ("message", message),

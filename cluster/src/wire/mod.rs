@@ -17,7 +17,7 @@ pub(crate) use variants::variants;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, NodeId};
+use crate::{Epoch, Incarnation, NodeId};
 
 /// The oldest protocol version that this node supports.
 pub(crate) const VERSION_MIN: u16 = 5;
@@ -44,11 +44,11 @@ pub(crate) enum Control {
     /// The current view, as the register holds it.
     View { bytes: Vec<u8> },
     /// Asks whether the receiver has lost that incarnation, too.
-    RequestVote { epoch: u64, suspect: Incarnation },
+    RequestVote { epoch: Epoch, suspect: Incarnation },
     /// The answer to [`Control::RequestVote`].
-    Vote { epoch: u64, suspect: Incarnation, agree: bool },
+    Vote { epoch: Epoch, suspect: Incarnation, agree: bool },
     /// The sender knows the view of that epoch. Its later answers to pings are valid for that view.
-    Known { epoch: u64 },
+    Known { epoch: Epoch },
     /// After its welcome, the accepting side asks for a second connection that begins with this frame: the lane. It
     /// carries only messages and confirmations.
     Lane { key: u64 },
@@ -75,7 +75,7 @@ pub(crate) struct Hello {
     /// The number of messages that it has received from that incarnation.
     pub(crate) received: u64,
     /// The epoch of its view.
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
 }
 
 /// The accepting side's answer.
@@ -86,7 +86,7 @@ pub(crate) struct Welcome {
     /// The number of messages that it has received from the dialling incarnation.
     pub(crate) received: u64,
     /// The epoch of its view.
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
 }
 
 /// Why a link is not accepted.

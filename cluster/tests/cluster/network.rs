@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use muster_cluster::simulation::{self, BoxedFuture, Environment, Pipe};
-use muster_cluster::{GossipReport, NodeId};
+use muster_cluster::{Epoch, GossipReport, NodeId};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
@@ -101,7 +101,7 @@ impl Environment for Host {
         Box::pin(async move { Box::new(accepted.lock().await.recv().await.unwrap()) as Box<dyn Pipe> })
     }
 
-    fn commits(&self, _: &'static str, _: &str, _: u64) {}
+    fn commits(&self, _: &'static str, _: &str, _: Epoch) {}
 
     fn gossip(&self, mine: GossipReport) -> Vec<(NodeId, GossipReport)> {
         let mut reports = self.network.reports.lock();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
-use muster_cluster::{Cluster, Config, GossipReport, Liveness, MemoryRegister, NodeId};
+use muster_cluster::{Cluster, Config, Epoch, GossipReport, Liveness, MemoryRegister, NodeId};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
@@ -41,7 +41,7 @@ impl Environment for FaultyNetwork {
         Box::pin(pending())
     }
 
-    fn commits(&self, _: &'static str, _: &str, _: u64) {}
+    fn commits(&self, _: &'static str, _: &str, _: Epoch) {}
 
     fn gossip(&self, _: GossipReport) -> Vec<(NodeId, GossipReport)> {
         assert_ne!(self.0, "gossip");

@@ -72,7 +72,7 @@ pub struct RotationResult {
 pub async fn rotate(system: &System, options: &RotationOptions) -> Result<RotationResult, String> {
     let authority = options.certificates.then(|| Authority::generate()?.to_pem()).transpose();
     let mut rotation = Rotation {
-        number: muster_cluster::Incarnation::now().0,
+        number: muster_cluster::incarnation_now().0,
         step: Step::Check,
         key: random_secret().into(),
         subject: Subject::ClusterKey(authority.map_err(|error| error.to_string())?),
@@ -132,7 +132,7 @@ pub async fn rotate_secret(
         Some(SecretChange::RevokeTokens) => ServerSecret::login_key_of(&key.0),
         _ => old.login_key,
     };
-    let number = muster_cluster::Incarnation::now().0;
+    let number = muster_cluster::incarnation_now().0;
     // Only nodes that the new cluster key locks out may miss a step. Resealing alone changes no node.
     let (running, skipped) = members(system);
     let run = async |step| {
@@ -220,7 +220,7 @@ pub(super) fn members(system: &System) -> (Vec<Member>, Vec<String>) {
 pub(super) async fn send(system: &System, members: &[Member], rotation: &Rotation) -> Result<(), String> {
     let request = &rpc::Rotate(rotation.clone());
     let requests = members.iter().map(|member| async move {
-        let done = system.requests().ask(member.incarnation.0, request).await;
+        let done = system.requests().ask(member.incarnation, request).await;
         done.map_err(|error| format!("{}: {error}", member.node))
     });
     join_all(requests).await.into_iter().collect()

@@ -164,8 +164,7 @@ pub(crate) async fn query_all_within<R: Request>(
 ) -> BTreeMap<String, Option<R::Response>> {
     let members = system.members().into_iter().map(|seen| seen.member);
     let queries = members.filter(|member| member.state != State::Down).map(|member| async move {
-        let answer =
-            tokio::time::timeout(time_max, system.requests().ask(member.incarnation.0, request)).await;
+        let answer = tokio::time::timeout(time_max, system.requests().ask(member.incarnation, request)).await;
         (member.node.to_string(), answer.ok().and_then(Result::ok))
     });
     join_all(queries).await.into_iter().collect()

@@ -10,6 +10,7 @@ use jid::BareJid;
 use muster_actors::run_blocking;
 use muster_actors::tasks::Next;
 use muster_actors::{AccountService, System, key_derivation};
+use muster_cluster::Epoch;
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
 use muster_proto::options::Options;
@@ -323,7 +324,7 @@ impl Users {
 /// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
 /// and all after a node has come or gone.
 pub fn resume_operations(system: System) {
-    let (mut epoch, mut after) = (0, String::new());
+    let (mut epoch, mut after) = (Epoch::ZERO, String::new());
     system.tasks().clone().every("account-operations", RESUME_INTERVAL, async move || {
         if system.is_ready().is_err() {
             return Ok(Next::After(Duration::from_millis(100)));

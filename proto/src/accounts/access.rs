@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE};
 use crate::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, Token};
-use crate::machine::{Order, Timestamp};
+use crate::machine::{Order, SessionId, Timestamp};
 use crate::sasl::{Credentials, tokens};
 use crate::session::Resource;
 use crate::store::{StoreError, Write, table};
@@ -29,7 +29,7 @@ pub struct Revocation {
     /// Only this device: see [`tokens::is_device`].
     pub device: Option<String>,
     /// The session with this number continues.
-    pub except: Option<u64>,
+    pub except: Option<SessionId>,
     /// Sessions that began after this time continue. Only a repeated order has a time.
     pub until: Option<Timestamp>,
 }
@@ -45,7 +45,7 @@ impl Revocation {
         self.covers(Some(client.jid.resource().as_str()))
             && self.except != Some(client.sid)
             && self.until.is_none_or(|until| {
-                client.sid / 1_000 <= until.0 || crate::archive::is_ahead(client.sid, date)
+                client.sid.started_at() <= until || crate::archive::is_ahead(client.sid.0, date)
             })
     }
 
@@ -131,7 +131,7 @@ pub(super) async fn set_password(
     host: &impl AccountEnvironment,
     address: &BareJid,
     new: &Credentials,
-    by: Option<u64>,
+    by: Option<SessionId>,
 ) -> Outcome {
     let revocation = Revocation { except: by, ..Revocation::default() };
     // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no such record exists.

@@ -40,7 +40,7 @@ pub use self::retirement::retired_address;
 pub use self::rights::configure;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
-use crate::machine::{Clocks, Order, Timestamp, store_error, unknown_outcome};
+use crate::machine::{Clocks, Order, SessionId, Timestamp, store_error, unknown_outcome};
 use crate::options::Options;
 use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Credentials;
@@ -139,7 +139,7 @@ pub enum Operation {
     /// Claims the name for this site, so that an invitation can reserve it.
     ClaimName,
     /// Sets the password and revokes all access. If the user made the change, the session with this number continues.
-    SetPassword(Box<Credentials>, Option<u64>),
+    SetPassword(Box<Credentials>, Option<SessionId>),
     /// Enables the account, or disables it and revokes all access.
     SetEnabled(bool),
     /// Revokes the access of one device (XEP-0494).

@@ -10,7 +10,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
-use crate::machine::{Env, Machine, Order, SessionRequest, SocketId, Step, ToSocket};
+use crate::machine::{Env, Machine, Order, SessionId, SessionRequest, SocketId, Step, ToSocket};
 use crate::options::Unconfirmed;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use requests::Requests;
@@ -89,14 +89,19 @@ impl Protocol for ComponentConnection {
         domain.send_on(sid, stanza, step);
     }
 
-    fn answer(domain: &mut Component, sid: u64, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn answer(
+        domain: &mut Component,
+        sid: SessionId,
+        stanza: Stanza,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         domain.write(sid, stanza, step);
     }
 
     /// If the component has several connections, the answer to a request must find the right one.
     fn admit(
         domain: &mut Component,
-        sid: u64,
+        sid: SessionId,
         stanza: &mut Stanza,
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool {
@@ -115,7 +120,7 @@ impl Protocol for ComponentConnection {
     /// and not answered is always refused: the component may have done what was requested.
     fn on_connection_lost(
         domain: &mut Component,
-        sid: u64,
+        sid: SessionId,
         is_settled: bool,
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) {
@@ -142,7 +147,7 @@ impl Protocol for ComponentConnection {
         }
     }
 
-    fn give_up(domain: &mut Component, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn give_up(domain: &mut Component, sid: SessionId, step: &mut Step<'_, ExternalDomain<Self>>) {
         domain.announce_loss(sid, step);
         domain.refuse_all(sid, &Self::unavailable(&domain.address), step);
     }
@@ -161,7 +166,7 @@ impl Protocol for ComponentConnection {
 
 impl Component {
     /// Sends a stanza on a connection. The partition with the socket records a request, because it reads the answer.
-    fn send_on(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    fn send_on(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         if self.connection(sid).is_some_and(|it| it.holder.is_none())
             && let Some(request) = Request::of(&stanza)
         {
@@ -171,7 +176,7 @@ impl Component {
     }
 
     /// The connection that waits for this answer. The answer gets the original id of the request.
-    fn requesting_connection(&self, answer: &mut Stanza) -> Option<u64> {
+    fn requesting_connection(&self, answer: &mut Stanza) -> Option<SessionId> {
         let (name, id) = answer.id.as_deref()?.split_once(ID_SEPARATOR)?;
         let connection = self.connections.iter().find(|connection| *connection.state.name == *name)?;
         answer.id = Some(id.into());
@@ -180,7 +185,7 @@ impl Component {
 
     /// The connection for a stanza: always the same one for two addresses. A lost connection gets stanzas only if there is no
     /// other. A socket of this partition comes before those of other partitions.
-    fn connection_for(&self, stanza: &Stanza, env: &Env<'_>) -> Option<u64> {
+    fn connection_for(&self, stanza: &Stanza, env: &Env<'_>) -> Option<SessionId> {
         if let [only] = self.connections.as_slice() {
             return Some(only.sid);
         }
@@ -191,7 +196,7 @@ impl Component {
             (connection.queue.is_attached(), connection.holder.is_none(), hasher.finish())
         };
         let chosen = self.connections.iter().max_by_key(weight)?;
-        if env.now.0 > chosen.sid / 1_000 + REBALANCE_MILLIS {
+        if env.now.0 > chosen.sid.start_millis() + REBALANCE_MILLIS {
             return Some(chosen.sid);
         }
         let has_some = |Connection { queue, .. }: &&Connection<ComponentConnection>| {
@@ -200,7 +205,11 @@ impl Component {
         Some(self.connections.iter().find(has_some).unwrap_or(chosen).sid)
     }
 
-    fn refuse_unanswered(&mut self, sid: u64, step: &mut Step<'_, ExternalDomain<ComponentConnection>>) {
+    fn refuse_unanswered(
+        &mut self,
+        sid: SessionId,
+        step: &mut Step<'_, ExternalDomain<ComponentConnection>>,
+    ) {
         let requests = self.connection(sid).map(|it| it.state.requests.all()).unwrap_or_default();
         let queue = self.connection(sid).into_iter().flat_map(|it| &it.queue.queue);
         let unconfirmed: Vec<_> = queue.filter_map(|queued| Request::of(&queued.stanza)).collect();

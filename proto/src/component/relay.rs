@@ -6,7 +6,7 @@
 use super::{Component, ComponentConnection, Requests};
 use crate::external::partition::PartitionMessage;
 use crate::external::{Change, NO_SOCKET, Protocol};
-use crate::machine::{ClusterTime, Machine, Step};
+use crate::machine::{ClusterTime, Machine, SessionId, Step};
 use crate::sm_queue::Detached;
 
 /// How long stanzas wait in a partition that knows no connection. It covers a failover of the holder.
@@ -42,13 +42,13 @@ impl Component {
     }
 
     /// The announcement of a connection, if this partition has its socket.
-    pub(super) fn opened(&self, sid: u64) -> Option<PartitionMessage> {
+    pub(super) fn opened(&self, sid: SessionId) -> Option<PartitionMessage> {
         let connection = self.connection(sid).filter(|it| it.has_socket())?;
         Some(PartitionMessage::Opened(self.partition, connection.socket, connection.state.name.clone()))
     }
 
     /// Tells the other partitions that a socket of this partition ends.
-    pub(super) fn announce_loss(&self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn announce_loss(&self, sid: SessionId, step: &mut Step<'_, Self>) {
         if let Some(connection) = self.connection(sid).filter(|it| it.has_socket()) {
             self.tell_others(&PartitionMessage::Closed(connection.socket), step);
         }
@@ -57,7 +57,7 @@ impl Component {
     /// Asks the other partitions for connections, if there are others. Returns a queue in which stanzas wait meanwhile.
     ///
     /// A partition knows no connection if it is new, has lost both its copies, or a stanza has overtaken the announcement.
-    pub(super) fn query_connections(&mut self, step: &mut Step<'_, Self>) -> Option<u64> {
+    pub(super) fn query_connections(&mut self, step: &mut Step<'_, Self>) -> Option<SessionId> {
         if self.partitions(step) == 1 {
             return None;
         }

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::{EventKind, is_wanted, prepare};
 use crate::hooks::{Cx, State};
+use crate::machine::SessionId;
 use crate::session::{Change, sleeping};
 use crate::store::Write;
 use crate::store::catalogue::Damaged;
@@ -23,7 +24,7 @@ crate::store::table! {
 
 /// The sessions of an account that owe an event, by their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AnnouncedSessions(BTreeMap<u64, AnnouncedSession>);
+pub(crate) struct AnnouncedSessions(BTreeMap<SessionId, AnnouncedSession>);
 
 /// One of the [`AnnouncedSessions`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +36,7 @@ pub(crate) struct AnnouncedSession {
 }
 
 impl State for AnnouncedSessions {
-    type Change = (u64, Option<AnnouncedSession>);
+    type Change = (SessionId, Option<AnnouncedSession>);
     const NAME: &'static str = "announced-sessions";
     const DAMAGED: Damaged = Damaged::Skip;
 
@@ -51,12 +52,12 @@ pub fn index_write(account: &BareJid, is_listed: bool) -> Write {
     ANNOUNCED.set_or_remove(partition, field.as_str(), is_listed.then_some(&()))
 }
 
-fn announced<'a>(cx: &'a Cx<'_, '_>) -> Option<&'a BTreeMap<u64, AnnouncedSession>> {
+fn announced<'a>(cx: &'a Cx<'_, '_>) -> Option<&'a BTreeMap<SessionId, AnnouncedSession>> {
     Some(&cx.session.features.get::<AnnouncedSessions>()?.0).filter(|all| !all.is_empty())
 }
 
 /// Writes an event of a session, together with the events that the session owes afterwards.
-pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: u64, client: &str) {
+pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, client: &str) {
     let is_available = kind == EventKind::Available && is_wanted(cx, EventKind::Unavailable);
     let owes = is_available || kind != EventKind::Disconnected && is_wanted(cx, EventKind::Disconnected);
     let session = owes.then(|| AnnouncedSession { client: client.into(), is_available });

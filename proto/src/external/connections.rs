@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::partition::{self, Origin, PartitionMessage};
 use super::{Change, ExternalDomain, Protocol};
-use crate::machine::{ClusterTime, Env, Machine, SocketId, Step, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, SessionId, SocketId, Step, ToSocket};
 use crate::sm_queue::{self, ATTACHED_BYTES_FACTOR, ATTACHED_FACTOR, Detached, SmQueue};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::StreamError;
@@ -20,22 +20,24 @@ const SHARE_STANZAS_MIN: usize = 16;
 
 impl<P: Protocol> ExternalDomain<P> {
     /// Adds a connection and returns its number.
-    pub(crate) fn add(&mut self, socket: SocketId, state: P, step: &mut Step<'_, Self>) -> u64 {
-        let sid = self.next_sid(step);
+    pub(crate) fn add(&mut self, socket: SocketId, state: P, step: &mut Step<'_, Self>) -> SessionId {
+        let sid = self.sid_last.next_at(step.now.0);
         self.commit(Change::Added(sid, socket, state), step);
         sid
-    }
-
-    fn next_sid(&self, env: &Env<'_>) -> u64 {
-        (env.now.0 * 1_000).max(self.sid_last + 1)
     }
 
     /// Tells a socket that it serves a connection, and sends it the waiting stanzas. Returns the number of the connection.
     ///
     /// A socket that replaces a lost one gets another number. The peer counts from the start on each socket, so its first
     /// stanzas would otherwise look like repetitions.
-    pub(crate) fn attach(&mut self, old: u64, socket: SocketId, step: &mut Step<'_, Self>) -> Option<u64> {
-        let sid = if self.connection(old)?.socket == socket { old } else { self.next_sid(step) };
+    pub(crate) fn attach(
+        &mut self,
+        old: SessionId,
+        socket: SocketId,
+        step: &mut Step<'_, Self>,
+    ) -> Option<SessionId> {
+        let sid =
+            if self.connection(old)?.socket == socket { old } else { self.sid_last.next_at(step.now.0) };
         let jid =
             partition::address(&self.address, self.partition).with_resource_str(&sid.to_string()).ok()?;
         self.commit(Change::Attached(old, sid, socket), step);
@@ -44,7 +46,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Lets the stanzas of a connection wait for a socket.
-    pub(crate) fn detach(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(crate) fn detach(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         let detached =
             Detached { until: ClusterTime(step.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
@@ -63,7 +65,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Sends a stanza to the socket of a connection, if there is one, and queues it until the peer confirms it.
-    pub(crate) fn write(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(crate) fn write(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         if let Some(holder) = connection.holder.filter(|_| connection.queue.is_attached()) {
             let origin =
@@ -90,7 +92,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// The stanzas of a connection that the peer has not confirmed, without those of other partitions.
-    pub(crate) fn unconfirmed(&self, sid: u64) -> Vec<Stanza> {
+    pub(crate) fn unconfirmed(&self, sid: SessionId) -> Vec<Stanza> {
         let Some(connection) = self.connection(sid) else { return vec![] };
         let (mut number, mut relayed) = (connection.queue.acked(), connection.relayed.iter().peekable());
         let own = connection.queue.queue.iter().filter(|_| {
@@ -101,7 +103,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Removes the stanzas up to `h` from a queue, and informs the partitions of the relayed ones.
-    pub(super) fn confirm(&mut self, sid: u64, h: u32, step: &mut Step<'_, Self>) {
+    pub(super) fn confirm(&mut self, sid: SessionId, h: u32, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         let mut newest = BTreeMap::new();
         newest.extend(connection.relayed_until(h).map(|origin| (origin.partition, origin)));
@@ -112,14 +114,14 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Removes a connection, and answers its unconfirmed stanzas with an error.
-    pub(crate) fn refuse_all(&mut self, sid: u64, error: &StanzaError, step: &mut Step<'_, Self>) {
+    pub(crate) fn refuse_all(&mut self, sid: SessionId, error: &StanzaError, step: &mut Step<'_, Self>) {
         let unconfirmed = self.unconfirmed(sid);
         self.commit(Change::Removed(sid), step);
         unconfirmed.iter().for_each(|stanza| refuse(stanza, error.clone(), step));
     }
 
     /// Ends the stream of a connection.
-    pub(crate) fn end(&mut self, sid: u64, why: StreamError, step: &mut Step<'_, Self>) {
+    pub(crate) fn end(&mut self, sid: SessionId, why: StreamError, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         if connection.queue.is_attached() {
             step.socket(connection.socket, ToSocket::End(why));
@@ -140,7 +142,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// The time limit of a lost connection has passed, or a queue has exceeded its limit.
-    pub(super) fn expire(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn expire(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         if connection.queue.is_attached() {
             let end = match sm_queue::overflow() {

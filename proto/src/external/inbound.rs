@@ -2,7 +2,7 @@
 
 use super::{Change, ExternalDomain, Protocol};
 use crate::hooks::Verdict;
-use crate::machine::{Machine, SocketId, Step, ToSocket};
+use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
 use crate::session::SmEvent;
 use crate::sm_queue::AckTooHigh;
 use crate::stanza::Stanza;
@@ -13,7 +13,7 @@ impl<P: Protocol> ExternalDomain<P> {
     /// Handles an event of a connection in the order of its stanzas. Late events of a lost socket are ignored.
     pub(super) fn handle_sm_event(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         socket: SocketId,
         event: SmEvent,
         step: &mut Step<'_, Self>,
@@ -47,14 +47,14 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Counts the stanzas of a connection up to `number` as handled. All their effects must survive a failover by now.
-    pub fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+    pub fn count(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         if self.connection(sid).is_some_and(|connection| connection.queue.can_count(number)) {
             self.commit(Change::InboundHandled(sid, number), step);
         }
     }
 
     /// Routes a stanza of the peer, which may only send for its own domain.
-    pub(super) fn handle_inbound(&mut self, sid: u64, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn handle_inbound(&mut self, sid: SessionId, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_own = stanza.from.as_ref().is_some_and(|from| from.domain() == self.address.domain());
         if !is_own
             || stanza.to.is_none()

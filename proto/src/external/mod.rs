@@ -14,7 +14,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::{Budgets, Verdict};
-use crate::machine::{ClusterTime, Input, Machine, Order, SessionRequest, SocketId, Step};
+use crate::machine::{
+    ClusterTime, Incarnation, Input, Machine, Order, SessionId, SessionRequest, SocketId, Step,
+};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 
@@ -22,7 +24,7 @@ pub(crate) use connections::refuse;
 use partition::{LoadMeter, Origin};
 
 /// A placeholder for the socket of a connection that has never had one.
-pub(crate) const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
+pub(crate) const NO_SOCKET: SocketId = SocketId { node: Incarnation(0), number: 0 };
 
 /// The rules for one type of connection. The implementing type is the state that each such connection has.
 pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
@@ -48,7 +50,7 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Sends the answer that the stream of this connection has made to one of its stanzas.
     fn answer(
         domain: &mut ExternalDomain<Self>,
-        sid: u64,
+        sid: SessionId,
         stanza: Stanza,
         step: &mut Step<'_, ExternalDomain<Self>>,
     );
@@ -56,7 +58,7 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Examines a stanza of the domain. Returns whether the stanza continues.
     fn admit(
         domain: &mut ExternalDomain<Self>,
-        sid: u64,
+        sid: SessionId,
         stanza: &mut Stanza,
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool;
@@ -64,13 +66,13 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A connection has ended. `is_settled`: this server has closed it as planned, and has written none of the queued stanzas.
     fn on_connection_lost(
         domain: &mut ExternalDomain<Self>,
-        sid: u64,
+        sid: SessionId,
         is_settled: bool,
         step: &mut Step<'_, ExternalDomain<Self>>,
     );
 
     /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
-    fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>);
+    fn give_up(domain: &mut ExternalDomain<Self>, sid: SessionId, step: &mut Step<'_, ExternalDomain<Self>>);
 
     /// The error for a sender whose stanza did not reach the domain.
     fn unavailable(domain: &BareJid) -> StanzaError;
@@ -97,7 +99,7 @@ pub struct ExternalDomain<P: Protocol> {
     /// Its connections, including those that are lost or being made.
     pub connections: Vec<Connection<P>>,
     /// The greatest number given to a connection so far.
-    sid_last: u64,
+    sid_last: SessionId,
     #[serde(skip)]
     pub(crate) transient: P::Transient,
     /// The machine stays in memory until its budgets have recovered, so that a new connection gets no new budget.
@@ -105,7 +107,7 @@ pub struct ExternalDomain<P: Protocol> {
     pub(crate) budgets: Budgets,
     /// Connections whose queue exceeds its limit. They end with this step.
     #[serde(skip)]
-    overflowing: Vec<u64>,
+    overflowing: Vec<SessionId>,
     #[serde(skip)]
     load: LoadMeter,
 }
@@ -114,7 +116,7 @@ pub struct ExternalDomain<P: Protocol> {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Connection<P> {
     /// The number of the connection: its start time in microseconds since 1970.
-    pub sid: u64,
+    pub sid: SessionId,
     /// Its socket, or the last one.
     pub socket: SocketId,
     /// The stanzas that the peer has not confirmed.
@@ -144,27 +146,27 @@ impl<P> Connection<P> {
 #[serde(bound = "")]
 pub enum Change<P: Protocol> {
     /// A connection was added, with an empty queue.
-    Added(u64, SocketId, P),
+    Added(SessionId, SocketId, P),
     /// A connection was removed.
-    Removed(u64),
+    Removed(SessionId),
     /// A connection continues on this socket, under the second number.
-    Attached(u64, u64, SocketId),
+    Attached(SessionId, SessionId, SocketId),
     /// A connection has no socket.
-    Detached(u64, Detached),
+    Detached(SessionId, Detached),
     /// A stanza was sent at this time.
-    Sent(u64, Stanza, ClusterTime),
+    Sent(SessionId, Stanza, ClusterTime),
     /// The peer has confirmed the stanzas up to this number.
-    Acked(u64, u32),
+    Acked(SessionId, u32),
     /// The stanzas of the peer were handled up to this number.
-    InboundHandled(u64, u32),
+    InboundHandled(SessionId, u32),
     /// The state that the protocol adds has changed.
-    State(u64, P::Change),
+    State(SessionId, P::Change),
     /// A stanza was refused. The change only replicates its idempotency key.
     InputRecorded,
     /// The socket belongs to this other partition.
-    HeldBy(u64, u8),
+    HeldBy(SessionId, u8),
     /// The last stanza in the queue belongs to another partition.
-    Relayed(u64, Origin),
+    Relayed(SessionId, Origin),
 }
 
 impl<P: Protocol> Machine for ExternalDomain<P> {
@@ -176,7 +178,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             address: address.to_domain(),
             partition: partition::number(&address),
             connections: vec![],
-            sid_last: 0,
+            sid_last: SessionId::default(),
             transient: P::Transient::default(),
             budgets: Budgets::default(),
             overflowing: vec![],
@@ -289,7 +291,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 
 impl<P: Protocol> ExternalDomain<P> {
     /// The connection of that number.
-    pub fn connection(&self, sid: u64) -> Option<&Connection<P>> {
+    pub fn connection(&self, sid: SessionId) -> Option<&Connection<P>> {
         self.connections.iter().find(|connection| connection.sid == sid)
     }
 
@@ -303,11 +305,11 @@ impl<P: Protocol> ExternalDomain<P> {
         self.connections.iter().flat_map(|connection| self.unconfirmed(connection.sid)).collect()
     }
 
-    pub(crate) fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<u64> {
+    pub(crate) fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<SessionId> {
         self.connections.iter().filter(|it| is_wanted(it)).map(|connection| connection.sid).collect()
     }
 
-    fn change(&mut self, sid: u64, change: impl FnOnce(&mut Connection<P>)) {
+    fn change(&mut self, sid: SessionId, change: impl FnOnce(&mut Connection<P>)) {
         if let Some(connection) = self.connections.iter_mut().find(|connection| connection.sid == sid) {
             change(connection);
         }

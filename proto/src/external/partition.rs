@@ -8,7 +8,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::{ExternalDomain, Protocol};
-use crate::machine::{ClusterTime, Effect, Env, Order, SocketId, Step};
+use crate::machine::{ClusterTime, Effect, Env, Order, SessionId, SocketId, Step};
 use crate::options::Options;
 use crate::stanza::Stanza;
 
@@ -41,7 +41,7 @@ pub struct Origin {
     /// The partition.
     pub partition: u8,
     /// The number of the connection there.
-    pub sid: u64,
+    pub sid: SessionId,
     /// The number of the stanza in the queue of that connection.
     pub number: u32,
 }
@@ -104,7 +104,7 @@ pub fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> BareJ
 
 /// The partition of a connection that the peer has opened.
 pub fn of_socket(domain: &Jid, socket: SocketId, options: &Options) -> u8 {
-    select([socket.node, socket.number].map(u64::to_le_bytes).as_flattened(), count(domain, options))
+    select([socket.node.0, socket.number].map(u64::to_le_bytes).as_flattened(), count(domain, options))
 }
 
 impl<P: Protocol> ExternalDomain<P> {

@@ -3,6 +3,7 @@
 use jid::BareJid;
 
 use crate::accounts::Revocation;
+use crate::machine::SessionId;
 use crate::session::Item;
 use crate::site::SiteId;
 use crate::stanza::Stanza;
@@ -37,7 +38,7 @@ pub enum Event<'a> {
     /// A client's stanza has passed all filters and is being routed.
     Sent(&'a Stanza),
     /// An incoming stanza was delivered to these clients. The list is empty if the stanza was stored, refused or answered.
-    Delivered(&'a Stanza, &'a [u64]),
+    Delivered(&'a Stanza, &'a [SessionId]),
     /// An incoming message was stored offline under this id, because no client could take it.
     StoredOffline(&'a Stanza, u64),
     /// A client has bound a resource.

@@ -11,7 +11,7 @@ mod transient;
 
 use minidom::Element;
 
-use crate::machine::{Machine, Step, Undo};
+use crate::machine::{Machine, SessionId, Step, Undo};
 use crate::options::HostKind;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -124,7 +124,7 @@ pub struct Cx<'a, 'e, M: Machine = Session> {
     /// stanzas run at the receiver.
     pub session: &'a mut M,
     /// The client of this account that sends or receives; `None` if the stanza comes from elsewhere.
-    pub sid: Option<u64>,
+    pub sid: Option<SessionId>,
     /// The facts about the stanza that the hook handles.
     pub delivery: Delivery,
     /// The time, the settings, and the changes and effects so far.
@@ -136,7 +136,7 @@ impl<'a, 'e, M: Machine> Cx<'a, 'e, M> {
     pub fn new(
         address_kind: AddressKind,
         session: &'a mut M,
-        sid: Option<u64>,
+        sid: Option<SessionId>,
         step: &'a mut Step<'e, M>,
     ) -> Self {
         Self { address_kind, session, sid, delivery: Delivery::default(), step }
@@ -152,7 +152,7 @@ impl<'a, 'e> Cx<'a, 'e> {
 
 impl Cx<'_, '_> {
     /// Hands a stanza to one of the account's own clients.
-    pub fn deliver(&mut self, sid: u64, stanza: Stanza) {
+    pub fn deliver(&mut self, sid: SessionId, stanza: Stanza) {
         self.session.deliver(sid, stanza, self.step);
     }
 
@@ -167,7 +167,7 @@ impl Cx<'_, '_> {
     }
 
     /// Changes a feature's state of one client.
-    pub fn change_client<S: State>(&mut self, sid: u64, change: &S::Change) {
+    pub fn change_client<S: State>(&mut self, sid: SessionId, change: &S::Change) {
         let change = FeatureChange::new::<S>(change);
         // Clients repeat the same settings at each login. A setting that changes nothing is not replicated.
         if self.session.resource(sid).is_some_and(|client| client.features.would_change(&change)) {

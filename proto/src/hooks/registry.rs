@@ -9,7 +9,7 @@ use super::room::RoomHooks;
 use super::{AddressKind, Budgets, Cx, Event, Feature, Handler, HookPoint, IqAnswer, State, state};
 use crate::form::Form;
 use crate::host::Host;
-use crate::machine::Env;
+use crate::machine::{Env, SessionId};
 use crate::options::Domain;
 use crate::session::sleeping::SleepHooks;
 use crate::session::{Resource, Session};
@@ -61,7 +61,7 @@ pub struct NodeHooks {
     /// Returns a write that is stored together with the deletion of the node of this account.
     pub deleted: Option<fn(&BareJid) -> Write>,
     /// Sends the last item to a client of the user, in place of the node.
-    pub last_item: Option<fn(&mut Cx<'_, '_>, u64)>,
+    pub last_item: Option<fn(&mut Cx<'_, '_>, SessionId)>,
     /// Runs after a change is stored.
     pub changed: Option<fn(&mut Cx<'_, '_>, NodeChange)>,
 }

@@ -3,7 +3,7 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::{SocketId, Timestamp};
+use super::{Incarnation, SessionId, SocketId, Timestamp};
 use crate::accounts::Revocation;
 use crate::remote_domain::Direction;
 use crate::session::SmEvent;
@@ -27,14 +27,14 @@ pub enum Input {
     /// A client of this account sent a stanza. `from` is not set yet.
     Client {
         /// The session.
-        sid: u64,
+        sid: SessionId,
         /// The stanza.
         stanza: Stanza,
     },
     /// An event of stream management (XEP-0198) or client state.
     SmEvent {
         /// The session.
-        sid: u64,
+        sid: SessionId,
         /// The connection.
         socket: SocketId,
         /// The event.
@@ -43,7 +43,7 @@ pub enum Input {
     /// The owner of this account has died, but the connection has not. It continues with the new owner.
     Reattach {
         /// The session.
-        sid: u64,
+        sid: SessionId,
         /// The connection.
         socket: SocketId,
         /// The number of the last stanza that the connection has written, if its stream is managed.
@@ -64,7 +64,7 @@ pub enum Input {
     Outbox(Box<crate::site::outbox::Input>),
     /// All connections of this node are lost.
     #[serde(skip)]
-    NodeLost(u64),
+    NodeLost(Incarnation),
     /// The sessions of these accounts, and these rooms, were lost with their nodes.
     #[serde(skip)]
     AddressesLost(LostAddresses),

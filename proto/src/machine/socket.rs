@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::ClusterTime;
+use super::{ClusterTime, Incarnation, SessionId};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::StreamError;
 
@@ -13,7 +13,7 @@ use crate::stream::StreamError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SocketId {
     /// The incarnation of the node: unique in the cluster for all time.
-    pub node: u64,
+    pub node: Incarnation,
     /// The number of the connection on that node.
     pub number: u64,
 }
@@ -39,7 +39,7 @@ pub enum ToSocket {
     /// The resource is bound.
     Bound {
         /// The number of the session. All later inputs of the client contain it.
-        sid: u64,
+        sid: SessionId,
         /// The full JID.
         jid: jid::FullJid,
         /// The result of the requests that the client sent with its login: `<bound/>` as text (XEP-0386).
@@ -142,7 +142,7 @@ impl StanzaKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
     /// The number of the session.
-    pub sid: u64,
+    pub sid: SessionId,
     /// The full JID.
     pub jid: jid::FullJid,
     /// The number of handled stanzas of the client.

@@ -15,7 +15,7 @@ use super::quota::{EVENT_BYTES_FREE, is_stranger};
 use super::remote;
 use super::rights::{may_be_notified, owners};
 use crate::hooks::{Cx, Verdict};
-use crate::machine::{Effect, Env, Step};
+use crate::machine::{Effect, Env, SessionId, Step};
 use crate::session::Session;
 use crate::session::strangers::Relation;
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
@@ -265,7 +265,13 @@ impl Notifications {
 }
 
 /// Sends an event with a converted item to the user's client `sid`, or to all clients.
-pub fn notify_own_clients(cx: &mut Cx<'_, '_>, sid: Option<u64>, node: &str, id: &str, content: Element) {
+pub fn notify_own_clients(
+    cx: &mut Cx<'_, '_>,
+    sid: Option<SessionId>,
+    node: &str,
+    id: &str,
+    content: Element,
+) {
     let event = message(cx.session, &Config::default(), &item(node, Some(id), None, Some(content)));
     let clients = cx.session.available().filter(|client| sid.is_none_or(|sid| sid == client.sid));
     for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {

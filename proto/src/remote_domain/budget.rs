@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Direction, RemoteDomain};
 use crate::external::ExternalDomain;
-use crate::machine::{Env, Step};
+use crate::machine::{Env, SessionId, Step};
 use crate::session::budget::{PRESENCE_BYTES_MAX, check_size, slow_down};
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 
@@ -33,7 +33,7 @@ impl RemoteDomain {
     /// `resource-constraint`: the domain is far over its limits. `policy-violation`: the stanza is not acceptable at any time.
     pub(super) fn charge(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         stanza: &Stanza,
         step: &mut Step<'_, ExternalDomain<Direction>>,
     ) -> Result<(), StanzaError> {

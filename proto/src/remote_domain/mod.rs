@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, NO_SOCKET, Protocol, partition, refuse};
 use crate::machine::{
-    ClusterTime, Connect, Effect, Env, Machine, Order, SessionRequest, SocketId, Step, ToSocket, Unreachable,
+    ClusterTime, Connect, Effect, Env, Machine, Order, SessionId, SessionRequest, SocketId, Step, ToSocket,
+    Unreachable,
 };
 use crate::options::RemoteKind;
 use crate::session::budget::Budget;
@@ -109,13 +110,18 @@ impl Protocol for Direction {
     }
 
     /// Another server may read no stanzas on a connection that it has opened.
-    fn answer(domain: &mut RemoteDomain, _: u64, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn answer(
+        domain: &mut RemoteDomain,
+        _: SessionId,
+        stanza: Stanza,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         Self::send(domain, stanza, step);
     }
 
     fn admit(
         domain: &mut RemoteDomain,
-        sid: u64,
+        sid: SessionId,
         stanza: &mut Stanza,
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool {
@@ -130,7 +136,7 @@ impl Protocol for Direction {
     /// Another connection is made if stanzas wait.
     fn on_connection_lost(
         domain: &mut RemoteDomain,
-        sid: u64,
+        sid: SessionId,
         is_settled: bool,
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) {
@@ -150,7 +156,7 @@ impl Protocol for Direction {
         }
     }
 
-    fn give_up(domain: &mut RemoteDomain, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn give_up(domain: &mut RemoteDomain, sid: SessionId, step: &mut Step<'_, ExternalDomain<Self>>) {
         let connection = domain.connection(sid);
         let from = connection.and_then(|connection| connection.state.sender()).unwrap_or_default();
         // If no timeout has passed, the queue is full. The error differs, so that rooms do not treat the server as
@@ -216,7 +222,7 @@ impl RemoteDomain {
         socket: SocketId,
         mut direction: Direction,
         step: &mut Step<'_, ExternalDomain<Direction>>,
-    ) -> Result<u64, StanzaError> {
+    ) -> Result<SessionId, StanzaError> {
         // The socket repeats its request if the answer was lost in a failover.
         if let Some(known) = self.connections.iter().find(|connection| connection.socket == socket) {
             return Ok(known.sid);
@@ -244,13 +250,13 @@ impl RemoteDomain {
     }
 
     /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
-    fn fail(&mut self, sid: u64, failure: Unreachable, step: &mut Step<'_, ExternalDomain<Direction>>) {
+    fn fail(&mut self, sid: SessionId, failure: Unreachable, step: &mut Step<'_, ExternalDomain<Direction>>) {
         self.refuse_all(sid, &failure.error, step);
         self.transient.failures.push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
     /// The share of the sender that has caused an attempt is full. The stanzas of other senders get a new attempt.
-    fn refuse_first_sender(&mut self, sid: u64, error: &StanzaError, step: &mut Step<'_, Self>) {
+    fn refuse_first_sender(&mut self, sid: SessionId, error: &StanzaError, step: &mut Step<'_, Self>) {
         let (waiting, sender) = (self.unconfirmed(sid), |it: &Stanza| it.from.as_ref().map(Jid::to_bare));
         let first = waiting.first().and_then(sender);
         self.commit(Change::Removed(sid), step);
@@ -262,7 +268,7 @@ impl RemoteDomain {
         }
     }
 
-    fn connect(&self, sid: u64, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
+    fn connect(&self, sid: SessionId, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
         let Some(connection) = self.connection(sid) else { return };
         let Some(local) = connection.state.sender() else { return };
         let sender = connection.queue.queue.front().and_then(|oldest| oldest.stanza.from.as_ref());

@@ -1,6 +1,7 @@
 //! Applies changes to a session. No other code modifies replicated state.
 
 use super::{Change, Offline, Resource, Roster, Session};
+use crate::machine::SessionId;
 use crate::sm_queue::{AckResult, SmQueue};
 
 /// The number of expired sessions that are remembered for one account.
@@ -111,13 +112,13 @@ impl Session {
         }
     }
 
-    fn update_resource(&mut self, sid: u64, change: impl FnOnce(&mut Resource)) {
+    fn update_resource(&mut self, sid: SessionId, change: impl FnOnce(&mut Resource)) {
         if let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) {
             change(resource);
         }
     }
 
-    fn update_sm_queue<T: Default>(&mut self, sid: u64, change: impl FnOnce(&mut SmQueue) -> T) -> T {
+    fn update_sm_queue<T: Default>(&mut self, sid: SessionId, change: impl FnOnce(&mut SmQueue) -> T) -> T {
         let resource = self.resources.iter_mut().find(|resource| resource.sid == sid);
         resource.and_then(|resource| resource.managed.as_deref_mut()).map(change).unwrap_or_default()
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Session;
-use crate::machine::{Env, SocketId, Step, ToSocket};
+use crate::machine::{Env, SessionId, SocketId, Step, ToSocket};
 use crate::site::inbox::OVERDUE_AFTER;
 
 /// The id of a [`ToSocket::ReportWritten`] that follows a part of a backlog. No stored message has such a small id.
@@ -21,7 +21,7 @@ const STOPPED_PERCENT: usize = 75;
 
 /// By the number of a session without stream management: the bytes of a backlog that its connection has not reported as written.
 #[derive(Clone, Debug, Default)]
-struct UnwrittenBacklog(BTreeMap<u64, usize>);
+struct UnwrittenBacklog(BTreeMap<SessionId, usize>);
 
 fn percent(used: usize, limit: usize) -> usize {
     used.saturating_mul(100) / limit.max(1)
@@ -31,7 +31,7 @@ impl Session {
     /// Counts a stanza for a client without stream management, if the stanza is part of a backlog.
     pub(super) fn count_backlog(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         socket: SocketId,
         bytes: usize,
         step: &mut Step<'_, Self>,
@@ -39,7 +39,7 @@ impl Session {
         if !step.arrival.is_some_and(|arrival| arrival.is_backlog) {
             return;
         }
-        let bound: Vec<u64> = self.resources.iter().map(|resource| resource.sid).collect();
+        let bound: Vec<SessionId> = self.resources.iter().map(|resource| resource.sid).collect();
         let UnwrittenBacklog(clients) = self.transient().value();
         clients.retain(|other, _| bound.contains(other));
         let unwritten = clients.entry(sid).or_default();
@@ -49,7 +49,7 @@ impl Session {
     }
 
     /// The connection of a client has written a part of a backlog.
-    pub(super) fn backlog_written(&mut self, sid: u64) {
+    pub(super) fn backlog_written(&mut self, sid: SessionId) {
         if let Some(unwritten) =
             self.transient().existing::<UnwrittenBacklog>().and_then(|all| all.0.get_mut(&sid))
         {
@@ -58,7 +58,7 @@ impl Session {
     }
 
     /// The share of its limit that the queue of a client uses, in percent.
-    fn queue_percent(&mut self, sid: u64, env: &Env<'_>) -> usize {
+    fn queue_percent(&mut self, sid: SessionId, env: &Env<'_>) -> usize {
         let limits = &env.options.limits;
         if let Some((_, managed)) = self.managed(sid) {
             let stanzas = match managed.missed() {
@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// Whether one of these clients has much to read.
-    pub(super) fn has_slow_reader(&mut self, sids: &[u64], env: &Env<'_>) -> bool {
+    pub(super) fn has_slow_reader(&mut self, sids: &[SessionId], env: &Env<'_>) -> bool {
         sids.iter().any(|sid| self.queue_percent(*sid, env) >= SLOW_PERCENT)
     }
 

@@ -15,7 +15,7 @@ use jid::{BareJid, Jid};
 use super::Session;
 use crate::archive::LongSearch;
 use crate::hooks::AddressKind;
-use crate::machine::{BudgetExcess, Effect, Env, Machine, SocketId, Step, ToSocket};
+use crate::machine::{BudgetExcess, Effect, Env, Machine, SessionId, SocketId, Step, ToSocket};
 use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{
@@ -206,7 +206,7 @@ impl Session {
     /// `resource-constraint`: the account is far over its budget. `policy-violation`: the stanza is not acceptable at any time.
     pub(super) fn charge(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         stanza: &Stanza,
         address_kind: AddressKind,
         step: &mut Step<'_, Self>,
@@ -260,7 +260,7 @@ impl Session {
     /// Slows down the client of an account that exceeds its budget, or refuses its stanza. The debt ends after `wait`.
     fn throttle_or_refuse(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         limit: &'static str,
         wait: Duration,
         step: &mut Step<'_, Self>,
@@ -282,7 +282,7 @@ impl Session {
     }
 
     /// Counts a stanza that a limit has refused. Thousands of refusals end the stream.
-    fn count_refusal(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    fn count_refusal(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
         if let Some(reason) = self.transient.budget.count_refusal(socket, self.resources.len(), step) {
             self.end(sid, reason, step);
@@ -395,7 +395,7 @@ impl Session {
     }
 
     /// The cost of a stanza other than a message, in points.
-    fn work_cost(&self, sid: u64, stanza: &Stanza, address_kind: AddressKind) -> u64 {
+    fn work_cost(&self, sid: SessionId, stanza: &Stanza, address_kind: AddressKind) -> u64 {
         let contacts = self.roster.len_max() as u64 / points::CONTACTS;
         let more = match stanza.kind {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error) => 0,

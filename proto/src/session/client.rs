@@ -6,7 +6,7 @@ use jid::Jid;
 use super::subscription::Verb;
 use super::{Change, Session};
 use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
-use crate::machine::{Env, Machine, Step};
+use crate::machine::{Env, Machine, SessionId, Step};
 use crate::options::HostKind;
 use crate::pubsub::PubsubNode;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
@@ -25,14 +25,14 @@ enum Destination {
 
 impl Session {
     /// Handles a stanza from a client of the account, or defers it.
-    pub(super) fn on_client_stanza(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn on_client_stanza(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         if let Some(stanza) = self.pace(sid, stanza, step) {
             self.handle_admitted(sid, stanza, step);
         }
     }
 
     /// Handles a client's stanza that flow control has admitted.
-    pub(super) fn handle_admitted(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn handle_admitted(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.handle_client(sid, stanza, false, step);
         self.charge_notifications(step.out.effects.get(first..).unwrap_or_default(), step);
@@ -41,7 +41,7 @@ impl Session {
     /// `is_closing`: the stanza was deferred and its session ends, so the rate limit must not refuse it.
     pub(super) fn handle_client(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         mut stanza: Stanza,
         is_closing: bool,
         step: &mut Step<'_, Self>,
@@ -133,7 +133,7 @@ impl Session {
 
     /// Sends a client's presence again because the server has changed it. Does nothing if a newer presence is deferred,
     /// because the old presence would follow and replace the newer one.
-    pub fn repeat_presence(&mut self, sid: u64, presence: Stanza, step: &mut Step<'_, Self>) {
+    pub fn repeat_presence(&mut self, sid: SessionId, presence: Stanza, step: &mut Step<'_, Self>) {
         if !self.has_deferred_broadcast(sid) {
             self.on_client_stanza(sid, presence, step);
         }
@@ -142,7 +142,7 @@ impl Session {
     /// Returns an error to the client that sent the stanza, unless the stanza is itself an answer.
     pub(super) fn bounce(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         stanza: &Stanza,
         error: impl Into<StanzaError>,
         step: &mut Step<'_, Self>,

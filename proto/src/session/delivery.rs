@@ -5,7 +5,7 @@ use super::{Change, Resource, Session};
 use crate::accounts::AccountQuery;
 use crate::classify::classify;
 use crate::hooks::{AddressKind, Cx, Delivery, Event, Filter, Responder, Verdict};
-use crate::machine::{Env, Machine, Step, store_error};
+use crate::machine::{Env, Machine, SessionId, Step, store_error};
 use crate::ns;
 use crate::sm_queue::ends_with_session;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
@@ -15,7 +15,7 @@ use crate::write_queue::{self, QueueState};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeliveryDecision {
     /// Deliver it to these sessions.
-    Deliver(Vec<u64>),
+    Deliver(Vec<SessionId>),
     /// Store it until the user is available (XEP-0160), if it is worth storing.
     StoreOffline,
     /// Refuse it with an error.
@@ -82,10 +82,10 @@ fn decide_for_missing_account(kind: Kind, resource: Option<&str>) -> DeliveryDec
 
 /// §8.5.2: the address is bare.
 fn decide_for_bare_jid(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
-    let sids = |wanted: fn(&Resource) -> bool| -> Vec<u64> {
+    let sids = |wanted: fn(&Resource) -> bool| -> Vec<SessionId> {
         resources.iter().filter(|resource| wanted(resource)).map(|resource| resource.sid).collect()
     };
-    let or = |found: Vec<u64>, none: DeliveryDecision| {
+    let or = |found: Vec<SessionId>, none: DeliveryDecision| {
         if found.is_empty() { none } else { DeliveryDecision::Deliver(found) }
     };
     match kind {
@@ -216,7 +216,7 @@ impl Session {
                 // A client that is in no room can get a message for an earlier session, before its stream is managed. The replica
                 // must record the delivery, or a new owner would repeat it.
                 let is_in_no_room =
-                    |sid: &u64| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
+                    |sid: &SessionId| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
                 // The same holds during an outage of the store, after which a room can repeat many messages.
                 if stanza.kind == Kind::Message(MessageType::Groupchat)
                     && (step.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
@@ -267,10 +267,10 @@ impl Session {
     /// Delivers a stanza to sessions. Returns the sessions that received it, or `None` if it was refused.
     pub(super) fn deliver_to_sessions(
         &mut self,
-        sids: Vec<u64>,
+        sids: Vec<SessionId>,
         stanza: &Stanza,
         step: &mut Step<'_, Self>,
-    ) -> Option<Vec<u64>> {
+    ) -> Option<Vec<SessionId>> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
         // Stored messages are still there although a reader is available: the former owner died during their delivery.
         if is_message && self.transient.delivery.retry_at.is_none() {
@@ -307,7 +307,7 @@ impl Session {
     }
 
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
-    pub fn deliver(&mut self, sid: u64, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub fn deliver(&mut self, sid: SessionId, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         if step.out.delivered.contains(&sid) && self.transient.delivery.id == 0 && ends_with_session(&stanza)
         {
             return;
@@ -326,7 +326,7 @@ impl Session {
     }
 
     /// The session that sent a stanza, if it belongs to this account.
-    pub(super) fn sid_of_sender(&self, stanza: &Stanza) -> Option<u64> {
+    pub(super) fn sid_of_sender(&self, stanza: &Stanza) -> Option<SessionId> {
         let from = stanza.from.as_ref()?;
         self.resources.iter().find(|resource| resource.jid == *from).map(|resource| resource.sid)
     }

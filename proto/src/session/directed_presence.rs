@@ -5,7 +5,7 @@ use jid::Jid;
 
 use super::{Change, Resource, Session};
 use crate::classify::classify;
-use crate::machine::{Env, LostAddresses, Machine, Step};
+use crate::machine::{Env, LostAddresses, Machine, SessionId, Step};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
@@ -18,7 +18,7 @@ impl Session {
     /// A client has sent presence to a specific address.
     pub(super) fn send_directed_presence(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         kind: PresenceType,
         stanza: Stanza,
         step: &mut Step<'_, Self>,
@@ -101,7 +101,7 @@ impl Session {
 
     /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign another nickname, or refuse
     /// one (XEP-0045 §7.2.2, §7.6).
-    pub(super) fn track_nickname(&mut self, sid: u64, presence: &Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn track_nickname(&mut self, sid: SessionId, presence: &Stanza, step: &mut Step<'_, Self>) {
         let is_confirmed = match presence.kind {
             Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => true,
             Kind::Presence(PresenceType::Error) => false,
@@ -134,7 +134,7 @@ impl Session {
     }
 
     /// The other addresses in the same room that have directed presence of a client, oldest first.
-    fn other_nicknames(&self, sid: u64, occupant: &Jid) -> Vec<Jid> {
+    fn other_nicknames(&self, sid: SessionId, occupant: &Jid) -> Vec<Jid> {
         let is_in_room = |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();
         let directed = self.resource(sid).into_iter().flat_map(|resource| &resource.directed);
         directed.filter(|jid| *jid != occupant && is_in_room(jid)).cloned().collect()

@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::{Change, Session};
 use crate::hooks::{self, AccountOrService, AddressKind, Cx, Event, Requests, Responder};
-use crate::machine::{Machine, Step, Undo};
+use crate::machine::{Machine, SessionId, Step, Undo};
 use crate::ns;
 use crate::options::HostKind;
 use crate::pubsub::NodeContainer;
@@ -12,7 +12,12 @@ use crate::stanza::{Condition, Stanza};
 
 impl Session {
     /// Informs the features about an event, which can concern one client.
-    pub(super) fn notify_features(&mut self, sid: Option<u64>, event: &Event<'_>, step: &mut Step<'_, Self>) {
+    pub(super) fn notify_features(
+        &mut self,
+        sid: Option<SessionId>,
+        event: &Event<'_>,
+        step: &mut Step<'_, Self>,
+    ) {
         step.features.run_hooks(&mut Cx::new(AddressKind::Account, self, sid, step), event);
     }
 

@@ -50,7 +50,7 @@ use crate::events::sessions;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Cx, Event, FEATURES, FeatureChange, States};
 use crate::machine::{
-    ClusterTime, Env, Input, Machine, Order, RunningRequest, SocketId, Step, Undo, answers,
+    ClusterTime, Env, Input, Machine, Order, RunningRequest, SessionId, SocketId, Step, Undo, answers,
 };
 use crate::pubsub::Nodes;
 use crate::session::offline::OFFLINE;
@@ -90,7 +90,7 @@ pub struct Session {
     /// Messages that wait in the store.
     pub offline: Offline,
     /// The greatest number given to a session so far.
-    pub sid_last: u64,
+    pub sid_last: SessionId,
     /// Managed sessions that have expired recently.
     pub expired: Vec<stream_management::ExpiredResource>,
     /// The last number given to a message with copies in the queues of several clients.
@@ -116,31 +116,31 @@ pub enum Change {
     /// A resource was bound; `true`: of an anonymous account.
     Bound(Resource, bool),
     /// A resource is gone.
-    Unbound(u64),
+    Unbound(SessionId),
     /// A client's stream is managed from now on.
-    Managed(u64, SmQueue),
+    Managed(SessionId, SmQueue),
     /// The stanzas of a managed client were handled up to this number.
-    InboundHandled(u64, u32),
+    InboundHandled(SessionId, u32),
     /// A stanza was sent to the client.
-    Sent(u64, UnackedStanza),
+    Sent(SessionId, UnackedStanza),
     /// The client has handled the stanzas up to this number.
-    Acked(u64, u32),
+    Acked(SessionId, u32),
     /// A client without stream management has received the shared message with this number.
     SharedReceived(u64),
     /// A managed client has no connection.
-    Detached(u64, Detached),
+    Detached(SessionId, Detached),
     /// The client continues on this connection, and has handled the server's stanzas up to this number.
-    Attached(u64, SocketId, u32),
+    Attached(SessionId, SocketId, u32),
     /// The time limit for resumption of a session has passed.
     Expired(stream_management::ExpiredResource),
     /// Sessions that ended before this time are removed from the list.
     ExpiredPruned(ClusterTime),
     /// A resource has sent a presence: it is available with this priority, or `None`: unavailable.
-    Presence(u64, Option<(Stanza, i8)>),
+    Presence(SessionId, Option<(Stanza, i8)>),
     /// A resource has asked for the roster.
-    Interested(u64),
+    Interested(SessionId),
     /// A resource has sent directed presence there; `false`: unavailable presence.
-    Directed(u64, Jid, bool),
+    Directed(SessionId, Jid, bool),
     /// A roster item was set or removed.
     Item(BareJid, Option<Item>),
     /// A request for a subscription waits, or was answered.
@@ -160,7 +160,7 @@ pub enum Change {
     /// The state of a feature for the account has changed.
     Feature(FeatureChange),
     /// The state of a feature for a client has changed.
-    ClientFeature(u64, FeatureChange),
+    ClientFeature(SessionId, FeatureChange),
     /// A client has confirmed the offline messages up to this id.
     OfflineConfirmed(u64),
     /// No client has confirmed the offline messages after this id, so they will be sent again.
@@ -222,7 +222,7 @@ impl Machine for Session {
             roster: Roster::default(),
             requests: BTreeMap::new(),
             offline: Offline::default(),
-            sid_last: 0,
+            sid_last: SessionId::default(),
             expired: vec![],
             last_shared_number: 0,
             last_archive_id: 0,

@@ -8,7 +8,7 @@ use super::resources::BindRequest;
 use super::{Session, SmEvent};
 use crate::archive::ARCHIVE;
 use crate::hooks::{AddressKind, Cx, FeatureChange, State};
-use crate::machine::{Machine, SocketId, Step, ToSocket};
+use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
 use crate::stanza::Condition;
 use crate::store::Page;
 use crate::stream::StreamError;
@@ -47,7 +47,7 @@ impl Session {
     /// Executes the requests for a new resource. Returns `<bound/>` as text.
     pub(super) fn negotiate(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         requests: &str,
         oldest: Option<u64>,
         step: &mut Step<'_, Self>,
@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Ends the former session of the same client. Its resource has the same client part but another random part.
-    pub(super) fn end_previous_session(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn end_previous_session(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(name) = self.resource(sid).map(|resource| resource.jid.resource().as_str()) else { return };
         let same = self.resources.iter().filter(|other| other.sid != sid && other.is_of_client(name));
         for sid in same.map(|other| other.sid).collect::<Vec<_>>() {

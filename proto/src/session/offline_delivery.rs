@@ -10,7 +10,7 @@ use muster_backoff::Backoff;
 
 use super::negotiation::ReadsArchive;
 use super::{Change, Session};
-use crate::machine::{ClusterTime, Env, Machine, Step, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, SessionId, Step, ToSocket};
 use crate::session::offline::{OFFLINE, WAITING};
 use crate::stanza::Stanza;
 use crate::store::Page;
@@ -44,13 +44,13 @@ pub(super) struct OfflineDelivery {
     /// The time of the first of the failed queries.
     failed_since: ClusterTime,
     /// The delivery waits until a client has read most of its messages. These clients get the messages up to that id.
-    paused: Option<(Vec<u64>, u64)>,
+    paused: Option<(Vec<SessionId>, u64)>,
     /// The number of bytes that were sent since all messages were last confirmed.
     bytes: usize,
     /// The mean size of a message on the last page, in bytes.
     message_bytes: usize,
     /// Clients without stream management, each with the id of the last message that its connection must report as written.
-    awaited: Vec<(u64, u64)>,
+    awaited: Vec<(SessionId, u64)>,
     /// The id of the message that is being delivered.
     pub(super) id: u64,
 }
@@ -91,7 +91,7 @@ impl Session {
     }
 
     /// Continues the delivery: these clients get the messages up to that id.
-    fn deliver_offline_to(&mut self, first: Vec<u64>, until: u64, step: &mut Step<'_, Self>) {
+    fn deliver_offline_to(&mut self, first: Vec<SessionId>, until: u64, step: &mut Step<'_, Self>) {
         self.transient.delivery.is_active = self.offline.count > 0 && !first.is_empty();
         if !self.transient.delivery.is_active {
             return;
@@ -186,13 +186,13 @@ impl Session {
         &mut self,
         after: u64,
         messages: &[(u64, Vec<u8>)],
-        first: Vec<u64>,
+        first: Vec<SessionId>,
         until: u64,
         step: &mut Step<'_, Self>,
     ) {
         (self.transient.delivery.is_active, self.transient.delivery.retry_at) = (false, None);
         let all = self.message_receivers();
-        let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
+        let first: Vec<SessionId> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.last_sent != after {
             return self.deliver_offline(step); // the readers or the position changed during the query
         }
@@ -211,7 +211,7 @@ impl Session {
     }
 
     /// Whether a client has read most of its messages.
-    fn has_small_backlog(&self, sid: u64) -> bool {
+    fn has_small_backlog(&self, sid: SessionId) -> bool {
         let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
         managed.map_or(self.transient.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
     }
@@ -219,7 +219,7 @@ impl Session {
     fn deliver_page(
         &mut self,
         messages: &[(u64, Vec<u8>)],
-        first: &[u64],
+        first: &[SessionId],
         until: u64,
         step: &mut Step<'_, Self>,
     ) {
@@ -260,7 +260,7 @@ impl Session {
     }
 
     /// The messages up to that id were written to the connection of a client.
-    pub(super) fn on_written(&mut self, sid: u64, id: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn on_written(&mut self, sid: SessionId, id: u64, step: &mut Step<'_, Self>) {
         self.transient.delivery.awaited.retain(|(of, until)| *of != sid || *until > id);
         self.confirm_offline(id, step);
     }
@@ -304,7 +304,7 @@ impl Session {
     /// Whether a client may still confirm messages.
     fn is_awaited(&self) -> bool {
         let confirmed = self.offline.confirmed;
-        let is_there = |(sid, id): &(u64, u64)| *id > confirmed && self.resource(*sid).is_some();
+        let is_there = |(sid, id): &(SessionId, u64)| *id > confirmed && self.resource(*sid).is_some();
         let holds = |resource: &super::Resource| {
             let managed = resource.managed.as_ref();
             managed.is_some_and(|managed| managed.queue.iter().any(|queued| queued.offline_id > confirmed))
@@ -328,14 +328,14 @@ impl Session {
     }
 
     /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).
-    fn is_in_announced_archive(&self, sid: u64, message: &Stanza) -> bool {
+    fn is_in_announced_archive(&self, sid: SessionId, message: &Stanza) -> bool {
         let part = self.resource(sid).and_then(|client| client.features.get::<ReadsArchive>());
         let Some(&ReadsArchive(first, last)) = part else { return false };
         archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
     }
 
     /// The clients that get stored messages.
-    pub(super) fn message_receivers(&self) -> Vec<u64> {
+    pub(super) fn message_receivers(&self) -> Vec<SessionId> {
         self.resources
             .iter()
             .filter(|resource| resource.wants_messages())

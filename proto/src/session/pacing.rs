@@ -16,7 +16,7 @@ use jid::{BareJid, Jid};
 use super::client::verb;
 use super::{Change, Resource, Session};
 use crate::hooks::FeatureChange;
-use crate::machine::{ClusterTime, Env, Machine, Step, ToSocket};
+use crate::machine::{ClusterTime, Env, Machine, SessionId, Step, ToSocket};
 use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, PresenceType, Stanza};
 pub(super) use deferred::DeferredWork;
@@ -62,7 +62,12 @@ pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
 /// Stanzas of clients.
 impl Session {
     /// Returns a client's stanza if it can be handled now. Otherwise the stanza waits, or is refused because too many wait.
-    pub(super) fn pace(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) -> Option<Stanza> {
+    pub(super) fn pace(
+        &mut self,
+        sid: SessionId,
+        stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Option<Stanza> {
         if matches!(stanza.kind, Kind::Message(_)) {
             if !self.transient.windows.is_empty() {
                 self.flush_deferred_join(sid, &stanza, step);
@@ -85,7 +90,7 @@ impl Session {
         Some(stanza)
     }
 
-    fn defer(&mut self, sid: u64, stanza: &Stanza, is_in_debt: bool, step: &mut Step<'_, Self>) {
+    fn defer(&mut self, sid: SessionId, stanza: &Stanza, is_in_debt: bool, step: &mut Step<'_, Self>) {
         let all = self.resources.iter().filter_map(|client| client.features.get::<DeferredWork>());
         let points = if is_lasting(stanza) { self.cost_of(sid, stanza, step) } else { 0 };
         let (count, bytes, all_points) = all.fold((1, stanza.content_bytes(), points), |sum, deferred| {
@@ -111,14 +116,14 @@ impl Session {
     }
 
     /// A message never waits. So the stanzas that wait for its room are handled first, if the client joins it (RFC 6120 §10.1).
-    fn flush_deferred_join(&mut self, sid: u64, message: &Stanza, step: &mut Step<'_, Self>) {
+    fn flush_deferred_join(&mut self, sid: SessionId, message: &Stanza, step: &mut Step<'_, Self>) {
         let Some(to) = &message.to else { return };
         while let Some(index) = self.deferred(sid).and_then(|deferred| deferred.first_up_to_join(to)) {
             self.handle_deferred(sid, index, step);
         }
     }
 
-    fn handle_deferred(&mut self, sid: u64, index: usize, step: &mut Step<'_, Self>) {
+    fn handle_deferred(&mut self, sid: SessionId, index: usize, step: &mut Step<'_, Self>) {
         let stanza = self.deferred(sid).and_then(|deferred| deferred.stanza(index));
         self.change_deferred(sid, &DeferredChange::Remove(index), step);
         if let Some(stanza) = stanza {
@@ -128,7 +133,7 @@ impl Session {
     }
 
     /// Handles the deferred stanzas that have a lasting effect, because the session ends and they count as handled.
-    pub(super) fn finish_deferred(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn finish_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         for stanza in self.take_deferred(sid, step) {
             if is_lasting(&stanza) {
                 self.handle_client(sid, stanza, true, step);
@@ -137,7 +142,7 @@ impl Session {
     }
 
     /// Refuses the deferred stanzas of a client that has lost its access. It must not change anything, such as the password.
-    pub(super) fn refuse_deferred(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn refuse_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let stanzas = self.take_deferred(sid, step);
         if !stanzas.is_empty() {
             tracing::info!(
@@ -151,7 +156,7 @@ impl Session {
     }
 
     /// Removes the deferred stanzas of a client, and returns them.
-    fn take_deferred(&mut self, sid: u64, step: &mut Step<'_, Self>) -> Vec<Stanza> {
+    fn take_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Vec<Stanza> {
         let Some(deferred) = self.deferred(sid) else { return vec![] };
         let count = deferred.stanzas.len();
         let stanzas = (0..count).filter_map(|index| deferred.stanza(index)).collect();
@@ -160,7 +165,7 @@ impl Session {
     }
 
     /// Occupies a part of the client's window until a join or a query is answered.
-    fn expect_answer(&mut self, sid: u64, stanza: &Stanza, env: &Env<'_>) {
+    fn expect_answer(&mut self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) {
         let expected = match &stanza.id {
             _ if is_join(stanza) => Expected::JoinComplete,
             Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
@@ -194,7 +199,7 @@ impl Session {
         self.release_deferred(step);
     }
 
-    fn release_stanzas(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    fn release_stanzas(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while self.deferred(sid).is_some_and(|deferred| !deferred.stanzas.is_empty()) {
             let not_before = self.transient.windows.entry(sid).not_before;
             if not_before > step.now {
@@ -215,13 +220,13 @@ impl Session {
     }
 
     /// Whether the client may begin another join or query.
-    fn has_window(&mut self, sid: u64, step: &mut Step<'_, Self>) -> bool {
+    fn has_window(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
         self.transient.windows.get(sid).is_none_or(|window| window.load() < WINDOW)
             && self.has_read_enough(sid, step)
     }
 
     /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the connection continues the work.
-    fn has_read_enough(&mut self, sid: u64, step: &mut Step<'_, Self>) -> bool {
+    fn has_read_enough(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
         let Some(Resource { socket, managed, .. }) = self.resource(sid) else { return false };
         if let Some(managed) = managed {
             return managed.bytes <= self.unacked_bytes_max(step) / UNACKED_DIVISOR;
@@ -237,7 +242,7 @@ impl Session {
     }
 
     /// Whether the client has a deferred presence that changes its availability.
-    pub(super) fn has_deferred_broadcast(&self, sid: u64) -> bool {
+    pub(super) fn has_deferred_broadcast(&self, sid: SessionId) -> bool {
         let Some(deferred) = self.deferred(sid) else { return false };
         (0..deferred.stanzas.len()).filter_map(|index| deferred.stanza(index)).any(|stanza| {
             matches!(stanza.kind, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
@@ -245,11 +250,11 @@ impl Session {
         })
     }
 
-    fn deferred(&self, sid: u64) -> Option<&DeferredWork> {
+    fn deferred(&self, sid: SessionId) -> Option<&DeferredWork> {
         self.resource(sid)?.features.get()
     }
 
-    fn change_deferred(&mut self, sid: u64, change: &DeferredChange, step: &mut Step<'_, Self>) {
+    fn change_deferred(&mut self, sid: SessionId, change: &DeferredChange, step: &mut Step<'_, Self>) {
         self.commit(Change::ClientFeature(sid, FeatureChange::new::<DeferredWork>(change)), step);
     }
 }

@@ -6,7 +6,7 @@ use super::subscription::Verb;
 use super::{Change, ProbeScope, Resource, Session};
 use crate::classify::classify;
 use crate::hooks::{Cx, Event, Filter};
-use crate::machine::{Effect, Env, LostAddresses, Machine, Step};
+use crate::machine::{Effect, Env, LostAddresses, Machine, SessionId, Step};
 use crate::site::repair::is_check;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
@@ -22,7 +22,7 @@ impl Session {
     /// One of the account's clients has sent presence.
     pub(super) fn presence_out(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         kind: PresenceType,
         stanza: Stanza,
         step: &mut Step<'_, Self>,
@@ -44,7 +44,7 @@ impl Session {
     }
 
     /// Initial presence and its updates (§4.2, §4.4).
-    fn broadcast_available(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    fn broadcast_available(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let priority = priority(&stanza);
         let is_initial = self.resource(sid).is_some_and(|resource| !resource.is_available());
         self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), step);
@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// The probe of a client that needs the presence and the last items of contacts.
-    pub(super) fn probe_of(&mut self, sid: u64, step: &mut Step<'_, Self>) -> Stanza {
+    pub(super) fn probe_of(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Stanza {
         let mut probe = Stanza::presence(PresenceType::Probe);
         probe.from = self.resource(sid).map(|client| client.jid.clone().into());
         let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, step) };
@@ -78,7 +78,7 @@ impl Session {
     /// Unavailable presence, sent by the client itself or by the server for a lost client (§4.5).
     pub(super) fn broadcast_unavailable(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         stanza: &Stanza,
         by_itself: bool,
         step: &mut Step<'_, Self>,
@@ -110,7 +110,7 @@ impl Session {
     }
 
     /// A client is gone: the server sends unavailable presence for it (§4.5.2) and releases its resource.
-    pub(super) fn close(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn close(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         self.finish_deferred(sid, step);
         self.notify_features(Some(sid), &Event::Closing, step);
         let Some(resource) = self.resource(sid) else { return };
@@ -211,7 +211,7 @@ impl Session {
     pub(super) fn deliver_to_own_resources(
         &mut self,
         stanza: &Stanza,
-        without: Option<u64>,
+        without: Option<SessionId>,
         step: &mut Step<'_, Self>,
     ) {
         let own: Vec<_> = self
@@ -225,7 +225,7 @@ impl Session {
     }
 
     /// Delivers the presence of the account's other resources to a new resource.
-    fn send_own_presences(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    fn send_own_presences(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else { return };
         let others: Vec<_> = self
             .available()

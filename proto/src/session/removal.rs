@@ -7,7 +7,7 @@ use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
-use crate::machine::{Machine, SocketId, Step, ToSocket};
+use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
 use crate::pubsub::{self, Nodes};
 use crate::sasl::Credentials;
 use crate::stanza::{PresenceType, Stanza};
@@ -164,7 +164,7 @@ impl Session {
         self.commit(Change::Removed, step);
     }
 
-    pub(super) fn sids(&self) -> Vec<u64> {
+    pub(super) fn sids(&self) -> Vec<SessionId> {
         self.resources.iter().map(|resource| resource.sid).collect()
     }
 }

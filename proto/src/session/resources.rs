@@ -7,7 +7,7 @@ use super::pacing::belongs_to;
 use super::{Change, Session, stream_management};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
-use crate::machine::{Env, Machine, SessionRequest, SocketId, Step, ToSocket, store_error};
+use crate::machine::{Env, Machine, SessionId, SessionRequest, SocketId, Step, ToSocket, store_error};
 use crate::pubsub::Nodes;
 use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -23,7 +23,7 @@ pub const TOO_MANY_CLIENTS: &str = "Too many of your clients are connected. Plea
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Resource {
     /// The number of the session.
-    pub sid: u64,
+    pub sid: SessionId,
     /// The full JID.
     pub jid: FullJid,
     /// The connection.
@@ -82,7 +82,7 @@ impl Resource {
 
 impl Session {
     /// The resource with that session number.
-    pub fn resource(&self, sid: u64) -> Option<&Resource> {
+    pub fn resource(&self, sid: SessionId) -> Option<&Resource> {
         self.resources.iter().find(|resource| resource.sid == sid)
     }
 
@@ -224,7 +224,7 @@ impl Session {
         }
         // Session numbers rise over all owners of the account. So a late input for an old session never matches a new
         // one.
-        let sid = (step.date.0 * 1_000).max(self.sid_last + 1);
+        let sid = self.sid_last.next_at(step.date.0);
         let resource = Resource {
             sid,
             jid: jid.clone(),
@@ -248,7 +248,7 @@ impl Session {
     fn confirm_bind(
         &mut self,
         socket: SocketId,
-        sid: u64,
+        sid: SessionId,
         jid: FullJid,
         request: &BindRequest,
         step: &mut Step<'_, Self>,
@@ -259,7 +259,7 @@ impl Session {
     }
 
     /// Ends one stream and releases its resource.
-    pub(super) fn end(&mut self, sid: u64, reason: StreamError, step: &mut Step<'_, Self>) {
+    pub(super) fn end(&mut self, sid: SessionId, reason: StreamError, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_attached() {
             step.socket(resource.socket, ToSocket::End(reason));

@@ -4,7 +4,7 @@ use super::closing::Closing;
 use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, FeatureChange, Responder};
-use crate::machine::{ClusterTime, Machine, SocketId, Step, Timestamp, ToSocket};
+use crate::machine::{ClusterTime, Incarnation, Machine, SessionId, SocketId, Step, Timestamp, ToSocket};
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
@@ -23,7 +23,7 @@ impl Session {
     /// Handles an event of a managed client in the order of its stanzas.
     pub(super) fn handle_sm_event(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         socket: SocketId,
         event: SmEvent,
         step: &mut Step<'_, Self>,
@@ -54,7 +54,7 @@ impl Session {
         }
     }
 
-    fn handle_managed_event(&mut self, sid: u64, event: SmEvent, step: &mut Step<'_, Self>) {
+    fn handle_managed_event(&mut self, sid: SessionId, event: SmEvent, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else { return };
         match event {
@@ -75,7 +75,7 @@ impl Session {
     }
 
     /// All effects of the client's stanzas up to that number are safe, so they count as handled.
-    pub fn mark_handled(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+    pub fn mark_handled(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         if self.managed(sid).is_some_and(|(_, managed)| managed.can_count(number)) {
             self.commit(Change::InboundHandled(sid, number), step);
         }
@@ -85,7 +85,7 @@ impl Session {
     /// not written yet.
     pub(super) fn reattach(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         socket: SocketId,
         last_written: Option<u32>,
         step: &mut Step<'_, Self>,
@@ -103,7 +103,7 @@ impl Session {
     /// Starts management of a client's stream, unless it is managed already. Returns the answer for the connection.
     pub(super) fn enable(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         resume: bool,
         max: Option<u32>,
         step: &mut Step<'_, Self>,
@@ -121,7 +121,7 @@ impl Session {
     }
 
     /// The answer to a client whose stream is now managed.
-    fn enabled(&self, sid: u64, managed: &SmQueue, step: &Step<'_, Self>) -> ToSocket {
+    fn enabled(&self, sid: SessionId, managed: &SmQueue, step: &Step<'_, Self>) -> ToSocket {
         let id = managed.is_resumable().then(|| stream_management::resumption_id(sid, managed.nonce));
         let id = id.map(|id| match self.anonymous {
             true => stream_management::guest_id(&id, &self.address, &step.options.sasl_secret.current()),
@@ -130,7 +130,7 @@ impl Session {
         ToSocket::Enabled { id, max: managed.resume_seconds_max }
     }
 
-    fn acked(&mut self, sid: u64, h: u32, step: &mut Step<'_, Self>) {
+    fn acked(&mut self, sid: SessionId, h: u32, step: &mut Step<'_, Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         match managed.newly_acked(h) {
             Ok(0) => {}
@@ -209,7 +209,7 @@ impl Session {
     }
 
     /// Confirms the resumption, and then sends all unacknowledged stanzas in order.
-    fn replay(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    fn replay(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resource(sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
         let domain = self.address.domain().as_str();
@@ -218,7 +218,7 @@ impl Session {
             |queued: &UnackedStanza| with_delay(queued.stanza.clone(), domain, clocks.date_of(queued.at));
         managed.replay((sid, resource.jid.clone()), socket, late, step);
         tracing::debug!(
-            sid,
+            sid = sid.0,
             h = managed.inbound_handled,
             again = managed.queue.len(),
             now = step.now.0,
@@ -238,7 +238,7 @@ impl Session {
     }
 
     /// All connections of that node are lost.
-    pub(super) fn node_lost(&mut self, node: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn node_lost(&mut self, node: Incarnation, step: &mut Step<'_, Self>) {
         let lost = self.resources.iter().filter(|resource| resource.socket.node == node);
         for socket in lost.map(|resource| resource.socket).collect::<Vec<_>>() {
             self.closed(socket, true, step);
@@ -246,7 +246,7 @@ impl Session {
     }
 
     /// A client has lost its connection and can resume for a limited time.
-    fn detach(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    fn detach(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else { return };
         if !managed.is_resumable() {
             return self.close(sid, step);
@@ -263,7 +263,7 @@ impl Session {
     }
 
     /// Ends a session whose timeout has passed, or whose queue has exceeded its limit.
-    pub(super) fn expire(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn expire(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         if managed.is_attached() {
             step.socket(socket, sm_queue::overflow());
@@ -317,7 +317,7 @@ impl Session {
 
     /// The sessions without a connection. A session whose stanzas wait for the store expires later, because its client would send
     /// them again in a new session.
-    fn detached(&self) -> impl Iterator<Item = (u64, Detached)> {
+    fn detached(&self) -> impl Iterator<Item = (SessionId, Detached)> {
         self.resources.iter().filter_map(|resource| {
             let managed = resource.managed.as_ref()?;
             let mut detached = managed.detached?;
@@ -328,7 +328,7 @@ impl Session {
         })
     }
 
-    pub(super) fn managed(&self, sid: u64) -> Option<(SocketId, &SmQueue)> {
+    pub(super) fn managed(&self, sid: SessionId) -> Option<(SocketId, &SmQueue)> {
         let resource = self.resource(sid)?;
         Some((resource.socket, resource.managed.as_deref()?))
     }

@@ -12,7 +12,7 @@ use crate::accounts::references::is_local;
 use crate::classify::classify;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, State};
-use crate::machine::{ClusterTime, Effect, Env, Machine, Step};
+use crate::machine::{ClusterTime, Effect, Env, Machine, SessionId, Step};
 use crate::site::SiteId;
 use crate::site::repair::{CHECK_ID, REMOVED_ID, Repair, RepairStep, check};
 use crate::stanza::{Kind, PresenceType, Stanza};
@@ -188,7 +188,7 @@ impl Session {
     }
 
     /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of the client's rooms at a site.
-    pub(super) fn begin_joined_rooms(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn begin_joined_rooms(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(client) = self.resource(sid).filter(|client| client.joined_rooms().is_none()) else {
             return;
         };
@@ -211,7 +211,7 @@ impl Session {
     /// Records a presence that these clients are about to get. `false`: the presence tells them nothing, and is dropped.
     pub(super) fn track_presence(
         &mut self,
-        sids: &[u64],
+        sids: &[SessionId],
         presence: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> bool {
@@ -251,7 +251,7 @@ impl Session {
     }
 
     /// Keeps the directed presence of a client to an account of another site, so that a repair can repeat it.
-    pub(super) fn keep_directed(&mut self, sid: u64, presence: &Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn keep_directed(&mut self, sid: SessionId, presence: &Stanza, step: &mut Step<'_, Self>) {
         let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else { return };
         if !is_local(&to.to_bare(), step.options) || step.options.is_here(to) {
             return;
@@ -265,14 +265,14 @@ impl Session {
     }
 
     /// Records that a client sends probes now. A cut can drop them.
-    pub(super) fn note_probe(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn note_probe(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         if step.options.sites.is_enabled() && self.roster.len_max() > 0 {
             let now = step.now;
             self.change_client::<ProbedAt>(sid, &now, step);
         }
     }
 
-    fn change_client<S: State>(&mut self, sid: u64, change: &S::Change, step: &mut Step<'_, Self>) {
+    fn change_client<S: State>(&mut self, sid: SessionId, change: &S::Change, step: &mut Step<'_, Self>) {
         self.commit(Change::ClientFeature(sid, FeatureChange::new::<S>(change)), step);
     }
 }

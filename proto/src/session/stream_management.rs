@@ -5,7 +5,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use crate::machine::ClusterTime;
+use crate::machine::{ClusterTime, SessionId};
 use crate::sasl::Hash;
 use crate::sasl::device_passwords::ID_START;
 use crate::stanza::Stanza;
@@ -55,7 +55,7 @@ impl SmEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiredResource {
     /// The session's number.
-    pub sid: u64,
+    pub sid: SessionId,
     /// See [`SmQueue::nonce`](crate::sm_queue::SmQueue::nonce).
     pub nonce: u64,
     /// The number of handled stanzas of the client.
@@ -65,8 +65,8 @@ pub struct ExpiredResource {
 }
 
 /// The id for resumption. Clients do not interpret it, and it is only valid for this account.
-pub fn resumption_id(sid: u64, nonce: u64) -> String {
-    STANDARD.encode([sid.to_be_bytes(), nonce.to_be_bytes()].concat())
+pub fn resumption_id(sid: SessionId, nonce: u64) -> String {
+    STANDARD.encode([sid.0.to_be_bytes(), nonce.to_be_bytes()].concat())
 }
 
 /// Extends a resumption id to `id.signature.localpart`. The result is a guest's only credential.
@@ -85,11 +85,11 @@ pub(crate) fn guest_of(id: &str, domain: &str, secret: &[u8; 32]) -> Option<Bare
 }
 
 /// The number of the session and the nonce in an id. The id of a device password or the parts of a guest can follow.
-pub fn parse_resumption_id(id: &str) -> Option<(u64, u64)> {
+pub fn parse_resumption_id(id: &str) -> Option<(SessionId, u64)> {
     let bytes: [u8; 16] =
         STANDARD.decode(id.split([ID_START, GUEST_SEPARATOR]).next()?).ok()?.try_into().ok()?;
     let both = u128::from_be_bytes(bytes);
-    Some((u64::try_from(both >> 64).ok()?, u64::try_from(both & u128::from(u64::MAX)).ok()?))
+    Some((SessionId(u64::try_from(both >> 64).ok()?), u64::try_from(both & u128::from(u64::MAX)).ok()?))
 }
 
 #[cfg(test)]
@@ -98,10 +98,18 @@ mod tests {
 
     #[test]
     fn an_id_round_trips_and_malformed_ids_are_rejected() {
-        assert_eq!(parse_resumption_id(&resumption_id(5, u64::MAX)), Some((5, u64::MAX)));
-        for other in
-            ["", "=", "AAAA", "juliet", &resumption_id(1, 2)[1..], &format!("{}AA", resumption_id(1, 2))]
-        {
+        assert_eq!(
+            parse_resumption_id(&resumption_id(SessionId(5), u64::MAX)),
+            Some((SessionId(5), u64::MAX))
+        );
+        for other in [
+            "",
+            "=",
+            "AAAA",
+            "juliet",
+            &resumption_id(SessionId(1), 2)[1..],
+            &format!("{}AA", resumption_id(SessionId(1), 2)),
+        ] {
             assert_eq!(parse_resumption_id(other), None, "{other}");
         }
     }

@@ -8,7 +8,7 @@ use jid::BareJid;
 use super::subscription::{State, Verb};
 use super::{Item, Session};
 use crate::hooks::Event;
-use crate::machine::{Env, Step};
+use crate::machine::{Env, SessionId, Step};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
 
@@ -30,7 +30,7 @@ impl Session {
     /// Handles a subscription stanza from a client of the user to a contact.
     pub(super) fn subscription_out(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         verb: Verb,
         mut stanza: Stanza,
         step: &mut Step<'_, Self>,

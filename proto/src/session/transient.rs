@@ -10,7 +10,7 @@ use super::shared_groups::GroupProgress;
 use super::unacked::SharedDelivery;
 use crate::archive;
 use crate::hooks::{Requests, Transient};
-use crate::machine::{ClusterTime, Effect, Step, Then, Timestamp};
+use crate::machine::{ClusterTime, Effect, SessionId, Step, Then, Timestamp};
 use crate::stanza::Stanza;
 
 /// Operations in progress. They are not part of the account's state, so replicas do not have them.
@@ -35,7 +35,7 @@ pub(crate) struct TransientState {
     /// The message that is being delivered to several clients.
     pub(super) share: Option<SharedDelivery>,
     /// Sessions whose queue exceeds its limit. They end with this step.
-    pub(super) overflowing: Vec<u64>,
+    pub(super) overflowing: Vec<SessionId>,
     /// Whether the machine comes from the store and has not finished its first input. The load began after that input was sent.
     pub(super) is_just_loaded: bool,
     /// The state of features that is not replicated.
@@ -128,7 +128,7 @@ impl Session {
     }
 
     /// An answer to a client of this account is delivered directly. So it stays in order with roster pushes.
-    fn sid_of_answered(&self, stanza: &Stanza) -> Option<u64> {
+    fn sid_of_answered(&self, stanza: &Stanza) -> Option<SessionId> {
         let to = stanza.to.as_ref().filter(|_| stanza.is_answer())?;
         self.resources.iter().find(|resource| resource.jid == *to).map(|resource| resource.sid)
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::delivery::carbon_original;
 use super::{Change, Session};
-use crate::machine::{Clocks, Env, Machine, Step, ToSocket};
+use crate::machine::{Clocks, Env, Machine, SessionId, Step, ToSocket};
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::with_delay;
 use crate::sm_queue::{self, SmQueue, UnackedStanza};
@@ -40,7 +40,7 @@ impl Session {
     }
 
     /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
-    pub fn write(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub fn write(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         if step.features.withholds(self, &stanza, step) {
             return;
         }
@@ -66,7 +66,7 @@ impl Session {
 
     /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not confirm the message that is
     /// being delivered in this step.
-    pub fn write_held(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub fn write_held(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let current = (self.transient.share.take(), std::mem::take(&mut self.transient.delivery.id));
         self.write(sid, stanza, step);
         (self.transient.share, self.transient.delivery.id) = current;
@@ -74,7 +74,7 @@ impl Session {
 
     /// Removes the stanzas that a resuming client may not get any more. The client has received none of its queue, so the
     /// other stanzas can have new numbers.
-    pub(super) fn remove_withheld(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn remove_withheld(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else { return };
         let is_withheld = |queued: &&UnackedStanza| step.features.withholds(self, &queued.stanza, step);
         let (withheld, others): (Vec<_>, Vec<_>) = managed.queue.iter().partition(is_withheld);
@@ -95,7 +95,7 @@ impl Session {
         sm_queue::bytes_max(clients, &env.options.limits)
     }
 
-    fn is_queue_overflowing(&self, sid: u64, env: &Env<'_>) -> bool {
+    fn is_queue_overflowing(&self, sid: SessionId, env: &Env<'_>) -> bool {
         let bytes_max = self.unacked_bytes_max(env);
         self.managed(sid).is_some_and(|(_, managed)| {
             managed.overflows(bytes_max, (0, 0), env)

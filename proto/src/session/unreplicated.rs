@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, ProbeScope, Session};
 use crate::hooks::{FeatureChange, Features, State};
-use crate::machine::{Env, Machine, Out, SocketCopy, SocketId, Step, Then, UnreplicatedOutput};
+use crate::machine::{Env, Machine, Out, SessionId, SocketCopy, SocketId, Step, Then, UnreplicatedOutput};
 use crate::pubsub::last;
 use crate::sm_queue::{DELIVERED_ELSEWHERE, UnackedStanza, is_ahead};
 use crate::stanza::{Facts, Kind, PresenceType, Stanza};
@@ -28,7 +28,7 @@ impl State for StalePresence {
 }
 
 /// The number of a session, and its connection.
-pub type Client = (u64, SocketId);
+pub type Client = (SessionId, SocketId);
 
 impl Session {
     /// The managed clients that have a connection.
@@ -43,7 +43,7 @@ impl Session {
         out: &Out<Self>,
         clients: &[Client],
     ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
-        let has_copy = |sid: &u64| clients.iter().any(|client| client.0 == *sid);
+        let has_copy = |sid: &SessionId| clients.iter().any(|client| client.0 == *sid);
         let mut derivable = 0..out.derivable;
         let may_wait = out.changes.iter().all(|change| match change {
             Change::Sent(sid, queued) => has_copy(sid) && queued.ends_with_session(),
@@ -105,7 +105,11 @@ impl Session {
     /// Completes the replica of a dead owner, before a new backup node gets it. Returns the work for a later step.
     ///
     /// A session whose copy is missing ends, because its counters are unknown.
-    pub fn recover(&mut self, copies: Vec<(u64, Option<SocketCopy>)>, features: &Features) -> Then<Self, ()> {
+    pub fn recover(
+        &mut self,
+        copies: Vec<(SessionId, Option<SocketCopy>)>,
+        features: &Features,
+    ) -> Then<Self, ()> {
         let (confirmed, mut lost) = (self.offline.confirmed, Vec::new());
         for (sid, copy) in copies {
             if copy.and_then(|copy| self.apply_copy(sid, copy)).is_none() {
@@ -130,7 +134,7 @@ impl Session {
     }
 
     /// `None`: stanzas are missing between the replica and the copy.
-    fn apply_copy(&mut self, sid: u64, copy: SocketCopy) -> Option<()> {
+    fn apply_copy(&mut self, sid: SessionId, copy: SocketCopy) -> Option<()> {
         copy.acked.into_iter().for_each(|h| self.apply(Change::Acked(sid, h)));
         let managed = self.resources.iter_mut().find(|client| client.sid == sid)?.managed.as_mut()?;
         if let Some(handled) = copy.handled.filter(|handled| is_ahead(*handled, managed.inbound_handled)) {
@@ -147,7 +151,7 @@ impl Session {
     }
 
     /// Whether the next owner's probe would replace this stanza for an inactive client.
-    pub fn can_probe_for(&self, sid: u64, stanza: &Stanza, step: &Step<'_, Self>) -> bool {
+    pub fn can_probe_for(&self, sid: SessionId, stanza: &Stanza, step: &Step<'_, Self>) -> bool {
         let is_local_contact = |from: &jid::Jid, env: &Env<'_>| {
             let contact = from.to_bare();
             env.options.domain(contact.domain().as_str()).is_some()
@@ -164,7 +168,7 @@ impl Session {
     }
 
     /// A client has become active. It probes its contacts if a failover may have lost their presence.
-    pub(super) fn refresh_presence(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn refresh_presence(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(client) = self.resource(sid).filter(|it| it.features.get::<StalePresence>().is_some())
         else {
             return;

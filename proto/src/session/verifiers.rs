@@ -9,7 +9,7 @@ use subtle::ConstantTimeEq;
 use super::stream_management::resumption_id;
 use super::{Change, Session};
 use crate::hooks::{FeatureChange, State};
-use crate::machine::{Machine, Step};
+use crate::machine::{Machine, SessionId, Step};
 use crate::ns;
 use crate::sasl::verifier::{Verifier, VerifierAnswer, VerifierQuery, WantedVerifier};
 use crate::stanza::{IqType, Stanza};
@@ -35,7 +35,7 @@ impl State for KeptVerifier {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum VerifierRequest {
     /// Keep the verifier with the session of this number.
-    Keep(u64, Verifier),
+    Keep(SessionId, Verifier),
     /// Search a verifier. See [`read_answer`].
     Find(VerifierQuery),
 }

@@ -27,8 +27,8 @@ use crate::accounts::stored::CREDENTIALS;
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{
-    self, Clocks, Connect, Effect, Env, LostAddresses, Machine, OnPersisted, OnReply, Order, Resumption,
-    SocketId, Step, Timestamp, ToSocket,
+    self, Clocks, Connect, Effect, Env, Incarnation, LostAddresses, Machine, OnPersisted, OnReply, Order,
+    Resumption, SessionId, SocketId, Step, Timestamp, ToSocket,
 };
 use crate::options::Options;
 use crate::pubsub::PubsubNode;
@@ -85,7 +85,7 @@ struct Socket {
     address: Option<BareJid>,
     /// The request that opened its session.
     request: Option<machine::SessionRequest>,
-    bound: Option<(u64, FullJid)>,
+    bound: Option<(SessionId, FullJid)>,
     inbox: Vec<ToSocket>,
     counted: Option<SmCounts>,
     resumed: Option<Result<Resumption, Option<u32>>>,
@@ -111,7 +111,7 @@ enum Event {
 }
 
 /// The session and the number of a managed client's stanza.
-fn counted(input: &machine::Input) -> Option<(u64, u32)> {
+fn counted(input: &machine::Input) -> Option<(SessionId, u32)> {
     let machine::Input::SmEvent { sid, event, .. } = input else { return None };
     let (session::SmEvent::Stanza(number, _) | session::SmEvent::Answered(number, _)) = event else {
         return None;
@@ -436,7 +436,7 @@ impl World {
 impl Client {
     /// The id of the connection. All test clients are on node 1.
     fn socket(self) -> SocketId {
-        SocketId { node: 1, number: self.0 as u64 }
+        SocketId { node: Incarnation(1), number: self.0 as u64 }
     }
 }
 

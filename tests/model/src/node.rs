@@ -1,14 +1,14 @@
 //! One node of the model. It gives events to the state machines and performs their actions, as `actors` does in the server.
 
 use muster_cluster::handover::{Action, Conditions, Handover, Route, Source, Transfer};
-use muster_cluster::{Incarnation, ReplicaSet};
+use muster_cluster::{Epoch, Incarnation, ReplicaSet};
 
 use crate::world::{Changes, Delivery, Message, World};
 use crate::{Fence, Scenario};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Node {
-    pub epoch: u64,
+    pub epoch: Epoch,
     pub handover: Handover,
     pub entity: Option<Entity>,
     /// The replica, with the owner that has sent it.
@@ -44,11 +44,11 @@ impl Entity {
 }
 
 impl Node {
-    pub fn dead(epoch: u64, was_settled: bool) -> Self {
+    pub fn dead(epoch: Epoch, was_settled: bool) -> Self {
         Self { epoch, was_settled, ..Self::default() }
     }
 
-    pub fn conditions(&self, acknowledged_epoch: u64) -> Conditions {
+    pub fn conditions(&self, acknowledged_epoch: Epoch) -> Conditions {
         Conditions {
             applied_epoch: self.epoch,
             acknowledged_epoch,
@@ -117,8 +117,8 @@ impl Step<'_> {
     pub fn apply_view(&mut self) {
         let me = self.me;
         let old = self.world.view_of(me).clone();
-        self.node().epoch += 1;
-        let epoch = self.node().epoch;
+        let epoch = self.node().epoch.next();
+        self.node().epoch = epoch;
         let new = self.world.view_of(me).clone();
         let others = Vec::from_iter(self.world.others(me).map(incarnation));
         let is_moved = old.owner() != new.owner();
@@ -150,7 +150,7 @@ impl Step<'_> {
         }
 
         if is_moved && old.owner() == me {
-            self.node().handover.depart(epoch - 1, epoch, incarnation(new.owner()));
+            self.node().handover.depart(epoch.previous(), epoch, incarnation(new.owner()));
         }
         self.tell_to_leave();
         self.replicate(false);
@@ -182,7 +182,8 @@ impl Step<'_> {
     /// Performs the actions that are due.
     pub fn advance(&mut self) {
         let has_barrier = self.scenario.has(Fence::ViewAck);
-        let acknowledged_epoch = if has_barrier { self.world.acknowledged_epoch(self.me) } else { u64::MAX };
+        let acknowledged_epoch =
+            if has_barrier { self.world.acknowledged_epoch(self.me) } else { Epoch::MAX };
 
         loop {
             let conditions = self.node().conditions(acknowledged_epoch);
@@ -324,7 +325,7 @@ impl Step<'_> {
         }
     }
 
-    fn release(&mut self, before: u64, to: Option<Incarnation>) {
+    fn release(&mut self, before: Epoch, to: Option<Incarnation>) {
         let mut released =
             Vec::from_iter(self.node().parked.extract_if(.., |(_, it)| it.first_epoch < before));
         released.sort_by_key(|(_, delivery)| delivery.first_epoch);

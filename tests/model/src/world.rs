@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use muster_cluster::handover::{Action, Transfer};
-use muster_cluster::{Incarnation, Lsn, State};
+use muster_cluster::{Epoch, Incarnation, Lsn, State};
 
 use crate::Scenario;
 use crate::node::{Entity, Node, Step};
@@ -46,7 +46,7 @@ impl View {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Delivery {
     pub number: u8,
-    pub first_epoch: u64,
+    pub first_epoch: Epoch,
 }
 
 /// A message on a link.
@@ -99,7 +99,7 @@ pub struct World {
     /// The sender, if there is one, is the last node.
     pub nodes: Vec<Node>,
     /// For each pair of nodes, the messages in order. Each has the epoch of its sender.
-    links: Vec<VecDeque<(u64, Message)>>,
+    links: Vec<VecDeque<(Epoch, Message)>>,
     /// The changes whose effects were released. The store has them.
     pub committed: Changes,
     pub sent: u8,
@@ -144,7 +144,7 @@ impl World {
 
     /// The view that a node has applied.
     pub fn view_of(&self, node: usize) -> &View {
-        &self.views[self.nodes[node].epoch as usize]
+        &self.views[self.nodes[node].epoch.0 as usize]
     }
 
     /// The other active members by that view.
@@ -152,19 +152,23 @@ impl World {
         (0..self.nodes.len()).filter(move |other| *other != node && self.view_of(node).is_active(*other))
     }
 
-    fn link(&self, from: usize, to: usize) -> &VecDeque<(u64, Message)> {
+    fn last_epoch(&self) -> Epoch {
+        Epoch(self.views.len() as u64 - 1)
+    }
+
+    fn link(&self, from: usize, to: usize) -> &VecDeque<(Epoch, Message)> {
         &self.links[from * self.nodes.len() + to]
     }
 
-    pub fn link_mut(&mut self, from: usize, to: usize) -> &mut VecDeque<(u64, Message)> {
+    pub fn link_mut(&mut self, from: usize, to: usize) -> &mut VecDeque<(Epoch, Message)> {
         &mut self.links[from * self.nodes.len() + to]
     }
 
     /// The newest epoch whose acknowledgement can have reached a node from all members. It follows their older messages.
-    pub fn acknowledged_epoch(&self, node: usize) -> u64 {
+    pub fn acknowledged_epoch(&self, node: usize) -> Epoch {
         let of =
             |other: usize| self.link(other, node).front().map_or(self.nodes[other].epoch, |first| first.0);
-        self.others(node).map(of).fold(self.nodes[node].epoch, u64::min)
+        self.others(node).map(of).fold(self.nodes[node].epoch, Epoch::min)
     }
 
     fn live_nodes(&self) -> impl Iterator<Item = usize> {
@@ -207,7 +211,7 @@ impl World {
     pub fn protocol_events(&self, events: &mut Vec<Event>) {
         for me in self.live_nodes() {
             let node = &self.nodes[me];
-            if node.epoch + 1 < self.views.len() as u64 {
+            if node.epoch < self.last_epoch() {
                 events.push(Event::ApplyView(me));
             }
             for from in 0..self.nodes.len() {
@@ -286,7 +290,7 @@ impl World {
         if state == State::Down {
             self.faults_left -= 1;
             let Node { epoch, handover, .. } = &self.nodes[node];
-            let was_settled = *epoch + 1 == self.views.len() as u64 && !handover.is_arriving();
+            let was_settled = *epoch == self.last_epoch() && !handover.is_arriving();
             self.nodes[node] = Node::dead(*epoch, was_settled);
             for from in 0..self.nodes.len() {
                 self.link_mut(from, node).clear();

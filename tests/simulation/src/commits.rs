@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_cluster::Epoch;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ struct CommitsState {
 #[derive(Default)]
 struct LastCommits {
     /// The highest epoch of a commit.
-    epoch: u64,
+    epoch: Epoch,
     /// The nodes that committed in this epoch, in order. After a handover the old owner can complete what it had
     /// started, but must not start anything.
     by: Vec<HostId>,
@@ -33,7 +34,7 @@ struct LastCommits {
 
 impl Commits {
     /// Notes that a node commits for an address, with the epoch of its view.
-    pub fn note(&self, kind: &'static str, address: &str, by: HostId, epoch: u64) {
+    pub fn note(&self, kind: &'static str, address: &str, by: HostId, epoch: Epoch) {
         let mut known = self.0.lock();
         let now = Instant::now();
         // Every site holds stanzas for a moving address.
@@ -90,14 +91,14 @@ mod tests {
     fn who_was_put_down_must_not_commit_again() {
         let commits = Commits::default();
         for (by, epoch) in [(0, 3), (0, 4), (1, 4), (1, 5), (1, 5), (2, 7)] {
-            commits.note("session", "u0", by, epoch);
+            commits.note("session", "u0", by, Epoch(epoch));
         }
         assert!(commits.faults().is_empty());
-        commits.note("room", "u0", 0, 4);
+        commits.note("room", "u0", 0, Epoch(4));
         assert!(commits.faults().is_empty(), "another machine");
-        commits.note("session", "u0", 0, 4);
-        commits.note("session", "u0", 0, 7);
-        commits.note("session", "u0", 2, 7);
+        commits.note("session", "u0", 0, Epoch(4));
+        commits.note("session", "u0", 0, Epoch(7));
+        commits.note("session", "u0", 2, Epoch(7));
         assert_eq!(commits.faults().len(), 2);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
-use muster_cluster::{GossipReport, NodeId, Slot};
+use muster_cluster::{Epoch, GossipReport, NodeId, Slot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -227,13 +227,13 @@ impl Environment for NodeEnvironment {
         Box::pin(async move { Box::new(network.accept(at, Port::Links).await) as Box<dyn Pipe> })
     }
 
-    fn commits(&self, kind: &'static str, address: &str, epoch: u64) {
+    fn commits(&self, kind: &'static str, address: &str, epoch: Epoch) {
         self.commits.note(kind, address, self.place, epoch);
     }
 
     fn adopts(&self, kind: &'static str, address: &str) {
         self.commits.note_handover(kind, address, self.place);
-        self.writers.note_handover("slot", &Slot::of(address.as_bytes()).0.to_string(), self.place);
+        self.writers.note_handover("slot", &Slot::of(address.as_bytes()).to_string(), self.place);
     }
 
     fn counts_messages(&self) -> bool {

@@ -483,7 +483,7 @@ pub(crate) async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
 pub(crate) fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
     let nodes = &scene.nodes;
     let all: Vec<_> = (0..nodes.count()).filter_map(|place| nodes.status(place)).collect();
-    let epochs: Vec<u64> = all.iter().map(|status| status.epoch).collect();
+    let epochs: Vec<u64> = all.iter().map(|status| status.epoch.0).collect();
     note!(scene.history, "epochs {epochs:?}");
     if epochs.windows(2).any(|two| two[0] != two[1]) {
         oracle.fault(Invariant::ViewConverges, &format!("epochs {epochs:?}"));

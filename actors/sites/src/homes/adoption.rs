@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_actors::now;
+use muster_cluster::Epoch;
 use muster_proto::accounts::REMOVALS;
 use muster_proto::invitations::RESERVATIONS;
 use muster_proto::machine::Timestamp;
@@ -54,7 +55,7 @@ impl Homes {
     }
 
     /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet, or rooms move to it.
-    pub(super) fn running_rooms(&self) -> Option<(u64, Vec<BareJid>)> {
+    pub(super) fn running_rooms(&self) -> Option<(Epoch, Vec<BareJid>)> {
         let (epoch, mut rooms) = (self.membership.epoch(), vec![]);
         if !self.options.sites.is_enabled() || self.handovers.arriving_count() > 0 {
             return None;

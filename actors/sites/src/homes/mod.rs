@@ -181,7 +181,7 @@ impl Homes {
 
     /// Whether this node has a lease and all entities of this slot.
     fn holds_slot(&self, (role, slot): (Role, Slot)) -> bool {
-        self.membership.owns(role, slot) && !self.cluster.is_fenced() && !self.handovers.awaits(role, slot.0)
+        self.membership.owns(role, slot) && !self.cluster.is_fenced() && !self.handovers.awaits(role, slot)
     }
 
     fn holds_address(&self, address: &BareJid) -> bool {

@@ -9,7 +9,7 @@ use muster_actors::extension::DeliveryContext;
 use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::storage::Batch;
-use muster_cluster::{Slot, simulation};
+use muster_cluster::{Epoch, Slot, simulation};
 use muster_proto::machine::Timestamp;
 use muster_proto::site::homes::decisions::RETRY;
 use muster_proto::site::homes::moves::{Move, MoveStep};
@@ -59,9 +59,9 @@ impl Request for ListRooms {
     const NAME: &'static str = "running-rooms";
     const TIME_MAX: Duration = NODE_TIME_MAX;
     type State = Homes;
-    type Response = Option<(u64, Vec<BareJid>)>;
+    type Response = Option<(Epoch, Vec<BareJid>)>;
 
-    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Option<(u64, Vec<BareJid>)>, String> {
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Option<(Epoch, Vec<BareJid>)>, String> {
         Ok(homes.running_rooms())
     }
 }

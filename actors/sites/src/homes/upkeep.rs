@@ -134,7 +134,7 @@ impl Homes {
             return Ok(Usage::Stored);
         }
         let is_needed = if is_room {
-            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1.0, address);
+            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1, address);
             is_running || !self.holds_address(address)
         } else {
             let reservation = RESERVATIONS.get(address.domain().as_str(), address.as_str());

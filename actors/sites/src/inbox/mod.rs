@@ -144,7 +144,7 @@ struct InboxTask {
     handle: Arc<InboxHandle>,
     began: Instant,
     /// The incarnation of this node. A node that joins again has dropped the open entries.
-    incarnation: u64,
+    incarnation: Incarnation,
 }
 
 /// By the bare address of a receiver: the ids of the last messages that it had stored.
@@ -175,7 +175,7 @@ fn can_run_inbox(local: &LocalSite) -> bool {
     let table = local.membership.table();
     let has_owners = table.owner(Role::Sessions, Slot(0)).is_some();
     // A joining member can lack a link for any time, so a new inbox does not wait for it.
-    let is_active = table.member_of(Incarnation(local.membership.me())).is_some_and(Member::is_active);
+    let is_active = table.member_of(local.membership.me()).is_some_and(Member::is_active);
 
     has_owners && is_active && local.homes.knows_homes() && !local.cluster.is_fenced()
 }
@@ -509,7 +509,7 @@ mod tests {
                     partition: Partition(0),
                     handle: Arc::default(),
                     began: Instant::now(),
-                    incarnation: 7,
+                    incarnation: Incarnation(7),
                 };
                 let (stream, mut outbox) = tokio::io::duplex(1_024);
 

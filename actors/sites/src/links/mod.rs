@@ -331,7 +331,7 @@ impl Links {
     /// The reports of the links of each node that answers within two seconds, with the name of the node.
     pub async fn site_link_reports(&self) -> Vec<(String, Vec<LinkReport>)> {
         let ask = async |member: &Member| {
-            Some((member.node.to_string(), self.requests.ask(member.incarnation.0, &ReportLinks).await.ok()?))
+            Some((member.node.to_string(), self.requests.ask(member.incarnation, &ReportLinks).await.ok()?))
         };
         let table = self.membership.table();
         let members = table.view().members.iter().filter(|member| member.state != State::Down);

@@ -18,7 +18,7 @@ use muster_actors::extension::DeliveryContext;
 use muster_actors::other_sites::SiteError;
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, now};
-use muster_cluster::Slot;
+use muster_cluster::{Incarnation, Slot};
 use muster_proto::machine::Machine;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Backlog, Outbox, Status};
@@ -72,14 +72,14 @@ crate::parts::part! {
         storage, store_outage, tasks {
         outboxes: Mutex<BTreeMap<LogId, Arc<OutboxFeed>>>,
         /// The slots of the senders whose presence or room traffic has not reached its outbox.
-        losses: Mutex<BTreeMap<LogId, BTreeSet<u16>>>,
+        losses: Mutex<BTreeMap<LogId, BTreeSet<Slot>>>,
     }
 }
 
 impl Logs {
     /// Remembers that an entry which needs a repair has not reached its outbox.
     pub(crate) fn note_loss(&self, append: &Append) {
-        self.losses.lock().entry((append.site, append.partition)).or_default().insert(append.slot);
+        self.losses.lock().entry((append.site, append.partition)).or_default().insert(Slot(append.slot));
     }
 
     fn statuses(&self, site: SiteId) -> Vec<(Partition, Status)> {
@@ -213,10 +213,9 @@ impl Logs {
         partitions: &[Partition],
     ) -> BTreeMap<Partition, Status> {
         let table = self.membership.table();
-        let owner =
-            |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation.0);
-        let owners: BTreeSet<u64> = partitions.iter().copied().filter_map(owner).collect();
-        let ask = |node: &u64| self.requests.ask(*node, &ReportOutboxes(site));
+        let owner = |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation);
+        let owners: BTreeSet<Incarnation> = partitions.iter().copied().filter_map(owner).collect();
+        let ask = |node: &Incarnation| self.requests.ask(*node, &ReportOutboxes(site));
         let mut statuses = BTreeMap::new();
         for (node, response) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
             let Ok(reported) = response else { continue };
@@ -238,7 +237,7 @@ impl Logs {
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
                 let (address, slot) = (outbox::address(site, partition), outbox_slot((site, partition)));
                 // A running outbox lacks its task if it has arrived before the table that names this node.
-                if self.membership.owns(Outbox::ROLE, slot) && !self.handovers.awaits(Outbox::ROLE, slot.0) {
+                if self.membership.owns(Outbox::ROLE, slot) && !self.handovers.awaits(Outbox::ROLE, slot) {
                     self.router.call(
                         Outbox::ID,
                         &address,
@@ -250,7 +249,7 @@ impl Logs {
         if can_load && !self.store_outage.is_ongoing() && !self.sites.are_retries_full() {
             let losses = std::mem::take(&mut *self.losses.lock());
             for ((site, partition), slots) in losses {
-                self.report_lost_room_traffic(site, partition, slots.into_iter().collect());
+                self.report_lost_room_traffic(site, partition, slots);
             }
         }
     }
@@ -260,9 +259,9 @@ impl Logs {
         self: &Arc<Self>,
         site: SiteId,
         partition: Partition,
-        slots: Vec<u16>,
+        slots: BTreeSet<Slot>,
     ) {
-        let resync = Resync { lost_senders: slots.into_iter().collect() };
+        let resync = Resync { lost_senders: slots };
         self.notify_site(site, partition, &resync, DeliveryContext::default());
     }
 }

@@ -168,6 +168,7 @@ impl Logs {
 
 #[cfg(test)]
 mod tests {
+    use muster_cluster::Incarnation;
     use muster_proto::site::entry::Class;
     use muster_proto::site::{Partition, SiteId};
     use muster_proto::stanza::Stanza;
@@ -204,7 +205,11 @@ mod tests {
         let push = |content: &str, is_forwarded: bool, key| {
             queues.push(
                 entry(content.into()),
-                DeliveryContext { from_node: is_forwarded.then_some(1), key, ..Default::default() },
+                DeliveryContext {
+                    from_node: is_forwarded.then_some(Incarnation(1)),
+                    key,
+                    ..Default::default()
+                },
             )
         };
         let key = Some(IdempotencyKey::single(1));

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_cluster::hash64;
-use muster_proto::machine::{Effect, Input, Machine, SocketId, StanzaKey, ToSocket};
+use muster_cluster::{Incarnation, hash64};
+use muster_proto::machine::{Effect, Input, Machine, SessionId, SocketId, StanzaKey, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
@@ -112,7 +112,7 @@ pub fn treat_event(
 /// `owner` is this node, if the step can have effects without a change. A snapshot can bring the record to a successor while they are only here.
 pub fn treat_routed(
     key: IdempotencyKey,
-    owner: Option<u64>,
+    owner: Option<Incarnation>,
     (tracker, now): (&DeliveryTracker, TrackerTime),
     is_new_attempt: impl FnOnce() -> bool,
 ) -> (Treatment, Option<IdempotencyKey>) {
@@ -136,9 +136,9 @@ fn treatment(is_known: bool, runs_again: impl FnOnce() -> bool) -> Treatment {
 pub fn delivered_before(
     key: Option<IdempotencyKey>,
     tracker: &DeliveryTracker,
-    sids: impl Iterator<Item = u64>,
+    sids: impl Iterator<Item = SessionId>,
     now: impl FnOnce() -> TrackerTime,
-) -> Vec<u64> {
+) -> Vec<SessionId> {
     let Some((key, now)) = key.filter(|_| tracker.failovers() > 0).map(|key| (key, now())) else {
         return Vec::new();
     };
@@ -153,8 +153,8 @@ pub fn retry_key(delivery: &DeliveryContext) -> Option<IdempotencyKey> {
 /// A number that is equal for all repetitions of an input. `None`: nobody repeats the input.
 pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     let parts = match (input, delivery.origin) {
-        (Input::SmEvent { sid, event: SmEvent::Stanza(number, _), .. }, _) => [0, *sid, u64::from(*number)],
-        (_, Some((socket, number))) => [socket.node, socket.number, number],
+        (Input::SmEvent { sid, event: SmEvent::Stanza(number, _), .. }, _) => [0, sid.0, u64::from(*number)],
+        (_, Some((socket, number))) => [socket.node.0, socket.number, number],
         _ => delivery.key.map(|key| [1, key.source, u64::from(key.number)])?,
     };
     Some(hash64(parts.map(u64::to_be_bytes).as_flattened()))
@@ -251,7 +251,7 @@ pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
 pub fn copy_key(
     delivery: &DeliveryContext,
     seen: Option<IdempotencyKey>,
-    sid: u64,
+    sid: SessionId,
     is_whole_response: impl FnOnce() -> bool,
 ) -> Option<IdempotencyKey> {
     match delivery.is_request {
@@ -289,7 +289,7 @@ impl EffectNumbering {
         failovers: u32,
     ) -> Option<StanzaKey> {
         let key = delivery.key?;
-        let mut name = hash64([socket.node, socket.number].map(u64::to_be_bytes).as_flattened());
+        let mut name = hash64([socket.node.0, socket.number].map(u64::to_be_bytes).as_flattened());
         // A repeated step can write other stanzas as well. Those of another kind or sender shift no key.
         if !(delivery.is_request && is_response(stanza)) {
             name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);

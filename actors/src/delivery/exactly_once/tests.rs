@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::machine::ClusterTime;
+use muster_cluster::Incarnation;
+use muster_proto::machine::{ClusterTime, SessionId};
 use muster_proto::session::Session;
 
 use super::*;
 use crate::delivery::completion::Completion;
 
-const SOCKET: SocketId = SocketId { node: 1, number: 1 };
+const SOCKET: SocketId = SocketId { node: Incarnation(1), number: 1 };
 const KEY: IdempotencyKey = IdempotencyKey::from_parts(7, 100);
 const NOW: ClusterTime = ClusterTime::from_millis(1);
 const WEEKS_LATER: ClusterTime = ClusterTime::from_millis(14 * 86_400_000);
@@ -57,8 +58,8 @@ fn effects(names: &str) -> Vec<Effect<Session>> {
 #[test]
 fn each_input_has_its_turn() {
     use ClientInput::{Other, Resumption};
-    let event = ClientInput::Event { sid: 1, number: None, needs_dedup: true };
-    let ack = ClientInput::AckRequest { sid: 1 };
+    let event = ClientInput::Event { sid: SessionId(1), number: None, needs_dedup: true };
+    let ack = ClientInput::AckRequest { sid: SessionId(1) };
     for (input, connection, is_relocating, is_clear, expected) in [
         (Other, Connection::None, true, false, Turn::Now),
         (event, Connection::InOrder, false, false, Turn::NowForSocket),
@@ -79,7 +80,9 @@ fn each_input_has_its_turn() {
 
 #[test]
 fn sessions_and_their_two_numberings_have_different_keys() {
-    let key = |sid, number, needs_dedup| event_key(7, ClientInput::Event { sid, number, needs_dedup }, 5, 5);
+    let key = |sid, number, needs_dedup| {
+        event_key(7, ClientInput::Event { sid: SessionId(sid), number, needs_dedup }, 5, 5)
+    };
     let keys = [key(1, None, true), key(1, Some(5), true), key(2, None, true), key(1, None, false)];
     assert!((1..keys.len()).all(|at| !keys[..at].contains(&keys[at])));
     assert_eq!(keys.map(|key| key.map(|key| key.number)), [Some(5), Some(5), Some(5), None]);
@@ -88,8 +91,8 @@ fn sessions_and_their_two_numberings_have_different_keys() {
 #[test]
 fn an_event_of_a_socket_has_one_effect() {
     use Treatment::{Run, RunAgain, Skip};
-    let plain = |xml| Input::Client { sid: 1, stanza: stanza(xml) };
-    let managed = |event| Input::SmEvent { sid: 1, socket: SOCKET, event };
+    let plain = |xml| Input::Client { sid: SessionId(1), stanza: stanza(xml) };
+    let managed = |event| Input::SmEvent { sid: SessionId(1), socket: SOCKET, event };
     let counted = |xml| managed(SmEvent::Stanza(100, stanza(xml)));
     let overtaking = |watermark| IdempotencyKey::from_parts(7, 200).with_watermark(watermark);
     let cases = [
@@ -122,7 +125,7 @@ fn an_event_of_a_socket_has_one_effect() {
 #[test]
 fn a_routed_input_has_one_effect() {
     use Treatment::{Run, RunAgain, Skip};
-    let received = |owner| KEY.derive(KeySource::Received { owner });
+    let received = |owner| KEY.derive(KeySource::Received { owner: Incarnation(owner) });
     for (name, owner, keys, now, is_new_attempt, expected) in [
         ("a new message", None, vec![], NOW, true, (Run, Some(KEY))),
         ("a repeated message", None, vec![KEY], NOW, false, (Skip, Some(KEY))),
@@ -134,7 +137,7 @@ fn a_routed_input_has_one_effect() {
         ("a replicated request", Some(2), vec![KEY], NOW, false, (Skip, None)),
     ] {
         assert_eq!(
-            treat_routed(KEY, owner, (&tracker(&keys), now.into()), || is_new_attempt),
+            treat_routed(KEY, owner.map(Incarnation), (&tracker(&keys), now.into()), || is_new_attempt),
             expected,
             "{name}"
         );
@@ -144,15 +147,19 @@ fn a_routed_input_has_one_effect() {
 #[test]
 fn a_new_owner_skips_the_sessions_that_have_the_input() {
     for (key, deaths, now, expected) in [
-        (Some(KEY), 1, NOW, vec![2]),
+        (Some(KEY), 1, NOW, vec![SessionId(2)]),
         (Some(KEY), 0, NOW, vec![]),
         (Some(KEY), 1, WEEKS_LATER, vec![]),
         (Some(IdempotencyKey::from_parts(7, 101)), 1, NOW, vec![]),
         (None, 1, NOW, vec![]),
     ] {
-        let mut tracker = tracker(&Vec::from_iter(copy_key(&routed(0), Some(KEY), 2, || false)));
+        let mut tracker = tracker(&Vec::from_iter(copy_key(&routed(0), Some(KEY), SessionId(2), || false)));
         (0..deaths).for_each(|_| tracker.count_death());
-        assert_eq!(delivered_before(key, &tracker, 1..=3, || now.into()), expected, "{key:?} {deaths}");
+        assert_eq!(
+            delivered_before(key, &tracker, (1..=3).map(SessionId), || now.into()),
+            expected,
+            "{key:?} {deaths}"
+        );
     }
 }
 
@@ -168,8 +175,11 @@ fn a_refusal_frees_only_the_key_of_an_api_client() {
 
 #[test]
 fn a_repeated_input_keeps_its_identity() {
-    let counted =
-        |number| Input::SmEvent { sid: 1, socket: SOCKET, event: SmEvent::Stanza(number, stanza(CHAT)) };
+    let counted = |number| Input::SmEvent {
+        sid: SessionId(1),
+        socket: SOCKET,
+        event: SmEvent::Stanza(number, stanza(CHAT)),
+    };
     let (plain, event) = (Input::Stanza(stanza(CHAT)), |number| DeliveryContext::of_socket(SOCKET, number));
     for (one, other, is_same) in [
         (identity(&counted(1), &event(1)), identity(&counted(1), &event(2)), true),
@@ -254,14 +264,14 @@ fn a_step_without_changes_is_replicated_if_no_repetition_has_its_effects() {
 fn a_socket_keeps_a_step_only_if_a_repetition_can_complete_it() {
     let of_client = DeliveryContext { origin: Some((SOCKET, 1)), ..routed(0) };
     for (delivery, seen, is_whole_response, expected) in [
-        (routed(0), Some(KEY), false, Some(KEY.derive(KeySource::Delivered { sid: 3 }))),
+        (routed(0), Some(KEY), false, Some(KEY.derive(KeySource::Delivered { sid: SessionId(3) }))),
         (routed(0), None, false, None),
         (routed(1), Some(KEY), false, None),
         (of_client, Some(KEY), true, None),
         (request(1), Some(KEY), true, Some(KEY)),
         (request(0), Some(KEY), false, None),
     ] {
-        assert_eq!(copy_key(&delivery, seen, 3, || is_whole_response), expected, "{delivery:?}");
+        assert_eq!(copy_key(&delivery, seen, SessionId(3), || is_whole_response), expected, "{delivery:?}");
     }
 }
 

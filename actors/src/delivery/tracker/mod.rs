@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{HandledNumbers, simulation};
+use muster_cluster::{HandledNumbers, Incarnation, simulation};
 use muster_proto::machine::{
     ClusterTime, Effect, Machine, OpenRequest, Order, SocketId, StanzaKey, ToSocket,
 };
@@ -105,7 +105,7 @@ pub fn writes_of(number: u32) -> u32 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyHolders {
     /// The node that makes these changes.
-    pub owner: u64,
+    pub owner: Incarnation,
     /// The connections.
     pub clients: Box<[Client]>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_cluster::{Role, Slot, State, ViewRegister};
+use muster_cluster::{Epoch, Incarnation, Role, Slot, State, ViewRegister};
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, Spec, Verdict};
 use muster_proto::machine::Machine;
@@ -264,11 +264,11 @@ fn bare(address: &str) -> BareJid {
 }
 
 /// Juliet's slot, and her account as it comes from another node.
-fn juliet_from_another_node() -> (u16, EntitySnapshot) {
+fn juliet_from_another_node() -> (Slot, EntitySnapshot) {
     let mut machine = Box::new(Session::new(bare(JULIET)));
     machine.apply(muster_proto::session::Change::Exists);
     let snapshot = EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
-    (Slot::of(JULIET.as_bytes()).0, snapshot)
+    (Slot::of(JULIET.as_bytes()), snapshot)
 }
 
 #[test]
@@ -315,15 +315,15 @@ fn a_member_that_has_missed_too_many_views_applies_only_its_removal() {
             for _ in 1..count {
                 view = view.next(view.members.clone());
             }
-            let last = view.with_state(muster_cluster::Incarnation(7), state).unwrap();
+            let last = view.with_state(Incarnation(7), state).unwrap();
             let table = Arc::new(context.membership.table().next(last));
             context.handover().apply_table(table, NodeContext::handle_message);
             context.membership.epoch()
         };
 
-        assert_eq!(apply_after(17, State::Up), 18);
-        assert_eq!(apply_after(18, State::Up), 18);
-        assert_eq!(apply_after(19, State::Down), 37);
+        assert_eq!(apply_after(17, State::Up), Epoch(18));
+        assert_eq!(apply_after(18, State::Up), Epoch(18));
+        assert_eq!(apply_after(19, State::Down), Epoch(37));
     });
 }
 
@@ -341,8 +341,8 @@ fn presence_waits_for_an_account_that_is_handed_over() {
         let sessions = node.context.kinds.of::<Session>();
         sessions.adopt(slot, &bare(JULIET), snapshot);
         sessions.call_if_running(slot, &bare(JULIET), Call::Resume);
-        let transfer = muster_cluster::handover::Transfer { epoch: 3, replicas_of: None };
-        node.context.handover().handle_slots_moved(8, Role::Sessions, &[slot], transfer, false);
+        let transfer = muster_cluster::handover::Transfer { epoch: Epoch(3), replicas_of: None };
+        node.context.handover().handle_slots_moved(Incarnation(8), Role::Sessions, &[slot], transfer, false);
         node.until_presence_arrives().await;
     });
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use muster_cluster::State;
+use muster_cluster::{Incarnation, State};
 use muster_proto::archive::sweep;
 use muster_proto::machine::Read;
 use muster_proto::options::HostKind;
@@ -29,7 +29,7 @@ pub(crate) struct SweepPages {
     /// The receiver's page begins after this address.
     after: String,
     /// The nodes for the further pages.
-    nodes: Vec<u64>,
+    nodes: Vec<Incarnation>,
 }
 
 impl Request for SweepPages {
@@ -45,10 +45,10 @@ impl Request for SweepPages {
 }
 
 /// The other nodes that neither join nor drain.
-fn other_nodes(context: &NodeContext) -> Vec<u64> {
+fn other_nodes(context: &NodeContext) -> Vec<Incarnation> {
     let table = context.membership.table();
     let up = table.view().members.iter().filter(|member| member.state == State::Up);
-    up.map(|member| member.incarnation.0).filter(|node| *node != context.membership.me()).collect()
+    up.map(|member| member.incarnation).filter(|node| *node != context.membership.me()).collect()
 }
 
 impl AccountService {

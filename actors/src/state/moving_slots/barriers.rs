@@ -4,6 +4,7 @@
 //! A *flush* tells this node that its own messages have arrived, so that those of the next owner cannot overtake them.
 
 use muster_cluster::map::HashMap;
+use muster_cluster::{Epoch, Incarnation};
 
 use super::SlotKey;
 
@@ -11,9 +12,9 @@ use super::SlotKey;
 #[derive(Default)]
 pub(crate) struct Barriers {
     /// The last epoch that each node has acknowledged. This node has an entry too.
-    acknowledged: HashMap<u64, u64>,
+    acknowledged: HashMap<Incarnation, Epoch>,
     /// The members that have not answered the running flush.
-    unanswered: Vec<u64>,
+    unanswered: Vec<Incarnation>,
     /// The slots of that flush.
     flushing: Vec<SlotKey>,
     /// The slots that need the next flush. Only one flush runs at a time, so many slots share it.
@@ -22,19 +23,19 @@ pub(crate) struct Barriers {
 
 impl Barriers {
     /// That node has applied the view of this epoch.
-    pub(crate) fn acknowledge(&mut self, node: u64, epoch: u64) {
+    pub(crate) fn acknowledge(&mut self, node: Incarnation, epoch: Epoch) {
         let last = self.acknowledged.entry(node).or_default();
         *last = epoch.max(*last);
     }
 
     /// The last epoch that all these nodes have acknowledged.
-    pub(crate) fn acknowledged_by(&self, nodes: impl IntoIterator<Item = u64>) -> u64 {
+    pub(crate) fn acknowledged_by(&self, nodes: impl IntoIterator<Item = Incarnation>) -> Epoch {
         let epochs = nodes.into_iter().map(|node| self.acknowledged.get(&node).copied().unwrap_or_default());
-        epochs.min().unwrap_or(u64::MAX)
+        epochs.min().unwrap_or(Epoch::MAX)
     }
 
     /// Whether a barrier of this epoch, or the running flush, waits for that node.
-    pub(crate) fn waits_for(&self, node: u64, epoch: u64) -> bool {
+    pub(crate) fn waits_for(&self, node: Incarnation, epoch: Epoch) -> bool {
         self.acknowledged_by([node]) < epoch || self.unanswered.contains(&node)
     }
 
@@ -44,7 +45,7 @@ impl Barriers {
     }
 
     /// Begins a flush, if slots need one and none runs. Then the caller must ask these members.
-    pub(crate) fn begin_flush(&mut self, members: &[u64]) -> bool {
+    pub(crate) fn begin_flush(&mut self, members: &[Incarnation]) -> bool {
         if self.queued.is_empty() || !self.flushing.is_empty() {
             return false;
         }
@@ -54,7 +55,7 @@ impl Barriers {
     }
 
     /// That node has answered the running flush.
-    pub(crate) fn answer_flush(&mut self, node: u64) {
+    pub(crate) fn answer_flush(&mut self, node: Incarnation) {
         self.unanswered.retain(|it| *it != node);
     }
 
@@ -64,7 +65,7 @@ impl Barriers {
     }
 
     /// A view has removed that node, so no barrier waits for it.
-    pub(crate) fn remove_member(&mut self, node: u64) {
+    pub(crate) fn remove_member(&mut self, node: Incarnation) {
         self.acknowledged.remove(&node);
         self.answer_flush(node);
     }

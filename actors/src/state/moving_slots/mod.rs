@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use jid::BareJid;
-use muster_cluster::Role;
 use muster_cluster::handover::{Action, Conditions, Handover, Route};
 use muster_cluster::map::HashSet;
+use muster_cluster::{Epoch, Incarnation, Role, Slot};
 use muster_proto::machine::{Input, LostAddresses};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -32,11 +32,8 @@ use crate::state::replicas::EntityName;
 /// New calls that may wait for one moving slot.
 const PARKED_MAX: usize = 10_000;
 
-/// The number of slots of a role.
-pub(crate) const SLOTS: u16 = 16_384;
-
 /// A slot of a role.
-pub(crate) type SlotKey = (Role, u16);
+pub(crate) type SlotKey = (Role, Slot);
 
 /// The slots that move to or from this node.
 #[derive(Default)]
@@ -59,9 +56,9 @@ pub(crate) struct Moves {
     pub(crate) slots: SlotMap<MovingSlot>,
     pub(crate) barriers: Barriers,
     /// The members that have not announced the end of their handovers.
-    pub(crate) old_owners: BTreeMap<u64, GivenSlots>,
+    pub(crate) old_owners: BTreeMap<Incarnation, GivenSlots>,
     /// The epoch of the last view that has removed an owner, or one of these members.
-    pub(crate) last_failover: Option<u64>,
+    pub(crate) last_failover: Option<Epoch>,
     /// When a periodic check first found that no slot and no entity had advanced since the previous one.
     pub(crate) stalled_since: Option<Instant>,
 }
@@ -100,7 +97,7 @@ pub(crate) struct MovingSlot {
 
 impl MovingSlot {
     /// Begins the next action: see [`Conditions`] for both epochs.
-    pub(crate) fn next(&mut self, applied_epoch: u64, acknowledged_epoch: u64) -> Option<Action> {
+    pub(crate) fn next(&mut self, applied_epoch: Epoch, acknowledged_epoch: Epoch) -> Option<Action> {
         let action = self.handover.next(Conditions {
             applied_epoch,
             acknowledged_epoch,
@@ -119,13 +116,13 @@ impl MovingSlot {
 #[derive(Default)]
 pub(crate) struct GivenSlots {
     /// The epoch of the last view that has moved one of them.
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     pub(crate) slots: SlotSet,
 }
 
 #[derive(Default)]
 pub(crate) struct EarlyMessages {
-    pub(crate) waiting: VecDeque<(u64, NodeMessage)>,
+    pub(crate) waiting: VecDeque<(Incarnation, NodeMessage)>,
     /// Parked messages are being handled. New ones queue behind them.
     pub(crate) is_catching_up: bool,
 }
@@ -135,7 +132,7 @@ pub enum ParkResult {
     /// The call goes to the owner of its slot.
     ToOwner(Call),
     /// The call follows its slot to this node.
-    Forward(u64, Call),
+    Forward(Incarnation, Call),
     /// The call waits for the slot.
     Waits,
     /// Too many calls are waiting.
@@ -169,7 +166,7 @@ impl Handovers {
     }
 
     /// Whether a slot is moving to this node.
-    pub fn awaits(&self, role: Role, slot: u16) -> bool {
+    pub fn awaits(&self, role: Role, slot: Slot) -> bool {
         self.with_slot((role, slot), |it| it.handover.is_arriving()).unwrap_or(false)
     }
 
@@ -178,9 +175,9 @@ impl Handovers {
         &self,
         membership: &Membership,
         kind: &KindInfo,
-        slot: u16,
+        slot: Slot,
         address: &BareJid,
-        epoch: u64,
+        epoch: Epoch,
         mut call: Call,
     ) -> ParkResult {
         let mut moves = self.moves.lock();
@@ -191,7 +188,7 @@ impl Handovers {
         };
         let first_epoch = *delivery.first_epoch.get_or_insert(epoch);
         match moving.handover.route(first_epoch) {
-            Route::Forward(to) if !membership.is_dead(to.0) => return ParkResult::Forward(to.0, call),
+            Route::Forward(to) if !membership.is_dead(to) => return ParkResult::Forward(to, call),
             // The state machine learns of a death just after the router.
             Route::Forward(_) if moving.handover.is_arriving() => {}
             Route::Forward(_) | Route::ToOwner => return ParkResult::ToOwner(call),
@@ -214,7 +211,13 @@ impl Handovers {
     }
 
     /// Parks a call that this node had sent to a dead owner. Returns the call if its slot does not wait.
-    pub fn park_repetition(&self, kind: &KindInfo, slot: u16, address: &BareJid, call: Call) -> Option<Call> {
+    pub fn park_repetition(
+        &self,
+        kind: &KindInfo,
+        slot: Slot,
+        address: &BareJid,
+        call: Call,
+    ) -> Option<Call> {
         let mut moves = self.moves.lock();
         let arriving = moves.slots.get_mut((kind.role, slot)).filter(|it| it.handover.is_arriving());
         let (Some(moving), Call::Input(_, delivery)) = (arriving, &call) else { return Some(call) };
@@ -225,13 +228,13 @@ impl Handovers {
     }
 
     /// Records that an entity must leave with its slot. Returns the destination, or `None` if the slot stays.
-    pub(crate) fn add_leaving(&self, slot_key: SlotKey, entity: EntityName) -> Option<u64> {
+    pub(crate) fn add_leaving(&self, slot_key: SlotKey, entity: EntityName) -> Option<Incarnation> {
         self.with_slot(slot_key, |moving| {
             let to = moving.handover.destination()?;
             if !moving.leaving.contains(&entity) {
                 moving.leaving.push(entity);
             }
-            Some(to.0)
+            Some(to)
         })?
     }
 
@@ -261,13 +264,16 @@ impl Handovers {
         *self.early.lock() = EarlyMessages::default();
     }
 
+    /// The epoch of the last view that was applied completely.
+    pub(crate) fn applied_epoch(&self) -> Epoch {
+        Epoch(self.applied_epoch.load(Ordering::Acquire))
+    }
+
     /// The highest epoch that this message may have to be handled now.
-    pub(crate) fn handled_epoch_max(&self, membership: &Membership, message: &NodeMessage) -> u64 {
+    pub(crate) fn handled_epoch_max(&self, membership: &Membership, message: &NodeMessage) -> Epoch {
         match message {
             // A request for slots needs the complete list of leaving ones. A slot starts after dead nodes' calls are discarded.
-            NodeMessage::RequestSlots { .. } | NodeMessage::SlotsMoved { .. } => {
-                self.applied_epoch.load(Ordering::Acquire)
-            }
+            NodeMessage::RequestSlots { .. } | NodeMessage::SlotsMoved { .. } => self.applied_epoch(),
             _ => membership.epoch(),
         }
     }
@@ -276,8 +282,8 @@ impl Handovers {
     pub fn defer_if_early(
         &self,
         membership: &Membership,
-        epoch: u64,
-        from: u64,
+        epoch: Epoch,
+        from: Incarnation,
         message: NodeMessage,
     ) -> Option<NodeMessage> {
         if !self.has_early.load(Ordering::Acquire) && epoch <= self.handled_epoch_max(membership, &message) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use jid::BareJid;
-use muster_cluster::reached;
+use muster_cluster::{Epoch, Incarnation, reached};
 use muster_proto::machine::{Input, SocketId};
 
 use crate::kinds::KindId;
@@ -21,7 +21,7 @@ pub(crate) struct ParkedCall {
 
 impl ParkedCall {
     /// The node from which the call came, if others repeat the call after the death of that node.
-    pub(super) fn replaceable_sender(&self) -> Option<u64> {
+    pub(super) fn replaceable_sender(&self) -> Option<Incarnation> {
         let Call::Input(_, delivery) = &self.call else { return None };
         delivery.from_node.filter(|_| delivery.key.is_some_and(|key| !key.is_volatile()))
     }
@@ -29,10 +29,10 @@ impl ParkedCall {
 
 /// The parked calls of one slot, by their first epoch.
 #[derive(Default)]
-pub(crate) struct ParkedCalls(BTreeMap<u64, Vec<ParkedCall>>);
+pub(crate) struct ParkedCalls(BTreeMap<Epoch, Vec<ParkedCall>>);
 
 impl ParkedCalls {
-    pub(super) fn push(&mut self, first_epoch: u64, call: ParkedCall) {
+    pub(super) fn push(&mut self, first_epoch: Epoch, call: ParkedCall) {
         reached!("older-message-arrives-late", if self.0.keys().any(|epoch| *epoch > first_epoch));
         self.0.entry(first_epoch).or_default().push(call);
     }
@@ -41,12 +41,12 @@ impl ParkedCalls {
         self.0.values().map(Vec::len).sum()
     }
 
-    pub(super) fn oldest_epoch(&self) -> Option<u64> {
+    pub(super) fn oldest_epoch(&self) -> Option<Epoch> {
         self.0.keys().next().copied()
     }
 
     /// Discards the calls of dead nodes. Earlier calls of these nodes can be lost, and the repetition brings all in order.
-    pub(crate) fn discard_from(&mut self, is_dead: impl Fn(u64) -> bool) {
+    pub(crate) fn discard_from(&mut self, is_dead: impl Fn(Incarnation) -> bool) {
         let is_discarded = |call: &ParkedCall| call.replaceable_sender().is_some_and(&is_dead);
         reached!("parked-message-of-dead-node", if self.0.values().flatten().any(is_discarded));
 
@@ -57,7 +57,7 @@ impl ParkedCalls {
     }
 
     /// Removes the calls that were first routed before this epoch. Returns them in the order in which they were sent.
-    pub(crate) fn take_before(&mut self, epoch: u64) -> Vec<ParkedCall> {
+    pub(crate) fn take_before(&mut self, epoch: Epoch) -> Vec<ParkedCall> {
         let later = self.0.split_off(&epoch);
         let earlier = std::mem::replace(&mut self.0, later);
         order_events(earlier.into_values().flatten())
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 
-    fn call(name: &str, from: u64, key: IdempotencyKey) -> ParkedCall {
+    fn call(name: &str, from: Incarnation, key: IdempotencyKey) -> ParkedCall {
         let delivery =
             DeliveryContext { from_node: Some(from), key: Some(key), ..DeliveryContext::default() };
         let call = Call::Input(Input::GroupsChanged, delivery);
@@ -109,22 +109,22 @@ mod tests {
     fn calls_of_older_views_go_first() {
         let mut parked = ParkedCalls::default();
         for (name, epoch) in [("fourth", 9), ("second", 7), ("first", 6), ("third", 7)] {
-            parked.push(epoch, call(name, 1, IdempotencyKey::single(1)));
+            parked.push(Epoch(epoch), call(name, Incarnation(1), IdempotencyKey::single(1)));
         }
 
-        assert_eq!(names(&parked.take_before(8)), ["first", "second", "third"]);
-        assert_eq!(names(&parked.take_before(u64::MAX)), ["fourth"]);
+        assert_eq!(names(&parked.take_before(Epoch(8))), ["first", "second", "third"]);
+        assert_eq!(names(&parked.take_before(Epoch::MAX)), ["fourth"]);
     }
 
     #[test]
     fn only_the_calls_that_others_repeat_die_with_their_sender() {
         let mut parked = ParkedCalls::default();
-        parked.push(6, call("repeated", 3, IdempotencyKey::single(1)));
-        parked.push(7, call("volatile", 3, IdempotencyKey::volatile()));
-        parked.push(7, call("alive", 4, IdempotencyKey::single(2)));
+        parked.push(Epoch(6), call("repeated", Incarnation(3), IdempotencyKey::single(1)));
+        parked.push(Epoch(7), call("volatile", Incarnation(3), IdempotencyKey::volatile()));
+        parked.push(Epoch(7), call("alive", Incarnation(4), IdempotencyKey::single(2)));
 
-        parked.discard_from(|node| node == 3);
-        assert_eq!(parked.oldest_epoch(), Some(7));
-        assert_eq!(names(&parked.take_before(u64::MAX)), ["volatile", "alive"]);
+        parked.discard_from(|node| node == Incarnation(3));
+        assert_eq!(parked.oldest_epoch(), Some(Epoch(7)));
+        assert_eq!(names(&parked.take_before(Epoch::MAX)), ["volatile", "alive"]);
     }
 }

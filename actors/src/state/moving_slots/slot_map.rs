@@ -1,8 +1,8 @@
 //! A map with slots as keys. A view can move all slots, so the map is an array and computes no hashes.
 
-use muster_cluster::Role;
+use muster_cluster::{Role, Slot};
 
-use super::{SLOTS, SlotKey};
+use super::SlotKey;
 
 /// A value for some slots. An empty map has no memory.
 pub(crate) struct SlotMap<V> {
@@ -14,11 +14,11 @@ pub(crate) struct SlotMap<V> {
 pub(crate) type SlotSet = SlotMap<()>;
 
 fn index_of((role, slot): SlotKey) -> usize {
-    usize::from(slot) * Role::ALL.len() + role as usize
+    usize::from(slot.0) * Role::ALL.len() + role as usize
 }
 
 fn key_at(index: usize) -> SlotKey {
-    (Role::ALL[index % Role::ALL.len()], (index / Role::ALL.len()) as u16)
+    (Role::ALL[index % Role::ALL.len()], Slot((index / Role::ALL.len()) as u16))
 }
 
 impl<V> Default for SlotMap<V> {
@@ -44,12 +44,12 @@ impl<V> SlotMap<V> {
         self.entries.get_mut(index_of(key))?.as_deref_mut()
     }
 
-    /// Returns the value of a slot, which gets the default value if it has none. The slot must be below [`SLOTS`].
+    /// Returns the value of a slot, which gets the default value if it has none. The slot must be below [`Slot::COUNT`].
     pub(crate) fn add(&mut self, key: SlotKey) -> &mut V
     where
         V: Default,
     {
-        self.entries.resize_with(usize::from(SLOTS) * Role::ALL.len(), || None);
+        self.entries.resize_with(usize::from(Slot::COUNT) * Role::ALL.len(), || None);
 
         let entry = &mut self.entries[index_of(key)];
         self.len += usize::from(entry.is_none());
@@ -101,10 +101,10 @@ mod tests {
 
     #[test]
     fn the_slots_of_each_role_are_separate_keys() {
-        let keys = Role::ALL.map(|role| (role, SLOTS - 1));
+        let keys = Role::ALL.map(|role| (role, Slot(Slot::COUNT - 1)));
         let mut set = SlotSet::from_iter(keys.into_iter().chain(keys));
         assert_eq!(Vec::from_iter(set.keys()), keys);
-        assert!(!set.contains((Role::Sessions, u16::MAX)));
+        assert!(!set.contains((Role::Sessions, Slot(u16::MAX))));
 
         for key in keys {
             assert!(!set.is_empty());

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 
 use muster_cluster::map::HashSet;
-use muster_cluster::{Member, Role, RoutingTable, Slot, State};
+use muster_cluster::{Incarnation, Member, Role, RoutingTable, Slot, State};
 
-use super::{SLOTS, SlotKey};
+use super::SlotKey;
 
 /// A slot that this node owns by the new table, and not by the old one.
 pub(crate) struct GainedSlot {
     pub(crate) slot_key: SlotKey,
     /// The owner by the old table.
-    pub(crate) previous_owner: Option<u64>,
+    pub(crate) previous_owner: Option<Incarnation>,
     /// The backup node by the old table.
-    pub(crate) previous_backup: Option<u64>,
+    pub(crate) previous_backup: Option<Incarnation>,
 }
 
 /// The differences for this node.
@@ -21,41 +21,40 @@ pub(crate) struct GainedSlot {
 pub(crate) struct TableDiff {
     pub(crate) gained: Vec<GainedSlot>,
     /// The slots that this node hands over, each with its next owner.
-    pub(crate) leaving: Vec<(SlotKey, u64)>,
+    pub(crate) leaving: Vec<(SlotKey, Incarnation)>,
     /// The slots that any live node hands over, each with that node.
-    pub(crate) moved: Vec<(SlotKey, u64)>,
+    pub(crate) moved: Vec<(SlotKey, Incarnation)>,
     /// Slots of dead owners. Their sockets must attach again.
     pub(crate) owner_died: Vec<SlotKey>,
     /// Slots whose owner and backup node died, or that no node can take over. Nothing of them is left.
     pub(crate) state_lost: HashSet<SlotKey>,
     /// An owner that was up has died without a backup node.
     pub(crate) has_unreplicated_death: bool,
-    pub(crate) dead: HashSet<u64>,
-    alive: BTreeSet<u64>,
+    pub(crate) dead: HashSet<Incarnation>,
+    alive: BTreeSet<Incarnation>,
 }
 
 impl TableDiff {
-    pub(crate) fn between(old: &RoutingTable, new: &RoutingTable, me: u64) -> Self {
-        let members = |table: &RoutingTable| -> BTreeSet<u64> {
+    pub(crate) fn between(old: &RoutingTable, new: &RoutingTable, me: Incarnation) -> Self {
+        let members = |table: &RoutingTable| -> BTreeSet<Incarnation> {
             let is_there = |member: &&Member| member.state != State::Down;
-            table.view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
+            table.view().members.iter().filter(is_there).map(|member| member.incarnation).collect()
         };
         let alive = members(new);
         // If this node itself was removed, [`muster_cluster::Liveness`] reports it.
         let dead = members(old).into_iter().filter(|node| *node != me && !alive.contains(node)).collect();
         let mut diff = Self { alive, dead, ..Self::default() };
         for role in Role::ALL {
-            for slot in 0..SLOTS {
+            for slot in Slot::all() {
                 diff.compare_slot((role, slot), [old, new], me);
             }
         }
         diff
     }
 
-    fn compare_slot(&mut self, slot_key: SlotKey, [old, new]: [&RoutingTable; 2], me: u64) {
-        let role = slot_key.0;
-        let slot = Slot(slot_key.1);
-        let node = |member: Option<&Member>| member.map(|member| member.incarnation.0);
+    fn compare_slot(&mut self, slot_key: SlotKey, [old, new]: [&RoutingTable; 2], me: Incarnation) {
+        let (role, slot) = slot_key;
+        let node = |member: Option<&Member>| member.map(|member| member.incarnation);
         let previous_owner = node(old.owner(role, slot));
         let owner = node(new.owner(role, slot));
         if owner == previous_owner {
@@ -85,7 +84,7 @@ impl TableDiff {
     }
 
     /// Whether that node is a member.
-    pub(crate) fn is_alive(&self, node: u64) -> bool {
+    pub(crate) fn is_alive(&self, node: Incarnation) -> bool {
         self.alive.contains(&node)
     }
 }
@@ -99,16 +98,17 @@ mod tests {
     fn a_node_that_joins_gets_its_slots_from_their_previous_owners() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Up), ("c", 3, State::Up)]);
-        let joined = TableDiff::between(&old, &new, 3);
-        let (at_a, at_b) = (TableDiff::between(&old, &new, 1), TableDiff::between(&old, &new, 2));
+        let joined = TableDiff::between(&old, &new, Incarnation(3));
+        let (at_a, at_b) =
+            (TableDiff::between(&old, &new, Incarnation(1)), TableDiff::between(&old, &new, Incarnation(2)));
         assert!(joined.owner_died.is_empty() && joined.dead.is_empty() && joined.leaving.is_empty());
         assert!(!joined.gained.is_empty());
 
         let given = [at_a, at_b].map(|diff| HashSet::from_iter(diff.leaving));
         for GainedSlot { slot_key, previous_owner, previous_backup } in &joined.gained {
             let from = previous_owner.unwrap();
-            assert!(given[from as usize - 1].contains(&(*slot_key, 3)));
-            assert_eq!(*previous_backup, Some(3 - from));
+            assert!(given[from.0 as usize - 1].contains(&(*slot_key, Incarnation(3))));
+            assert_eq!(*previous_backup, Some(Incarnation(3 - from.0)));
         }
         assert_eq!(joined.gained.len(), given[0].len() + given[1].len());
     }
@@ -117,8 +117,8 @@ mod tests {
     fn a_node_that_dies_loses_its_slots_without_a_handover() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Down)]);
-        let diff = TableDiff::between(&old, &new, 1);
-        assert_eq!(diff.dead, HashSet::from_iter([2]));
+        let diff = TableDiff::between(&old, &new, Incarnation(1));
+        assert_eq!(diff.dead, HashSet::from_iter([Incarnation(2)]));
         assert!(diff.moved.is_empty() && diff.leaving.is_empty());
         assert!(!diff.owner_died.is_empty());
     }
@@ -127,8 +127,8 @@ mod tests {
     fn a_node_that_comes_back_under_its_name_was_dead_in_between() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 9, State::Joining)]);
-        let diff = TableDiff::between(&old, &new, 1);
-        assert_eq!(diff.dead, HashSet::from_iter([2]));
+        let diff = TableDiff::between(&old, &new, Incarnation(1));
+        assert_eq!(diff.dead, HashSet::from_iter([Incarnation(2)]));
         assert!(!diff.owner_died.is_empty());
     }
 
@@ -136,7 +136,7 @@ mod tests {
     fn copies_outlive_an_owner_that_dies_as_another_joins() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Down), ("c", 3, State::Up)]);
-        let joined = TableDiff::between(&old, &new, 3);
+        let joined = TableDiff::between(&old, &new, Incarnation(3));
         assert!(!joined.owner_died.is_empty() && joined.state_lost.is_empty());
     }
 
@@ -144,9 +144,9 @@ mod tests {
     fn a_draining_node_gives_everything_away() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Draining)]);
-        let leaving = TableDiff::between(&old, &new, 2);
-        assert_eq!(leaving.leaving.len(), TableDiff::between(&old, &new, 1).gained.len());
-        assert!(leaving.leaving.iter().all(|(_, to)| *to == 1));
+        let leaving = TableDiff::between(&old, &new, Incarnation(2));
+        assert_eq!(leaving.leaving.len(), TableDiff::between(&old, &new, Incarnation(1)).gained.len());
+        assert!(leaving.leaving.iter().all(|(_, to)| *to == Incarnation(1)));
         assert!(leaving.owner_died.is_empty() && leaving.dead.is_empty());
     }
 }

@@ -2,6 +2,7 @@
 
 use jid::{BareJid, FullJid, Jid};
 use muster_cluster::handover::Transfer;
+use muster_cluster::{Epoch, Incarnation, Slot};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
 use muster_proto::external::partition::{Origin, PartitionMessage};
 use muster_proto::external::{self, Protocol};
@@ -9,8 +10,8 @@ use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
 use muster_proto::machine::{
-    self, ClusterTime, Input, Machine, OpenRequest, Order, Resumption, SessionRequest, SocketId, StanzaKey,
-    Timestamp, ToSocket, Undo,
+    self, ClusterTime, Input, Machine, OpenRequest, Order, Resumption, SessionId, SessionRequest, SocketId,
+    StanzaKey, Timestamp, ToSocket, Undo,
 };
 use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
@@ -45,7 +46,7 @@ use crate::requests::{RequestError, RequestMessage};
 const ROMEO: &str = "romeo@montague.lit/orchard";
 const JULIET: &str = "juliet@capulet.lit/balcony";
 const ROOM: &str = "coven@conference.capulet.lit/thirdwitch";
-const SOCKET: SocketId = SocketId { node: 1_700_000_000_000_001, number: 300 };
+const SOCKET: SocketId = SocketId { node: Incarnation(1_700_000_000_000_001), number: 300 };
 const DATE: Timestamp = Timestamp(1_700_000_000_000);
 const AT: ClusterTime = ClusterTime::from_millis(1_700_000_000_000);
 
@@ -113,7 +114,7 @@ pub(super) fn writes() -> Vec<Write> {
     ]
 }
 
-const ORIGIN: Origin = Origin { partition: 1, sid: 2, number: 3 };
+const ORIGIN: Origin = Origin { partition: 1, sid: SessionId(2), number: 3 };
 
 pub(super) fn orders() -> Vec<Order> {
     let error = muster_proto::stanza::Condition::RemoteServerTimeout.into();
@@ -124,7 +125,7 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Unreachable(machine::Unreachable { from: "capulet.lit".into(), error }),
         Order::Revoke(muster_proto::accounts::Revocation {
             device: Some("phone".into()),
-            except: Some(5),
+            except: Some(SessionId(5)),
             until: Some(muster_proto::machine::Timestamp(7)),
         }),
         Order::Forget(bare(JULIET)),
@@ -176,8 +177,8 @@ fn delta() -> TrackerDelta {
         pending: Some(PendingEffects { number: 9, at: 500, items: items() }),
         done: vec![7, 8],
         copies: Some(Some(Box::new(crate::delivery::tracker::CopyHolders {
-            owner: 3,
-            clients: [(1, SOCKET)].into(),
+            owner: Incarnation(3),
+            clients: [(SessionId(1), SOCKET)].into(),
         }))),
     }
 }
@@ -224,25 +225,25 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         ask: false,
         approved: true,
     };
-    let ended = ExpiredResource { sid: 1, nonce: 2, handled: 3, until: AT };
+    let ended = ExpiredResource { sid: SessionId(1), nonce: 2, handled: 3, until: AT };
     vec![
         Change::Removed,
         Change::Exists,
-        Change::Bound(resource(1, "juliet@capulet.lit/chamber"), false),
-        Change::Unbound(1),
-        Change::Bound(resource(2, JULIET), false),
-        Change::Managed(2, managed()),
-        Change::InboundHandled(2, 14),
-        Change::Sent(2, UnackedStanza { stanza: message(), at: AT, copy_group: 4, offline_id: 0 }),
-        Change::Acked(2, 13),
+        Change::Bound(resource(SessionId(1), "juliet@capulet.lit/chamber"), false),
+        Change::Unbound(SessionId(1)),
+        Change::Bound(resource(SessionId(2), JULIET), false),
+        Change::Managed(SessionId(2), managed()),
+        Change::InboundHandled(SessionId(2), 14),
+        Change::Sent(SessionId(2), UnackedStanza { stanza: message(), at: AT, copy_group: 4, offline_id: 0 }),
+        Change::Acked(SessionId(2), 13),
         Change::SharedReceived(3),
-        Change::Attached(2, SOCKET, 13),
-        Change::Detached(2, Detached { until: AT, sent: 14 }),
+        Change::Attached(SessionId(2), SOCKET, 13),
+        Change::Detached(SessionId(2), Detached { until: AT, sent: 14 }),
         Change::ExpiredPruned(AT),
         Change::Expired(ended),
-        Change::Presence(2, Some((presence(), 5))),
-        Change::Interested(2),
-        Change::Directed(2, Jid::new(ROOM).unwrap(), true),
+        Change::Presence(SessionId(2), Some((presence(), 5))),
+        Change::Interested(SessionId(2)),
+        Change::Directed(SessionId(2), Jid::new(ROOM).unwrap(), true),
         Change::Item(bare(ROMEO), Some(item)),
         Change::Request(bare(ROMEO), Some(stanza("<presence type='subscribe'/>"))),
         Change::OfflineStored(1_700_000_000_000_000),
@@ -324,20 +325,20 @@ pub(super) fn room() -> Room {
 fn external_changes<P: Protocol>(state: P, changes: [P::Change; 2]) -> Vec<external::Change<P>> {
     use external::Change;
     let mut all = vec![
-        Change::Added(1, SOCKET, state.clone()),
-        Change::Removed(1),
-        Change::Added(2, SOCKET, state),
-        Change::Attached(2, 3, SOCKET),
-        Change::Sent(3, message(), AT),
-        Change::Sent(3, iq(), AT),
-        Change::Relayed(3, ORIGIN),
-        Change::HeldBy(3, 1),
-        Change::Acked(3, 1),
-        Change::InboundHandled(3, 4),
-        Change::Detached(3, Detached { until: AT, sent: 2 }),
+        Change::Added(SessionId(1), SOCKET, state.clone()),
+        Change::Removed(SessionId(1)),
+        Change::Added(SessionId(2), SOCKET, state),
+        Change::Attached(SessionId(2), SessionId(3), SOCKET),
+        Change::Sent(SessionId(3), message(), AT),
+        Change::Sent(SessionId(3), iq(), AT),
+        Change::Relayed(SessionId(3), ORIGIN),
+        Change::HeldBy(SessionId(3), 1),
+        Change::Acked(SessionId(3), 1),
+        Change::InboundHandled(SessionId(3), 4),
+        Change::Detached(SessionId(3), Detached { until: AT, sent: 2 }),
         Change::InputRecorded,
     ];
-    all.extend(changes.map(|change| Change::State(3, change)));
+    all.extend(changes.map(|change| Change::State(SessionId(3), change)));
     all
 }
 
@@ -387,11 +388,11 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
     };
     let refused =
         muster_proto::stanza::StanzaError::from(Condition::Conflict).text("no").detail("name", "ns");
-    let resumption = Resumption { sid: 1, jid: full(JULIET), handled: 2, sent: 3, bytes: 400 };
+    let resumption = Resumption { sid: SessionId(1), jid: full(JULIET), handled: 2, sent: 3, bytes: 400 };
     vec![
         ToSocket::Stanza(iq()),
         ToSocket::Bound {
-            sid: 1,
+            sid: SessionId(1),
             jid: full(JULIET),
             inline: Some("<bound xmlns='urn:xmpp:bind:0'/>".into()),
         },
@@ -426,16 +427,16 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
 
 pub(super) fn mails() -> Vec<Input> {
     let enter = |request| Input::Login { socket: SOCKET, request, instead_of: Some(SOCKET) };
-    let event = |event| Input::SmEvent { sid: 1, socket: SOCKET, event };
+    let event = |event| Input::SmEvent { sid: SessionId(1), socket: SOCKET, event };
     let mut mails: Vec<Input> = asks().into_iter().map(enter).collect();
     mails.extend(words().into_iter().map(event));
     mails.extend([
-        Input::Client { sid: 1, stanza: message() },
+        Input::Client { sid: SessionId(1), stanza: message() },
         Input::Closed { socket: SOCKET, resumable: true },
         Input::Stanza(message()),
         Input::Order(Order::Remove),
         Input::Outbox(Box::new(super::site_logs::append())),
-        Input::Reattach { sid: 1, socket: SOCKET, last_written: Some(3) },
+        Input::Reattach { sid: SessionId(1), socket: SOCKET, last_written: Some(3) },
     ]);
     mails
 }
@@ -455,14 +456,20 @@ fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
     batch.acks = Acks {
         deliveries: vec![(300, 2)],
         replicas: vec![(Session::ID, bare(JULIET), 300)],
-        clients: vec![ClientAck { epoch: 12, address: bare(JULIET), sid: 2, socket: SOCKET, h: 13 }],
+        clients: vec![ClientAck {
+            epoch: Epoch(12),
+            address: bare(JULIET),
+            sid: SessionId(2),
+            socket: SOCKET,
+            h: 13,
+        }],
     };
     NodeMessage::Batch(batch)
 }
 
 /// The messages with a body for one kind of entity. The machine is the result of all the changes.
 pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
-    let (epoch, lsn, kind, body) = (12, 300, M::ID, DecodedBody::default);
+    let (epoch, lsn, kind, body) = (Epoch(12), 300, M::ID, DecodedBody::default);
     let address = BareJid::new(address).unwrap();
     let mut machine = M::new(address.clone());
     let mut all = Vec::new();
@@ -474,7 +481,7 @@ pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> 
     }
     let messages = [
         NodeMessage::Snapshot { epoch, lsn, kind, body: body() },
-        NodeMessage::Handover { epoch, holders: vec![3], kind, body: body() },
+        NodeMessage::Handover { epoch, holders: vec![Incarnation(3)], kind, body: body() },
         NodeMessage::Orphan { kind, body: body() },
     ];
     all.extend(messages.map(|message| Record::new(message, (address.clone(), machine.clone(), tracker()))));
@@ -498,19 +505,20 @@ pub(super) fn all() -> Vec<Record> {
 }
 
 fn without_body() -> Vec<NodeMessage> {
-    let (epoch, lsn, kind, role) = (12, 300, Room::ID, muster_cluster::Role::Rooms);
+    let (epoch, lsn, kind, role) = (Epoch(12), 300, Room::ID, muster_cluster::Role::Rooms);
     let mut all = Vec::new();
     let address = || bare(JULIET);
     all.extend(mails().into_iter().map(|input| NodeMessage::Input {
-        first_epoch: Some(2),
+        first_epoch: Some(Epoch(2)),
         epoch,
         kind: Session::ID,
         origin: Some((SOCKET, 2)),
         address: address(),
         input,
     }));
-    let transfer = Transfer { epoch: 2, replicas_of: Some(muster_cluster::Incarnation(3)) };
-    let first_epochs = [None, Some(0), Some(2)];
+    let transfer = Transfer { epoch: Epoch(2), replicas_of: Some(Incarnation(3)) };
+    let slots = vec![Slot(1), Slot(16_383)];
+    let first_epochs = [None, Some(Epoch(0)), Some(Epoch(2))];
     all.extend(routed().into_iter().zip(first_epochs).map(|(routed, first_epoch)| NodeMessage::Delivery {
         epoch,
         number: 251,
@@ -536,10 +544,10 @@ fn without_body() -> Vec<NodeMessage> {
             routed: routed().remove(0),
             arrival: None,
         }),
-        NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], transfer, may_lack_state: true },
+        NodeMessage::SlotsMoved { epoch, role, slots, transfer, may_lack_state: true },
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
-        NodeMessage::RequestCopy { kind, address: address(), socket: SOCKET, dead_owner: 3 },
+        NodeMessage::RequestCopy { kind, address: address(), socket: SOCKET, dead_owner: Incarnation(3) },
         NodeMessage::SocketCopy {
             kind,
             address: address(),
@@ -553,13 +561,13 @@ fn without_body() -> Vec<NodeMessage> {
         },
         NodeMessage::WriteQueue(QueueState::Full),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
-        NodeMessage::RequestSlots { epoch, role, slots: vec![2], transfer },
+        NodeMessage::RequestSlots { epoch, role, slots: vec![Slot(2)], transfer },
         NodeMessage::RevokeReplica { epoch, kind, address: address() },
         NodeMessage::ReplicaRevoked,
         NodeMessage::Flush { epoch },
         NodeMessage::Flushed,
         NodeMessage::Unreadable { number: 251 },
-        NodeMessage::LostState(LostState { epoch, slots: vec![(role, 2)], survivors: vec![251] }),
+        NodeMessage::LostState(LostState { epoch, slots: vec![(role, Slot(2))], survivors: vec![251] }),
     ]);
     all.extend(requests().into_iter().map(NodeMessage::Request));
     all

@@ -1,5 +1,6 @@
 //! The records of the logs between sites.
 
+use muster_cluster::Epoch;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::site::entry::Class;
@@ -54,7 +55,14 @@ pub(super) fn records() -> Vec<Record> {
     let routed = RoutedMessage::Input(Session::ID, juliet, Input::Order(samples::orders().remove(0)));
     let arrival = Some(Box::new(arrival));
     records.push(Record::new(
-        NodeMessage::Delivery { epoch: 12, number: 251, key: None, first_epoch: None, routed, arrival },
+        NodeMessage::Delivery {
+            epoch: Epoch(12),
+            number: 251,
+            key: None,
+            first_epoch: None,
+            routed,
+            arrival,
+        },
         (),
     ));
     let since_10 = |Record { message, encode, reencode }| Record {

@@ -1,5 +1,6 @@
 //! A node that no longer owns a slot cannot write to it. Neither can a writer whose condition fails.
 
+use muster_cluster::{Epoch, Slot};
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 
 use super::super::{Batch, slots};
@@ -18,15 +19,16 @@ fn put(owner: &str, value: &str) -> Write {
     Write::Put(document(owner), value.into())
 }
 
-fn slot_of(owner: &str) -> u16 {
-    slots::slot(&document(owner))
+fn slot_of(owner: &str) -> Slot {
+    Slot(slots::slot(&document(owner)))
 }
 
 async fn a_newer_owner_shuts_out_the_older(store: &StoreUnderTest) {
     let owner = "fence@capulet.lit";
     let slot = slot_of(owner);
-    let attempt =
-        async |epoch, value| store.try_write(Batch::fenced(slot, epoch, vec![put(owner, value)])).await;
+    let attempt = async |epoch, value| {
+        store.try_write(Batch::fenced(slot, Epoch(epoch), vec![put(owner, value)])).await
+    };
     assert_eq!(attempt(5, "five").await, Ok(()));
     assert_eq!(attempt(5, "five again").await, Ok(()));
     assert_eq!(attempt(7, "seven").await, Ok(()));
@@ -34,8 +36,8 @@ async fn a_newer_owner_shuts_out_the_older(store: &StoreUnderTest) {
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"seven"[..]));
     // Both are sent at once, the newer first.
     let (newer, older) = (
-        store.0.write(Batch::fenced(slot, 9, vec![put(owner, "nine")])),
-        store.0.write(Batch::fenced(slot, 8, vec![put(owner, "eight")])),
+        store.0.write(Batch::fenced(slot, Epoch(9), vec![put(owner, "nine")])),
+        store.0.write(Batch::fenced(slot, Epoch(8), vec![put(owner, "eight")])),
     );
     assert_eq!((newer.await, older.await), (Ok(()), Err(StoreError::Stale)));
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"nine"[..]));
@@ -48,17 +50,17 @@ async fn a_stale_batch_leaves_nothing_behind(store: &StoreUnderTest) {
     let owner = "stale@capulet.lit";
     let slot = slot_of(owner);
     // An empty batch raises the fence. A new owner may send one before it has anything to write.
-    assert_eq!(store.try_write(Batch::fenced(slot, 3, vec![])).await, Ok(()));
+    assert_eq!(store.try_write(Batch::fenced(slot, Epoch(3), vec![])).await, Ok(()));
     let writes = vec![
         put(owner, "x"),
         Write::SetField(map(owner), "f".to_owned(), vec![]),
         Write::SetField(map("elsewhere.lit"), "f".to_owned(), vec![]),
     ];
-    assert_eq!(store.try_write(Batch::fenced(slot, 2, writes.clone())).await, Err(StoreError::Stale));
+    assert_eq!(store.try_write(Batch::fenced(slot, Epoch(2), writes.clone())).await, Err(StoreError::Stale));
     assert_eq!(store.document(owner).await, None);
     assert_eq!(store.map(owner).await, []);
     assert_eq!(store.map("elsewhere.lit").await, []);
-    assert_eq!(store.try_write(Batch::fenced(slot, 3, writes)).await, Ok(()));
+    assert_eq!(store.try_write(Batch::fenced(slot, Epoch(3), writes)).await, Ok(()));
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"x"[..]));
     assert_eq!(store.map("elsewhere.lit").await.len(), 1, "a batch may reach into other slots");
 }
@@ -66,20 +68,29 @@ async fn a_stale_batch_leaves_nothing_behind(store: &StoreUnderTest) {
 async fn the_fence_of_one_slot_is_not_that_of_another(store: &StoreUnderTest) {
     let (first, second) = ("one@fences.lit", "two@fences.lit");
     assert_ne!(slot_of(first), slot_of(second));
-    assert_eq!(store.try_write(Batch::fenced(slot_of(first), 10, vec![put(first, "x")])).await, Ok(()));
-    assert_eq!(store.try_write(Batch::fenced(slot_of(second), 1, vec![put(second, "x")])).await, Ok(()));
-    let across = Batch::fenced(slot_of(second), 2, vec![put(second, "y"), put(first, "y")]);
+    assert_eq!(
+        store.try_write(Batch::fenced(slot_of(first), Epoch(10), vec![put(first, "x")])).await,
+        Ok(())
+    );
+    assert_eq!(
+        store.try_write(Batch::fenced(slot_of(second), Epoch(1), vec![put(second, "x")])).await,
+        Ok(())
+    );
+    let across = Batch::fenced(slot_of(second), Epoch(2), vec![put(second, "y"), put(first, "y")]);
     assert_eq!(store.try_write(across).await, Ok(()), "only the fence's own slot is checked");
     assert_eq!(store.document(first).await.as_deref(), Some(&b"y"[..]));
 }
 
 async fn an_administrator_is_not_fenced(store: &StoreUnderTest) {
     let owner = "admin@fences.lit";
-    assert_eq!(store.try_write(Batch::fenced(slot_of(owner), 10, vec![put(owner, "x")])).await, Ok(()));
+    assert_eq!(
+        store.try_write(Batch::fenced(slot_of(owner), Epoch(10), vec![put(owner, "x")])).await,
+        Ok(())
+    );
     assert_eq!(store.try_write(Batch::unfenced(vec![put(owner, "y")])).await, Ok(()));
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"y"[..]));
     assert_eq!(
-        store.try_write(Batch::fenced(slot_of(owner), 9, vec![])).await,
+        store.try_write(Batch::fenced(slot_of(owner), Epoch(9), vec![])).await,
         Err(StoreError::Stale),
         "and leaves the fence as it was"
     );

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use muster_cluster::{Epoch, Slot};
 use muster_store::{StoreError, Write};
 
 use super::super::{Backend, Batch, BatchId, slots};
@@ -24,8 +25,8 @@ fn put(owner: &str, value: &str) -> Write {
     Write::Put(document(owner), value.into())
 }
 
-fn slot_of(owner: &str) -> u16 {
-    slots::slot(&document(owner))
+fn slot_of(owner: &str) -> Slot {
+    Slot(slots::slot(&document(owner)))
 }
 
 async fn once(store: &Arc<dyn Backend>, writer: u64, number: u64, batch: Batch) -> Result<(), StoreError> {
@@ -85,7 +86,7 @@ async fn writers_are_not_mistaken_for_each_other(store: &Arc<dyn Backend>) {
 
 async fn a_written_batch_stays_written_after_an_owner_change(store: &Arc<dyn Backend>) {
     let owner = "owners@marks.lit";
-    let batch = |epoch, value| Batch::fenced(slot_of(owner), epoch, vec![put(owner, value)]);
+    let batch = |epoch, value| Batch::fenced(slot_of(owner), Epoch(epoch), vec![put(owner, value)]);
     assert_eq!(once(store, 4, 1, batch(5, "old")).await, Ok(()));
     assert_eq!(once(store, 5, 1, batch(6, "new")).await, Ok(()));
     assert_eq!(once(store, 4, 1, batch(5, "old")).await, Ok(()), "it was written before");

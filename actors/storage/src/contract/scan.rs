@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use muster_cluster::{Epoch, Slot};
 use muster_store::{Key, Write, collection};
 
 use super::{document, log, map};
@@ -42,7 +43,7 @@ pub(crate) async fn records(config: &Config, mut meanwhile: impl FnMut()) -> Vec
 pub(crate) async fn holds(config: &Config) {
     let config = &Config { compresses_archives: true, ..config.clone() };
     let store = crate::open(config).await.unwrap();
-    store.write(Batch::fenced(7, 3, vec![])).await.unwrap();
+    store.write(Batch::fenced(Slot(7), Epoch(3), vec![])).await.unwrap();
     assert!(store.register().compare_and_set(0, 1, b"view".to_vec()).await.unwrap());
     assert_eq!(records(config, || ()).await, [""; 0]);
 

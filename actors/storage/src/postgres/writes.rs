@@ -130,7 +130,7 @@ pub(super) async fn write(
     let mut outcomes = Vec::with_capacity(batches.len());
     for (batch, id) in batches {
         let of_condition = batch.conditions().next().map(|(key, _)| slots::slot(key));
-        let first_slot = batch.fence.map(|fence| fence.slot).or(of_condition);
+        let first_slot = batch.fence.map(|fence| fence.slot.0).or(of_condition);
         if first_slot.is_some_and(|slot| rows.get(&slot.into()) == Some(&None)) {
             outcomes.push(Err(StoreError::Stale));
             continue;
@@ -168,7 +168,7 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         let check =
             |sql: Sql, slot| Call { statement: sql as usize, request, slot, writer, id, ..Call::default() };
         calls.extend(
-            batch.fence.map(|fence| Call { epoch: signed(fence.epoch), ..check(Sql::Fence, fence.slot) }),
+            batch.fence.map(|fence| Call { epoch: signed(fence.epoch.0), ..check(Sql::Fence, fence.slot.0) }),
         );
         calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
         let numbered = access_log::numbered_slots(batch, *batch_id);

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use muster_cluster::{Epoch, Slot};
 use muster_store::{Key, Write, collection};
 
 use super::super::contract::{self, StoreUnderTest, all, document, log};
@@ -235,20 +236,21 @@ fn a_failed_request_does_not_affect_others_of_its_group() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
         store.be(FaultMode::Silent);
-        let slot = slots::slot(&document("bad@x"));
-        let batch =
-            |owner: &str, epoch| Batch::fenced(slot, epoch, vec![Write::Put(document(owner), vec![1])]);
+        let slot = Slot(slots::slot(&document("bad@x")));
+        let batch = |owner: &str, epoch| {
+            Batch::fenced(slot, Epoch(epoch), vec![Write::Put(document(owner), vec![1])])
+        };
         // Batches of one slot: only the fence's slot and the owner's own can be the same here.
-        let before = subject.0.write(Batch::fenced(slot, 1, vec![]));
-        let good = subject.0.write(Batch::fenced(slot, 1, vec![]));
+        let before = subject.0.write(Batch::fenced(slot, Epoch(1), vec![]));
+        let good = subject.0.write(Batch::fenced(slot, Epoch(1), vec![]));
         let bad = subject.0.write(batch("bad@x", 1));
-        let after = subject.0.write(Batch::fenced(slot, 1, vec![]));
-        let newer = subject.0.write(Batch::fenced(slot, 2, vec![]));
+        let after = subject.0.write(Batch::fenced(slot, Epoch(1), vec![]));
+        let newer = subject.0.write(Batch::fenced(slot, Epoch(2), vec![]));
         store.be(FaultMode::Picky);
         assert_eq!((before.await, good.await), (Ok(()), Ok(())));
         assert!(matches!(bad.await, Err(StoreError::Failed(_))));
         assert_eq!((after.await, newer.await), (Ok(()), Ok(())));
-        let older = subject.0.write(Batch::fenced(slot, 1, vec![]));
+        let older = subject.0.write(Batch::fenced(slot, Epoch(1), vec![]));
         assert_eq!(older.await, Err(StoreError::Stale), "which is not tried again");
         assert_eq!(subject.0.waiting(), 0);
     });
@@ -328,7 +330,7 @@ fn archive(owner: &str) -> Key {
 fn message(owner: &str, id: u64) -> Batch {
     let writes = vec![Write::Append(archive(owner), id, b"<message/>".to_vec())];
     let retry = Retry::UntilWritten { held_bytes: 0 };
-    Batch { retry, ..Batch::fenced(slots::slot(&archive(owner)), 1, writes) }
+    Batch { retry, ..Batch::fenced(Slot(slots::slot(&archive(owner))), Epoch(1), writes) }
 }
 
 #[test]

@@ -171,15 +171,15 @@ pub(super) fn signed(id: u64) -> i64 {
 
 /// Whether the fencing token is valid. Stores its epoch if that is the highest seen.
 pub(super) fn check_fence(connection: &Connection, fence: FencingToken) -> rusqlite::Result<bool> {
-    let epoch = signed(fence.epoch);
+    let epoch = signed(fence.epoch.0);
     let seen: Option<i64> = connection
         .prepare_cached("SELECT epoch FROM slots WHERE slot = ?1")?
-        .query_row([fence.slot], |row| row.get(0))
+        .query_row([fence.slot.0], |row| row.get(0))
         .optional()?;
     if seen.is_none_or(|seen| seen < epoch) {
         connection
             .prepare_cached("INSERT OR REPLACE INTO slots (slot, epoch) VALUES (?1, ?2)")?
-            .execute(params![fence.slot, epoch])?;
+            .execute(params![fence.slot.0, epoch])?;
     }
     Ok(seen.is_none_or(|seen| seen <= epoch))
 }

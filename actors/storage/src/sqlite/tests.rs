@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use muster_cluster::{Epoch, Slot};
 use muster_store::{Key, Query, Write, collection};
 
 use super::*;
@@ -71,7 +72,7 @@ fn written_data_survives_a_restart() {
     contract::run(async {
         let store = open(&path);
         store.write(put("juliet@capulet.lit", "x")).await.unwrap();
-        let fenced = Batch::fenced(7, 3, vec![]);
+        let fenced = Batch::fenced(Slot(7), Epoch(3), vec![]);
         store.write(fenced.clone()).await.unwrap();
         let late = store.write(put("nurse@capulet.lit", "asked before it was closed"));
         store.close().await;
@@ -82,7 +83,7 @@ fn written_data_survives_a_restart() {
         let store = StoreUnderTest(open(&path));
         assert_eq!(store.document("juliet@capulet.lit").await.as_deref(), Some(&b"x"[..]));
         assert!(store.document("nurse@capulet.lit").await.is_some());
-        assert_eq!(store.0.write(Batch::fenced(7, 2, vec![])).await, Err(StoreError::Stale));
+        assert_eq!(store.0.write(Batch::fenced(Slot(7), Epoch(2), vec![])).await, Err(StoreError::Stale));
     });
 }
 
@@ -135,8 +136,8 @@ fn several_stores_share_one_file() {
         for store in &stores {
             assert_eq!(store.page("shared@capulet.lit", all()).await.len(), 900);
         }
-        stores[0].0.write(Batch::fenced(7, 5, vec![])).await.unwrap();
-        assert_eq!(stores[1].0.write(Batch::fenced(7, 4, vec![])).await, Err(StoreError::Stale));
+        stores[0].0.write(Batch::fenced(Slot(7), Epoch(5), vec![])).await.unwrap();
+        assert_eq!(stores[1].0.write(Batch::fenced(Slot(7), Epoch(4), vec![])).await, Err(StoreError::Stale));
     });
 }
 
@@ -202,7 +203,7 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
     let slot = slots::of_query(&Query::Count(archive()));
     let messages = |count: usize| {
         let writes = vec![Write::Append(archive(), 1, b"<message/>".to_vec()); count];
-        Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(slot, 1, writes) }
+        Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(Slot(slot), Epoch(1), writes) }
     };
     let offline = vec![Write::Append(Key::new("offline", "romeo@x"), 1, vec![7])];
     let urgent = [

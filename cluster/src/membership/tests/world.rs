@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::super::*;
-use crate::Roles;
+use crate::{Epoch, Incarnation, Roles};
 
 pub(super) const STEP: Duration = Duration::from_millis(50);
 
@@ -305,7 +305,7 @@ impl World {
             _ if self.away.contains(&by) => Input::RegisterUnavailable,
             Effect::Load => Input::Loaded(self.register.clone()),
             Effect::Propose { expected, view } => {
-                let agreed = self.register.as_ref().map_or(0, |v| v.epoch) == expected;
+                let agreed = self.register.as_ref().map_or(Epoch::ZERO, |v| v.epoch) == expected;
                 if agreed {
                     assert!(view.epoch > expected, "epochs rise");
                     self.register = Some(view);
@@ -313,7 +313,7 @@ impl World {
                 Input::Proposed(agreed)
             }
             Effect::Claim { epoch, requested_at } => {
-                let is_current = self.register.as_ref().map_or(0, |v| v.epoch) == epoch;
+                let is_current = self.register.as_ref().map_or(Epoch::ZERO, |v| v.epoch) == epoch;
                 let is_taken = self.key.is_some_and(|(holder, until)| holder != by && self.now < until);
                 if is_current && !is_taken {
                     self.key = Some((by, self.now + crate::lease::PROMISE));

@@ -34,9 +34,8 @@ async fn check_nodes(run: &Run<'_>) {
     let others =
         members.filter(|member| member.state != State::Down && member.node.as_str() != run.config.node.id);
     let comparisons = others.map(|member| async move {
-        let reading = async {
-            system.requests().ask(member.incarnation.0, &rpc::Clock).await.map_err(io::Error::other)
-        };
+        let reading =
+            async { system.requests().ask(member.incarnation, &rpc::Clock).await.map_err(io::Error::other) };
         report(run, member.node.as_str(), in_time(ClockOffset::measure(reading)).await);
     });
     join_all(comparisons).await;

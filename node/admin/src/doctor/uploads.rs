@@ -113,7 +113,7 @@ async fn check_nodes(run: &Run<'_>, system: &System, upload: &Upload, file: &Tes
     let members =
         system.members().into_iter().map(|seen| seen.member).filter(|member| member.state != State::Down);
     let downloads = members.map(|member| async move {
-        let answer = system.requests().ask(member.incarnation.0, request).await;
+        let answer = system.requests().ask(member.incarnation, request).await;
         let (node, add) = (member.node, |level, what, fix| run.add(Check::Uploads, level, what, fix));
         match answer.ok() {
             Some(Download::NotServed) => {}

@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Pending, Retry, Storage};
 use muster_actors::{AccountService, invalidate_snapshots, now};
-use muster_cluster::{RegisterError, admission};
+use muster_cluster::{Epoch, RegisterError, admission};
 use muster_proto::accounts::stored::{self, CREDENTIALS};
 use muster_proto::sasl::Credentials;
 use muster_proto::site::table::SITES;
@@ -39,7 +39,7 @@ pub(super) struct Target {
     storage: Arc<dyn Storage>,
     is_dry_run: bool,
     /// The epoch of the view while no node ran.
-    epoch: u64,
+    epoch: Epoch,
     /// The document of the lock, as this process has last seen or written it.
     lock: Mutex<Option<Vec<u8>>>,
     is_locked: Cell<bool>,
@@ -77,9 +77,9 @@ impl Target {
         is_dry_run: bool,
     ) -> Result<Self> {
         let host = AccountService::of_store(storage.clone(), installation.options().clone(), None);
-        let (lock, is_locked, indexes, batches, in_flight) = Default::default();
+        let (epoch, lock, is_locked, indexes, batches, in_flight) = Default::default();
         let mut target =
-            Self { host, storage, is_dry_run, epoch: 0, lock, is_locked, indexes, batches, in_flight };
+            Self { host, storage, is_dry_run, epoch, lock, is_locked, indexes, batches, in_flight };
         if target.read(SITES.get(CLUSTER)).await?.is_some() {
             return Err(ImportError::Busy(
                 "this store belongs to a site, and an import cannot ask the other sites whether a name is free. Import \
@@ -114,7 +114,7 @@ impl Target {
         Ok(target)
     }
 
-    async fn epoch(&self) -> Result<u64> {
+    async fn epoch(&self) -> Result<Epoch> {
         patiently(async || admission::epoch(&*self.storage.register()).await.map_err(unavailable)).await
     }
 

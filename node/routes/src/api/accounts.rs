@@ -9,6 +9,7 @@ use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::{PageRange, System};
+use muster_cluster::Incarnation;
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::Selection;
 use muster_proto::archive::ARCHIVE;
@@ -394,8 +395,10 @@ pub(super) async fn inspect<T: DeserializeOwned>(
 fn name_nodes(system: &System, clients: &mut Value) {
     let members = system.members();
     for client in clients.as_array_mut().into_iter().flatten() {
-        let held = |incarnation: u64| members.iter().find(|seen| seen.member.incarnation.0 == incarnation);
-        let node = client["node"].as_u64().and_then(held).map(|seen| seen.member.node.to_string());
+        let held =
+            |incarnation: Incarnation| members.iter().find(|seen| seen.member.incarnation == incarnation);
+        let node =
+            client["node"].as_u64().map(Incarnation).and_then(held).map(|seen| seen.member.node.to_string());
         client["node"] = node.into();
     }
 }

@@ -163,7 +163,7 @@ pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiRe
     let jid = Jid::new(&query.jid)
         .map_err(|error| ApiError::bad_request(format!("{:?} is not a JID: {error}", query.jid)))?;
     let RingStatus { jid, slot, owner, preference } = system(&shared)?.ring(&jid);
-    Ok(Json(Ring { jid, slot, owner, preference }))
+    Ok(Json(Ring { jid, slot: slot.0, owner, preference }))
 }
 
 pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
@@ -211,12 +211,12 @@ pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
     let status = system.status();
     let RingSample { epoch, nodes, owners, backups } = system.ring_sample(RING_SLOTS);
     Ok(Json(Cluster {
-        epoch: status.epoch,
+        epoch: status.epoch.0,
         seen_by: status.me.clone(),
         store: status.register_reachable,
         slots_moving: status.slots_arriving + status.slots_leaving,
         nodes: status.nodes.iter().map(|seen| node(seen, &status)).collect(),
-        ring: SlotSample { epoch, nodes, owners, backups },
+        ring: SlotSample { epoch: epoch.0, nodes, owners, backups },
     }))
 }
 
@@ -306,6 +306,6 @@ pub(super) async fn act(
     let members = system.members();
     let member = members.iter().find(|seen| seen.member.node.as_str() == node);
     let member = member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
-    system.requests().ask(member.member.incarnation.0, &rpc::SetDraining(is_draining)).await?;
+    system.requests().ask(member.member.incarnation, &rpc::SetDraining(is_draining)).await?;
     Ok(WithStatus(Done {}))
 }

@@ -164,7 +164,7 @@ pub(super) async fn online(
     let members = system(&shared)?.members();
     let user = |(jid, account): (String, OnlineAccount)| {
         let OnlineAccount { sessions, resumable, nodes, since, is_guest: guest } = account;
-        let holders = members.iter().filter(|seen| nodes.contains(&seen.member.incarnation.0));
+        let holders = members.iter().filter(|seen| nodes.contains(&seen.member.incarnation));
         let nodes: BTreeSet<_> = holders.map(|seen| seen.member.node.to_string()).collect();
         let (nodes, site) = (Vec::from_iter(nodes), own_name(&shared.options()));
         (jid.clone(), OnlineUser { jid, site, sessions, resumable, nodes, since, guest })

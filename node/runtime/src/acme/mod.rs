@@ -96,7 +96,7 @@ impl Renewer {
         let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
         let names =
             Names::clone(&domain.names.load()).into_iter().filter(|(name, _)| is_public_name(name)).collect();
-        let own = NodeNames { incarnation: me.incarnation.0, names };
+        let own = NodeNames { incarnation: me.incarnation, names };
         if records.nodes.get(&self.node) != Some(&own) {
             self.store.set(&domain.name, &format!("{NODE}{}", self.node), to_json(&own)).await?;
             records.nodes.insert(self.node.clone(), own);
@@ -124,7 +124,7 @@ impl Renewer {
             return Ok(());
         }
         let renewal = renewal::Renewal { renewer: self, domain, names, status: records.status };
-        renewal.run(records.request, me.incarnation.0, state).await
+        renewal.run(records.request, me.incarnation, state).await
     }
 
     /// Uses the stored certificate unless this node has a newer one. Returns the time of its order, if it is readable.
@@ -163,7 +163,7 @@ impl Renewer {
     /// Whether this node orders the certificates. `nodes` are those that use ACME for the domain.
     fn is_responsible(&self, nodes: &BTreeMap<String, NodeNames>) -> bool {
         self.system.owns_name_among("acme", |member| {
-            nodes.values().any(|record| record.incarnation == member.incarnation.0)
+            nodes.values().any(|record| record.incarnation == member.incarnation)
         })
     }
 }

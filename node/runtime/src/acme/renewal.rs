@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_actors::NameServers;
-use muster_cluster::{Member, State};
+use muster_cluster::{Incarnation, Member, State};
 use muster_proto::store::StoreError;
 
 use super::http_client::Client;
@@ -38,7 +38,7 @@ pub(super) struct Renewal<'a> {
 /// Whether a node that was responsible before is still running an attempt.
 pub(super) fn is_ordering_elsewhere(status: &RenewalStatus, members: &[Member], me: &Member) -> bool {
     status.ordering.is_some_and(|(incarnation, since)| {
-        let is_alive = |member: &Member| member.incarnation.0 == incarnation && member.state != State::Down;
+        let is_alive = |member: &Member| member.incarnation == incarnation && member.state != State::Down;
         !is_alive(me) && members.iter().any(is_alive) && now() < since + ATTEMPT_TIME_MAX.as_secs()
     })
 }
@@ -48,7 +48,7 @@ impl Renewal<'_> {
     pub(super) async fn run(
         mut self,
         request: RenewalRequest,
-        incarnation: u64,
+        incarnation: Incarnation,
         state: &mut DomainState,
     ) -> Result<(), StoreError> {
         let before = self.status.clone();

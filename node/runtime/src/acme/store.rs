@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
+use muster_cluster::Incarnation;
 use muster_proto::store::{Codec, StoreError, Write, table};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -45,7 +46,7 @@ pub struct RenewalRequest {
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeNames {
     /// The incarnation that has written the record. It shows that the running process uses ACME.
-    pub(super) incarnation: u64,
+    pub(super) incarnation: Incarnation,
     pub(super) names: Names,
 }
 

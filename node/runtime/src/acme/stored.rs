@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use muster_cluster::Incarnation;
 use muster_proto::accounts::AccountError;
 use muster_proto::domains::DomainState as Stage;
 use muster_proto::store::StoreError;
@@ -23,7 +24,7 @@ const ROUND_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Round {
     /// The incarnation that has announced itself in [`NODES`].
-    announced: u64,
+    announced: Incarnation,
     /// The next round begins after this name.
     after: String,
     states: HashMap<String, DomainState>,
@@ -47,8 +48,8 @@ impl Renewer {
         }
         let members: Vec<_> = self.system.members().into_iter().map(|seen| seen.member).collect();
         let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
-        if round.announced != me.incarnation.0 {
-            let own = NodeNames { incarnation: me.incarnation.0, names: Default::default() };
+        if round.announced != me.incarnation {
+            let own = NodeNames { incarnation: me.incarnation, names: Default::default() };
             self.store.set(NODES, &format!("{NODE}{}", self.node), to_json(&own)).await?;
             round.announced = own.incarnation;
         }
@@ -74,7 +75,7 @@ impl Renewer {
                 .collect();
             let renewal = Renewal { renewer: self, domain, names, status: record.renewal.clone() };
             let state = round.states.entry(domain.name.clone()).or_default();
-            renewal.run(record.request, me.incarnation.0, state).await?;
+            renewal.run(record.request, me.incarnation, state).await?;
             if start.elapsed() > ROUND_TIME_MAX {
                 round.after.clone_from(&domain.name);
                 break;

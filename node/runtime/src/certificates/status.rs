@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_cluster::Incarnation;
 use serde::{Deserialize, Serialize};
 
 use super::Names;
@@ -43,7 +44,7 @@ pub struct RenewalStatus {
     /// Whether an administrator has asked for a new certificate, and has not got it yet.
     pub(crate) is_forced: bool,
     /// The incarnation of the node whose attempt is in progress, and its start.
-    pub(crate) ordering: Option<(u64, u64)>,
+    pub(crate) ordering: Option<(Incarnation, u64)>,
     /// The times of the last failed validations, the oldest first.
     pub(crate) failed_validations: Vec<u64>,
     /// The DNS answers for the refused names at the times of those failures.

@@ -12,6 +12,7 @@ use muster_proto::export::PersonalNodes;
 use muster_proto::hooks::{
     AddressKind, Cx, Feature, Handler, HookPoint, Hooks, IqAnswer, NodeChange, NodeHooks, Spec,
 };
+use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::profile::PRIVATE;
 use muster_proto::pubsub::{self, Config, Edit, requests};
@@ -294,7 +295,7 @@ fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
 }
 
 /// Older clients do not request their bookmarks at login if the server converts them. They wait for the last item (XEP-0411 §3).
-fn send_last_item(cx: &mut Cx<'_, '_>, sid: u64) {
+fn send_last_item(cx: &mut Cx<'_, '_>, sid: SessionId) {
     load(cx, move |cx, snapshot| {
         let storage = snapshot.ok().map(|snapshot| view(cx, &snapshot));
         if let Some(storage) = storage.filter(|storage| storage.children().next().is_some()) {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use muster_proto::archive;
 use muster_proto::classify::{Content, classify};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, HookPoint, Hooks, IqAnswer, Spec, State};
+use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::Resource;
@@ -113,7 +114,7 @@ fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
 
 /// Whether the sender was told that no client got the message (RFC 6121 §8.5.2.2.1, §8.5.3.2.1). Then no client must
 /// get a copy.
-fn was_refused(message: &Stanza, recipients: &[u64]) -> bool {
+fn was_refused(message: &Stanza, recipients: &[SessionId]) -> bool {
     let to_resource = message.to.as_ref().is_some_and(|to| to.resource().is_some());
     let cannot_wait = message.kind == Kind::Message(MessageType::Normal) && to_resource
         || message.facts.contains(Facts::NO_STORE);
@@ -130,7 +131,13 @@ fn is_from_occupant(message: &Stanza, options: &Options) -> bool {
 
 /// Sends copies to all clients with carbons, except the receivers of the message and its sender. Inactive clients get no chat
 /// states (XEP-0352 §3).
-fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, recipients: &[u64], side: Direction, sender: Option<u64>) {
+fn copy(
+    cx: &mut Cx<'_, '_>,
+    message: &Stanza,
+    recipients: &[SessionId],
+    side: Direction,
+    sender: Option<SessionId>,
+) {
     let is_target = |client: &&Resource| {
         client.features.get::<WantsCopies>().is_some_and(|wants| wants.0)
             && !recipients.contains(&client.sid)

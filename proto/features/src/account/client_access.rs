@@ -68,7 +68,7 @@ fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) 
     }
     for client in others {
         let id = format!("{SESSION_ID_PREFIX}{}", client.jid.resource());
-        let since = Timestamp(client.sid / 1_000).min(env.date);
+        let since = client.sid.started_at().min(env.date);
         let name = client.jid.resource().as_str().to_owned();
         clients.push(describe(&id, true, (since, env.date), &["password"], [("device", name.as_str())]));
     }

@@ -9,6 +9,7 @@ use muster_proto::classify::{Urgency, classify};
 use muster_proto::hooks::{
     Cx, Event, Feature, FeatureChange, Filter, HookPoint, Hooks, Spec, State, Verdict,
 };
+use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::session::{Change, Resource};
 use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
@@ -101,13 +102,13 @@ pub(crate) fn is_inactive(client: &Resource) -> bool {
     client.features.get::<Inactive>().is_some()
 }
 
-fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: u64) -> &'a [Stanza] {
+fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: SessionId) -> &'a [Stanza] {
     let delayed = cx.session.resource(sid).and_then(|client| client.features.get::<Delayed>());
     delayed.map_or(&[], |delayed| &delayed.0)
 }
 
 /// Whether one more stanza can be held back for a client.
-fn can_delay(cx: &Cx<'_, '_>, sid: u64, stanza: &Stanza) -> bool {
+fn can_delay(cx: &Cx<'_, '_>, sid: SessionId, stanza: &Stanza) -> bool {
     let staying = delayed(cx, sid).iter().filter(|older| !replaces(stanza, older));
     let (count, bytes) =
         staying.fold((1, stanza.bytes()), |(count, bytes), it| (count + 1, bytes + it.bytes()));
@@ -115,7 +116,7 @@ fn can_delay(cx: &Cx<'_, '_>, sid: u64, stanza: &Stanza) -> bool {
 }
 
 /// Delivers the stanzas that were held back for a client.
-fn flush(cx: &mut Cx<'_, '_>, sid: u64) {
+fn flush(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let delayed = delayed(cx, sid).to_vec();
     if !delayed.is_empty() {
         // `Cx::change_client` would copy all held stanzas.

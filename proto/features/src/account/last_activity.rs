@@ -91,14 +91,9 @@ fn last_activity(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     }
 }
 
-/// The time at which a session was bound. The session number is derived from that time.
-fn bound_at(sid: u64) -> Timestamp {
-    Timestamp(sid / 1_000)
-}
-
 /// The time of the last login, if it is known.
 pub(crate) fn last_login(session: &Session) -> Option<Timestamp> {
-    let now = session.resources.iter().map(|client| bound_at(client.sid)).max();
+    let now = session.resources.iter().map(|client| client.sid.started_at()).max();
     let before = || session.features.get::<LastLogout>().filter(|logout| logout.log_in > 0);
     now.or_else(|| before().map(|logout| Timestamp(logout.log_in * 1_000)))
 }
@@ -107,7 +102,7 @@ fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Unavailable(presence) = event else { return };
     if cx.session.available().next().is_none() {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
-        let log_in = cx.sid.map_or(0, |sid| bound_at(sid).min(cx.step.date).0 / 1_000);
+        let log_in = cx.sid.map_or(0, |sid| sid.started_at().min(cx.step.date).0 / 1_000);
         let logout = LastLogout { at: cx.step.date.0 / 1_000, status: status.unwrap_or_default(), log_in };
         cx.persist::<LastLogout>(&logout);
     }

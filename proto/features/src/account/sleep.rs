@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
-use muster_proto::machine::{ClusterTime, Timestamp};
+use muster_proto::machine::{ClusterTime, SessionId, Timestamp};
 use muster_proto::ns;
 use muster_proto::session::sleeping::{self, SleepHooks};
 use muster_proto::session::{self, Resource, Session, gone_presence};
@@ -42,7 +42,7 @@ pub struct Sleep;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Sleeper {
     /// The number of the session.
-    sid: u64,
+    sid: SessionId,
     /// The address by which the rooms know the device.
     jid: FullJid,
     /// The number of the device's push registration.
@@ -69,9 +69,9 @@ struct Sleepers(Vec<Sleeper>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Change {
     Add(Sleeper),
-    Remove(u64),
-    Occupancy(u64, BareJid, Option<Occupancy>),
-    Schedule(u64, Schedule),
+    Remove(SessionId),
+    Occupancy(SessionId, BareJid, Option<Occupancy>),
+    Schedule(SessionId, Schedule),
 }
 
 impl State for Sleepers {
@@ -168,11 +168,11 @@ fn count(session: &Session) -> usize {
     }
 }
 
-fn find(session: &Session, sid: u64) -> Option<&Sleeper> {
+fn find(session: &Session, sid: SessionId) -> Option<&Sleeper> {
     sleepers(session).iter().find(|sleeper| sleeper.sid == sid)
 }
 
-fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64> {
+fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<SessionId> {
     sleepers(session).iter().filter(|sleeper| is_selected(sleeper)).map(|sleeper| sleeper.sid).collect()
 }
 
@@ -279,7 +279,7 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
 
 /// Leaves blocked rooms, and rooms that the device has joined with a new address. The old address leaves after that join, so
 /// the other occupants notice nothing (XEP-0045 §7.2.8), and a temporary room is never empty.
-fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: u64) {
+fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let session = &*cx.session;
     let Some(sleeper) = find(session, sid) else { return };
     let clients =
@@ -293,24 +293,24 @@ fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: u64) {
     rooms.iter().for_each(|room| leave(cx, sid, room));
 }
 
-fn leave_all(cx: &mut Cx<'_, '_>, sid: u64) {
+fn leave_all(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let Some(sleeper) = find(cx.session, sid) else { return };
     let gone = gone_presence(sleeper.jid.clone());
     sleeper.occupancies.addresses().for_each(|address| cx.step.route(gone.clone().with_to(address)));
     remove(cx, sid);
 }
 
-fn remove(cx: &mut Cx<'_, '_>, sid: u64) {
+fn remove(cx: &mut Cx<'_, '_>, sid: SessionId) {
     cx.change::<Sleepers>(&Change::Remove(sid));
     stored::write(cx);
 }
 
-fn set_occupancy(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Option<Occupancy>) {
+fn set_occupancy(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid, occupancy: Option<Occupancy>) {
     cx.change::<Sleepers>(&Change::Occupancy(sid, room, occupancy));
     stored::write_later(cx);
 }
 
-fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+fn leave(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
     let Some(sleeper) = find(cx.session, sid) else { return };
     let Some(address) = sleeper.occupancies.get(room).and_then(|occupancy| occupancy.address(room)) else {
         return;
@@ -320,7 +320,7 @@ fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
 }
 
 /// Removes a room of a sleeper without telling the room. The sleeper ends with its last room.
-fn remove_room(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+fn remove_room(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
     match find(cx.session, sid).is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room)) {
         true => remove(cx, sid),
         false => set_occupancy(cx, sid, room.clone(), None),
@@ -328,7 +328,7 @@ fn remove_room(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
 }
 
 /// A fault has removed a sleeper from a room. Only the app can join again, because it knows the password of the room.
-fn on_room_lost(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+fn on_room_lost(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
     let Some(&Sleeper { schedule, .. }) = find(cx.session, sid) else { return };
     if !schedule.is_woken {
         cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: true, ..schedule }));
@@ -337,14 +337,14 @@ fn on_room_lost(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
     remove_room(cx, sid, room);
 }
 
-fn wake(cx: &mut Cx<'_, '_>, sid: u64) {
+fn wake(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration)) else {
         return;
     };
     push::wake_sleeper(cx, &jid, number);
 }
 
-fn notify(cx: &mut Cx<'_, '_>, sid: u64, stanza: &Stanza) {
+fn notify(cx: &mut Cx<'_, '_>, sid: SessionId, stanza: &Stanza) {
     let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration)) else {
         return;
     };
@@ -462,7 +462,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         Kind::Message(_) if !is_bound && stanza.facts.contains(Facts::RESULT) => {}
         // The room sends a private message to each address with that nickname. The account takes one copy.
         Kind::Message(MessageType::Chat | MessageType::Normal) if !is_bound => {
-            let has_nick = |(_, occupancies): &(u64, &Occupancies)| {
+            let has_nick = |(_, occupancies): &(SessionId, &Occupancies)| {
                 occupancies.get(&room).is_some_and(|it| it.nick == occupancy.nick)
             };
             let first = occupancies::all(cx.session).find(has_nick).map_or(sid, |(first, _)| first);

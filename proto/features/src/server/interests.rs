@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::{Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
+use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::pubsub::caps::Caps;
 use muster_proto::pubsub::{SendLast, last, notify, remote};
@@ -24,7 +25,7 @@ const OPEN_MAX: usize = 3;
 
 /// The clients with open queries, by session.
 #[derive(Clone, Debug, Default)]
-struct Queries(BTreeMap<u64, PendingQuery>);
+struct Queries(BTreeMap<SessionId, PendingQuery>);
 
 #[derive(Clone, Debug, Default)]
 struct PendingQuery {
@@ -154,12 +155,12 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 }
 
 /// Repeats the query to a connected client, unless it has answered or a query is open.
-fn retry_query(cx: &mut Cx<'_, '_>, sid: u64) {
+fn retry_query(cx: &mut Cx<'_, '_>, sid: SessionId) {
     repeat_query(cx, sid, 1);
 }
 
 /// As [`retry_query`], while fewer than `open_max` queries are open.
-fn repeat_query(cx: &mut Cx<'_, '_>, sid: u64, open_max: usize) {
+fn repeat_query(cx: &mut Cx<'_, '_>, sid: SessionId, open_max: usize) {
     let query = cx.session.transient().existing().and_then(|Queries(all)| all.get(&sid));
     let is_asked = query.is_some_and(|query| query.open >= open_max);
     let Some(client) = cx.session.resource(sid).filter(|client| !is_asked && client.is_attached()) else {
@@ -173,7 +174,7 @@ fn repeat_query(cx: &mut Cx<'_, '_>, sid: u64, open_max: usize) {
 }
 
 /// Finds the nodes for the capabilities of a client: in the cache, or by a query.
-fn resolve_caps(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
+fn resolve_caps(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps) {
     let Some(client) = cx.session.resource(sid) else { return };
     if id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_some() {
         return;
@@ -197,7 +198,7 @@ fn resolve_caps(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
     });
 }
 
-fn on_response(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps, answer: &Stanza) {
+fn on_response(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps, answer: &Stanza) {
     let is_waiting =
         |client: &&Resource| id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_none();
     let waiting = cx.session.resources.iter().filter(is_waiting);
@@ -219,7 +220,7 @@ fn on_response(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps, answer: &Stanza) {
 
 /// The nodes of a client are known now. It gets the events that have waited, and the last items of the nodes that are not in
 /// `before` (XEP-0163 §4.3.4). Other servers see the capabilities in its presence.
-fn on_resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]) {
+fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: &[String]) {
     cx.change_client::<OwnInterests>(sid, own);
     // The last item of a node is not requested again if it has just been published.
     let mut published = BTreeMap::<Jid, Vec<String>>::new();
@@ -316,7 +317,7 @@ fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
 }
 
-fn take_held(session: &mut Session, sid: u64) -> Vec<Stanza> {
+fn take_held(session: &mut Session, sid: SessionId) -> Vec<Stanza> {
     let asked = session.transient().existing().and_then(|Queries(all)| all.get_mut(&sid));
     asked.map_or_else(Vec::new, |asked| {
         asked.bytes = 0;
@@ -325,7 +326,7 @@ fn take_held(session: &mut Session, sid: u64) -> Vec<Stanza> {
 }
 
 /// Keeps an event until the client has answered. A disconnected client that was not asked gets the last items later.
-fn hold(cx: &mut Cx<'_, '_>, sid: u64, event: &Stanza) {
+fn hold(cx: &mut Cx<'_, '_>, sid: SessionId, event: &Stanza) {
     let Some(asked) = cx.session.transient().existing().and_then(|Queries(all)| all.get_mut(&sid)) else {
         return;
     };

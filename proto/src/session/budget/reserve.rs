@@ -7,7 +7,7 @@ use super::{
     work_rate,
 };
 use crate::hooks::AddressKind;
-use crate::machine::{ClusterTime, Env, Step};
+use crate::machine::{ClusterTime, Env, SessionId, Step};
 use crate::options::Limits;
 use crate::session::pacing::{is_archive_query, is_join};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
@@ -57,7 +57,7 @@ impl Session {
     }
 
     /// The time until the budget or the reserve can pay for a request or a presence.
-    pub(in crate::session) fn work_delay(&self, sid: u64, stanza: &Stanza, env: &Env<'_>) -> Duration {
+    pub(in crate::session) fn work_delay(&self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) -> Duration {
         let (now, limits) = (Duration::from_millis(env.now.0), &env.options.limits);
         let (address_kind, budget) = (self.address_kind(stanza.to.as_ref(), env), &self.transient.budget);
         let cost = self.work_cost(sid, stanza, address_kind);
@@ -72,12 +72,17 @@ impl Session {
     }
 
     /// Whether the rate limit would refuse a request or a presence now.
-    pub(in crate::session) fn is_far_over_budget(&self, sid: u64, stanza: &Stanza, env: &Env<'_>) -> bool {
+    pub(in crate::session) fn is_far_over_budget(
+        &self,
+        sid: SessionId,
+        stanza: &Stanza,
+        env: &Env<'_>,
+    ) -> bool {
         self.work_delay(sid, stanza, env) > DEBT_MAX
     }
 
     /// The cost of a request or a presence, in points.
-    pub(in crate::session) fn cost_of(&self, sid: u64, stanza: &Stanza, env: &Env<'_>) -> u64 {
+    pub(in crate::session) fn cost_of(&self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) -> u64 {
         self.work_cost(sid, stanza, self.address_kind(stanza.to.as_ref(), env))
     }
 
@@ -95,7 +100,7 @@ impl Session {
     /// `resource-constraint`: the stanza does not fit into the queue.
     pub(in crate::session) fn charge_deferral(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         stanza: &Stanza,
         fits: bool,
         step: &mut Step<'_, Self>,
@@ -120,7 +125,7 @@ impl Session {
     /// `policy-violation`: the stanza is not acceptable at any time.
     pub(in crate::session) fn charge_at_close(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         stanza: &Stanza,
         address_kind: AddressKind,
         env: &Env<'_>,

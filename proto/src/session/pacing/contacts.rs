@@ -6,7 +6,7 @@ use super::Session;
 use super::deferred::DeferredChange;
 use super::probes::send;
 use super::window::{Expected, WINDOW, Window};
-use crate::machine::Step;
+use crate::machine::{SessionId, Step};
 
 impl Session {
     /// Pushes the items of these contacts to the clients. Available clients also probe the contacts that have `true`.
@@ -27,12 +27,12 @@ impl Session {
     }
 
     /// The number of changed contacts that a client does not know yet.
-    pub(in crate::session) fn unannounced_len(&self, sid: u64) -> usize {
+    pub(in crate::session) fn unannounced_len(&self, sid: SessionId) -> usize {
         self.deferred(sid).map_or(0, |deferred| deferred.contacts.len())
     }
 
     /// Announces the next contacts when half of the window is free. A disconnected client gets them after its resumption.
-    pub(super) fn release_contacts(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn release_contacts(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let len @ 1.. = self.unannounced_len(sid)
             && self.resource(sid).is_some_and(|client| client.is_attached())
             && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
@@ -52,7 +52,7 @@ impl Session {
         }
     }
 
-    fn probe_new_contacts(&mut self, sid: u64, contacts: Vec<BareJid>, step: &mut Step<'_, Self>) {
+    fn probe_new_contacts(&mut self, sid: SessionId, contacts: Vec<BareJid>, step: &mut Step<'_, Self>) {
         if contacts.is_empty() || !self.resource(sid).is_some_and(|client| client.is_available()) {
             return;
         }

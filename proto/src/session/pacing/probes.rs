@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Session;
 use super::deferred::{DeferredChange, DeferredProbe};
 use super::window::{Expected, WINDOW, Window};
-use crate::machine::{Effect, Env, Step};
+use crate::machine::{Effect, Env, SessionId, Step};
 use crate::session::shared_groups::PROBE_ID;
 use crate::site::SiteId;
 use crate::stanza::{PresenceType, Stanza};
@@ -40,7 +40,13 @@ pub(super) fn send(probe: Stanza, contacts: Vec<BareJid>, step: &mut Step<'_, Se
 
 impl Session {
     /// Sends a probe of a client to contacts, as fast as the client reads their answers.
-    pub fn probe_contacts(&mut self, sid: u64, probe: Stanza, scope: ProbeScope, step: &mut Step<'_, Self>) {
+    pub fn probe_contacts(
+        &mut self,
+        sid: SessionId,
+        probe: Stanza,
+        scope: ProbeScope,
+        step: &mut Step<'_, Self>,
+    ) {
         let probe = self.marked(probe);
         self.note_probe(sid, step);
         if self.roster.len_max() <= WINDOW {
@@ -76,7 +82,7 @@ impl Session {
     }
 
     /// Sends the next probes when half of the window is free. The answers would end the session of a disconnected client.
-    pub(super) fn release_probes(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn release_probes(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
             && let Some(next) = self.deferred(sid).and_then(|deferred| deferred.probes.first())
             && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))

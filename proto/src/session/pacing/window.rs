@@ -3,7 +3,7 @@
 use jid::BareJid;
 
 use super::belongs_to;
-use crate::machine::{ClusterTime, Env};
+use crate::machine::{ClusterTime, Env, SessionId};
 use crate::site::Location;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -43,7 +43,7 @@ struct OpenRequest {
 /// The window of one client.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
-    sid: u64,
+    sid: SessionId,
     open: Vec<OpenRequest>,
     /// The bytes for the client since its connection last reported that all was written.
     pub(super) unreported: usize,
@@ -101,16 +101,16 @@ impl Windows {
         self.0.is_empty()
     }
 
-    pub(super) fn sids(&self) -> Vec<u64> {
+    pub(super) fn sids(&self) -> Vec<SessionId> {
         self.0.iter().map(|window| window.sid).collect()
     }
 
-    pub(super) fn get(&self, sid: u64) -> Option<&Window> {
+    pub(super) fn get(&self, sid: SessionId) -> Option<&Window> {
         self.0.iter().find(|window| window.sid == sid)
     }
 
     /// The window of a client. It is created if needed.
-    pub(super) fn entry(&mut self, sid: u64) -> &mut Window {
+    pub(super) fn entry(&mut self, sid: SessionId) -> &mut Window {
         let index = self.0.iter().position(|window| window.sid == sid).unwrap_or_else(|| {
             self.0.push(Window { sid, ..Window::default() });
             self.0.len() - 1
@@ -119,7 +119,7 @@ impl Windows {
     }
 
     /// Removes the window of a client if nothing needs it.
-    pub(super) fn end_release(&mut self, sid: u64, is_bound: bool, has_work: bool) {
+    pub(super) fn end_release(&mut self, sid: SessionId, is_bound: bool, has_work: bool) {
         self.0.retain(|window| window.sid != sid || is_bound && (has_work || !window.open.is_empty()));
         if self.0.is_empty() {
             self.0 = Vec::new();
@@ -127,7 +127,7 @@ impl Windows {
     }
 
     /// Notes a stanza for a client, which can complete a request.
-    pub(in crate::session) fn note(&mut self, sid: u64, stanza: &Stanza, now: ClusterTime) {
+    pub(in crate::session) fn note(&mut self, sid: SessionId, stanza: &Stanza, now: ClusterTime) {
         let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else { return };
         window.unreported += stanza.bytes();
         let Some(from) = &stanza.from else { return };
@@ -148,7 +148,7 @@ impl Windows {
     }
 
     /// Handles the report of a connection that it has written its backlog.
-    pub(in crate::session) fn written(&mut self, sid: u64) {
+    pub(in crate::session) fn written(&mut self, sid: SessionId) {
         if let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) {
             (window.unreported, window.awaits_report) = (0, false);
         }

@@ -6,7 +6,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::Item;
-use crate::machine::{Env, Machine, Step};
+use crate::machine::{Env, Machine, SessionId, Step};
 use crate::ns;
 use crate::session::subscribing::roster_full;
 use crate::session::{Change, Session};
@@ -95,7 +95,13 @@ impl Session {
         self.roster.bytes() >= env.options.limits.roster_bytes_max
     }
 
-    fn roster_get(&mut self, sid: Option<u64>, iq: &Stanza, query: &Element, step: &mut Step<'_, Self>) {
+    fn roster_get(
+        &mut self,
+        sid: Option<SessionId>,
+        iq: &Stanza,
+        query: &Element,
+        step: &mut Step<'_, Self>,
+    ) {
         if let Some(sid) = sid
             && self.resource(sid).is_some_and(|resource| !resource.interested)
         {
@@ -160,7 +166,7 @@ impl Session {
     /// afterwards. With any, the client gets a version that no roster has, so that it cannot keep an incomplete roster (§2.6).
     pub(in crate::session) fn push_to_client(
         &mut self,
-        sid: u64,
+        sid: SessionId,
         contact: &BareJid,
         remaining: usize,
         step: &mut Step<'_, Self>,

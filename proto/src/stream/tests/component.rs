@@ -1,7 +1,7 @@
 //! Streams of components (XEP-0114).
 
 use super::*;
-use crate::machine::Resumption;
+use crate::machine::{Resumption, SessionId};
 use crate::options::Component;
 
 const HEADER: &str = "<stream:stream xmlns='jabber:component:accept' xmlns:stream='http://etherx.jabber.org/streams' \
@@ -30,7 +30,7 @@ fn open() -> Scene {
     scene.says(&format!("<handshake>{hash}</handshake>"));
     assert!(matches!(scene.next(), Effect::RequestSession(_)));
     let jid = "gateway.capulet.lit/1".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: 1, jid, handled: 0, sent: 4, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption { sid: SessionId(1), jid, handled: 0, sent: 4, bytes: 0 }));
     assert_eq!(scene.hears(), format!("<handshake/>{}", ping(4)));
     scene
 }
@@ -188,7 +188,7 @@ fn early_stanzas_of_a_component_are_handled_after_its_handshake() {
     scene.says(&format!("{}{}", proof(&scene), message(5)));
     assert!(matches!(scene.next(), Effect::RequestSession(_)));
     let jid = "gateway.capulet.lit/1".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: 1, jid, handled: 0, sent: 0, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption { sid: SessionId(1), jid, handled: 0, sent: 0, bytes: 0 }));
     assert_eq!(scene.hears(), format!("<handshake/>{}", ping(0)));
     let ids = scene.effects.iter().map(|effect| match effect {
         Effect::Stanza(stanza) => stanza.child_text("body").unwrap(),

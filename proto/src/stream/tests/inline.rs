@@ -3,7 +3,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::*;
-use crate::machine::Resumption;
+use crate::machine::{Resumption, SessionId};
 use crate::sasl::tokens::ClientTokens;
 
 const SUCCESS: &str = "<success xmlns='urn:xmpp:sasl:2'><authorization-identifier>";
@@ -86,7 +86,13 @@ fn a_sasl2_login_resumes_a_session_or_binds_a_new_one() {
         matches!(scene.next(), Effect::RequestSession(SessionRequest::Resume { id, h: 3 }) if id == "AAAA")
     );
     let jid: FullJid = "juliet@capulet.lit/balcony".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: 1, jid: jid.clone(), handled: 5, sent: 3, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption {
+        sid: SessionId(1),
+        jid: jid.clone(),
+        handled: 5,
+        sent: 3,
+        bytes: 0,
+    }));
     let resumed = "<resumed xmlns='urn:xmpp:sm:3' h='5' previd='AAAA'/>";
     assert_eq!(scene.hears(), format!("{SUCCESS}{jid}</authorization-identifier>{resumed}</success>"));
     assert_eq!(scene.stream.jid(), Some(&jid));

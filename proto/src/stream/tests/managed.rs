@@ -1,7 +1,7 @@
 //! Stream management (XEP-0198): the time and order of its elements.
 
 use super::*;
-use crate::machine::Resumption;
+use crate::machine::{Resumption, SessionId};
 use crate::session::SmEvent;
 use crate::stanza::Condition;
 use crate::stream::WriteOutcome;
@@ -38,7 +38,7 @@ fn handled(scene: &mut Scene, h: u32) -> String {
 
 fn resumption() -> Resumption {
     let jid = "juliet@capulet.lit/balcony".parse().unwrap();
-    Resumption { sid: 1, jid, handled: 7, sent: 3, bytes: 0 }
+    Resumption { sid: SessionId(1), jid, handled: 7, sent: 3, bytes: 0 }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::federation::{Federation, Rules};
-use crate::machine::Resumption;
+use crate::machine::{Resumption, SessionId};
 use crate::stream::server::{DialbackClaim, Outgoing};
 
 const OURS: &str = "capulet.lit";
@@ -50,7 +50,7 @@ impl Side {
                     let jid = format!("{}/x", self.scene.stream.account().unwrap()).parse().unwrap();
                     self.happened.push(Effect::RequestSession(ask));
                     self.scene.answers(Input::Resumed(Resumption {
-                        sid: 1,
+                        sid: SessionId(1),
                         jid,
                         handled: 0,
                         sent: 7,

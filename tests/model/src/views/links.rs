@@ -3,8 +3,8 @@
 use std::mem::take;
 use std::time::Duration;
 
-use muster_cluster::State;
 use muster_cluster::membership::Input;
+use muster_cluster::{Epoch, State};
 
 use super::Fence;
 use super::node::{incarnation, index};
@@ -32,7 +32,7 @@ pub struct Link {
     /// The time of the last ping that got a promise.
     pub answered: Duration,
     unanswered: u8,
-    known_epoch: u64,
+    known_epoch: Epoch,
 }
 
 impl World {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_cluster::View;
 use muster_cluster::membership::{Input, PROMISE};
+use muster_cluster::{Epoch, View};
 
 use super::Fence;
 use super::world::{Body, Message, SECOND, World, is_active};
@@ -18,8 +18,8 @@ pub const CALL_ROUNDS_MAX: u32 = 3 * SECOND;
 #[derive(Clone, Debug, Hash)]
 pub enum Request {
     Load,
-    Claim { epoch: u64, requested_at: Duration },
-    Propose { expected: u64, view: Arc<View> },
+    Claim { epoch: Epoch, requested_at: Duration },
+    Propose { expected: Epoch, view: Arc<View> },
 }
 
 /// A request on its way to the store.
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    fn claim(&mut self, node: usize, epoch: u64) -> bool {
+    fn claim(&mut self, node: usize, epoch: Epoch) -> bool {
         let now = self.now(STORE);
         let is_taken = self.store.key.is_some_and(|key| key.holder != node && now < key.until);
         let is_outdated = epoch != self.store.view().epoch;

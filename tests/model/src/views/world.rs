@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use muster_cluster::membership::Input;
-use muster_cluster::{Member, State, View};
+use muster_cluster::{Epoch, Member, State, View};
 
 use super::faults::{Fault, Used};
 use super::links::Frame;
@@ -103,7 +103,7 @@ impl World {
     /// A healthy cluster.
     pub fn new(bounds: Views, slow: Option<usize>) -> World {
         let up = |node| Member { state: State::Up, voter: true, ..member(node, node) };
-        let view = View { epoch: 1, members: (0..bounds.nodes).map(up).collect(), ..View::default() };
+        let view = View { epoch: Epoch(1), members: (0..bounds.nodes).map(up).collect(), ..View::default() };
         let mut world = World {
             bounds,
             round: 0,

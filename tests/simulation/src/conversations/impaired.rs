@@ -1,6 +1,6 @@
 //! Conversations while one node is alive but cannot do its work.
 
-use muster_cluster::{Fitness, State};
+use muster_cluster::{Epoch, Fitness, State};
 use muster_proto::archive::ARCHIVE;
 
 use super::outages::acknowledged;
@@ -12,7 +12,7 @@ const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(10);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The epoch and the state of a node, as the first node sees them.
-fn view(scene: &FaultTargets, place: usize) -> (u64, State) {
+fn view(scene: &FaultTargets, place: usize) -> (Epoch, State) {
     let status = scene.nodes.status(0).unwrap();
     (status.epoch, status.nodes[place].seen.member.state)
 }
@@ -40,7 +40,7 @@ fn an_impaired_node_withdraws_in_ten_seconds_and_its_peers_serve_all_accounts() 
                 clients[0].send(&burst(&format!("u{number}@{DOMAIN}/r"), "chat", 1)).await.unwrap();
             }
             sleep(WITHDRAWAL_TIME_MAX - Duration::from_secs(1)).await;
-            assert_eq!(view(&scene, place), (epoch + 1, state), "{fault:?}");
+            assert_eq!(view(&scene, place), (epoch.next(), state), "{fault:?}");
             assert_eq!(acknowledged(&mut clients[0]).await, 7, "{fault:?}");
             let why = scene.nodes.ask(place, |system| system.is_ready()).unwrap().unwrap_err();
             assert!(why.starts_with("withdrawn"), "{fault:?}: {why}");
@@ -48,7 +48,7 @@ fn an_impaired_node_withdraws_in_ten_seconds_and_its_peers_serve_all_accounts() 
                 let mut client = Connection::open(&scene.network, 0, &format!("u{number}")).await.unwrap();
                 ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
             }
-            assert_eq!(view(&scene, place), (epoch + 1, state), "{fault:?}");
+            assert_eq!(view(&scene, place), (epoch.next(), state), "{fault:?}");
             sleep(MINUTE).await;
             assert!(scene.nodes.is_ready(place), "{fault:?}");
             for number in 1..8 {
@@ -68,7 +68,7 @@ fn a_slow_node_drains_once_keeps_its_clients_and_returns_in_steps() {
         let began = tokio::time::Instant::now();
         begin_for_a_minute(&scene, Fault::Starve(1));
         sleep(WITHDRAWAL_TIME_MAX).await;
-        assert_eq!(view(&scene, 1), (epoch + 1, State::Draining));
+        assert_eq!(view(&scene, 1), (epoch.next(), State::Draining));
         let why = scene.nodes.ask(1, |system| system.is_ready()).unwrap().unwrap_err();
         assert!(why.starts_with("withdrawn"), "{why}");
         assert!(Connection::open(&scene.network, 1, "u1").await.is_err(), "new clients go to other nodes");
@@ -76,7 +76,7 @@ fn a_slow_node_drains_once_keeps_its_clients_and_returns_in_steps() {
         wait_for(&mut clients[1], "<body").await;
 
         tokio::time::sleep_until(began + MINUTE).await;
-        assert_eq!(view(&scene, 1), (epoch + 1, State::Draining));
+        assert_eq!(view(&scene, 1), (epoch.next(), State::Draining));
         let mut shares = Vec::new();
         for _ in 0..30 {
             sleep(Duration::from_secs(1)).await;
@@ -84,7 +84,7 @@ fn a_slow_node_drains_once_keeps_its_clients_and_returns_in_steps() {
             shares.extend((member.state == State::Up).then_some(member.share_percent));
         }
         shares.dedup();
-        assert_eq!((shares, view(&scene, 1).0), (vec![13, 26, 52, 100], epoch + 5));
+        assert_eq!((shares, view(&scene, 1).0), (vec![13, 26, 52, 100], Epoch(epoch.0 + 5)));
         clients[1].send(&burst(&format!("u0@{DOMAIN}/s"), "chat", 1)).await.unwrap();
         wait_for(&mut own, "<body").await;
     });

@@ -44,7 +44,7 @@ fn kill(percent: u32) -> Duration {
         scene.nodes.kill(0, false);
         let took = recovery(&crowd).await;
         crowd.expect(1).await;
-        assert_eq!(scene.nodes.status(1).unwrap().epoch, epoch + 1, "only the dead node is removed");
+        assert_eq!(scene.nodes.status(1).unwrap().epoch, epoch.next(), "only the dead node is removed");
         took
     })
 }
@@ -152,7 +152,7 @@ fn a_slow_node_keeps_the_clients_that_it_can_serve() {
         }
         sleep(Duration::from_secs(40)).await;
         let status = scene.nodes.status(1).unwrap();
-        assert_eq!((status.epoch, status.nodes[0].seen.member.state), (epoch + 1, State::Draining));
+        assert_eq!((status.epoch, status.nodes[0].seen.member.state), (epoch.next(), State::Draining));
         assert_eq!((closed.get(), crowd.resumed.get()), (0, 0));
     });
 }

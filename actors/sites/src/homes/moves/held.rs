@@ -17,7 +17,7 @@ use muster_actors::extension::{
     Call, Completion, DeliveryContext, IdempotencyKey, KeySource, count_dropped, until_safe,
 };
 use muster_actors::{EntityKind, now};
-use muster_cluster::{Slot, hash64, simulation};
+use muster_cluster::{Incarnation, Slot, hash64, simulation};
 use muster_proto::accounts::LOCK;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::room::Room;
@@ -64,7 +64,7 @@ pub(in crate::homes) struct Gate {
     /// A thread is sending the paused inputs.
     is_opening: bool,
     /// The incarnation of this node that has missed no pause, or has cancelled it.
-    incarnation: Option<u64>,
+    incarnation: Option<Incarnation>,
 }
 
 /// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is atomic only within a slot.
@@ -369,7 +369,7 @@ impl Homes {
                 .await
                 .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
             // A refused stanza also counts as safe.
-            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1.0, address);
+            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1, address);
             if !is_running && self.moved_room(address).await?.is_some() {
                 return Err(HomeError::busy("The room could not be loaded."));
             }

@@ -9,7 +9,7 @@ use muster_actors::extension::{Call, DeliveryContext, EntityRegistry, Inspector}
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::sabotage;
 use muster_backoff::Backoff;
-use muster_cluster::simulation;
+use muster_cluster::{Slot, simulation};
 use muster_proto::accounts::REVOCATIONS;
 use muster_proto::machine::Order;
 use muster_proto::room::Room;
@@ -267,9 +267,9 @@ impl Homes {
                 .is_ok()
     }
 
-    fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, u16) {
+    fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, Slot) {
         let registry = if entry.is_room { self.kinds.of::<Room>() } else { self.kinds.of::<Session>() };
-        (registry, self.router.slot_of(&entry.address).1.0)
+        (registry, self.router.slot_of(&entry.address).1)
     }
 
     /// Asks the connected clients of an account for acknowledgements, until they have acknowledged all stanzas.

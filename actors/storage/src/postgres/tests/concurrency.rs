@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use muster_cluster::{Epoch, Slot};
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 use tokio_postgres::Client;
 
@@ -49,7 +50,7 @@ fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
                 Write::Trim(key.clone(), 1),
                 Write::Put(document(&key.owner), vec![]),
             ];
-            let batch = Arc::new(Batch::fenced(slots::slot(key), 1, changes));
+            let batch = Arc::new(Batch::fenced(Slot(slots::slot(key)), Epoch(1), changes));
             writes.push(store.write_once(BatchId::new(1, number), batch));
         }
         let queries: Vec<_> = keys.iter().map(|key| store.query(Query::Count(key.clone()))).collect();
@@ -69,7 +70,10 @@ fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
 
 fn message(archive: &Key) -> Batch {
     let writes = vec![Write::Append(archive.clone(), 1, b"<message/>".to_vec())];
-    Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(slots::slot(archive), 1, writes) }
+    Batch {
+        retry: Retry::UntilWritten { held_bytes: 0 },
+        ..Batch::fenced(Slot(slots::slot(archive)), Epoch(1), writes)
+    }
 }
 
 #[test]
@@ -110,7 +114,11 @@ fn each_batch_of_a_group_has_its_own_outcome() {
         let store = open(&Config { connections: 1, ..config(&server) }).await;
         let (client, keys) = (connect(&server).await, archives(15));
         let write = |key: &Key, number, epoch, id| {
-            let batch = Batch::fenced(slots::slot(key), epoch, vec![Write::Append(key.clone(), id, vec![])]);
+            let batch = Batch::fenced(
+                Slot(slots::slot(key)),
+                Epoch(epoch),
+                vec![Write::Append(key.clone(), id, vec![])],
+            );
             store.write_once(BatchId::new(1, number), Arc::new(batch))
         };
         for key in &keys {
@@ -145,8 +153,9 @@ fn a_write_that_waits_behind_a_newer_owner_is_stale() {
     contract::run(async {
         let config = config(&server);
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
-        let fenced =
-            |epoch, value| Batch::fenced(slots::slot(&document("a@x")), epoch, put("a@x", value).writes);
+        let fenced = |epoch, value| {
+            Batch::fenced(Slot(slots::slot(&document("a@x"))), Epoch(epoch), put("a@x", value).writes)
+        };
         old.write(fenced(1, "first")).await.unwrap();
         // The new owner has raised the epoch, and has not committed.
         client.batch_execute("BEGIN; SELECT FROM documents FOR UPDATE").await.unwrap();
@@ -166,12 +175,12 @@ fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
     contract::run(async {
         let config = config(&server);
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
-        let slot = slots::slot(&document("a@x"));
-        old.write(Batch::fenced(slot, 1, put("a@x", "first").writes)).await.unwrap();
+        let slot = Slot(slots::slot(&document("a@x")));
+        old.write(Batch::fenced(slot, Epoch(1), put("a@x", "first").writes)).await.unwrap();
         client.batch_execute("BEGIN; SELECT FROM documents FOR UPDATE").await.unwrap();
-        let older = old.write(Batch::fenced(slot, 1, put("a@x", "old").writes));
+        let older = old.write(Batch::fenced(slot, Epoch(1), put("a@x", "old").writes));
         until_blocked(&client, 1).await;
-        let newer = new.write(Batch::fenced(slot, 2, vec![]));
+        let newer = new.write(Batch::fenced(slot, Epoch(2), vec![]));
         until_blocked(&client, 2).await;
         client.batch_execute("COMMIT").await.unwrap();
         assert_eq!((newer.await, older.await), (Ok(()), Ok(())));

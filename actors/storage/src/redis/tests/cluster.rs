@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use muster_cluster::{Epoch, Slot};
 use muster_kit::{free_port, wait_until};
 use muster_store::{StoreError, Write};
 use redis::Value;
@@ -124,15 +125,18 @@ fn a_stale_batch_touches_no_other_server() {
         let store = StoreUnderTest(
             open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await,
         );
-        let slot = slots::slot(&document("a@x"));
-        store.try_write(Batch::fenced(slot, 5, vec![])).await.unwrap();
+        let slot = Slot(slots::slot(&document("a@x")));
+        store.try_write(Batch::fenced(slot, Epoch(5), vec![])).await.unwrap();
         let owners: Vec<_> = (0..50).map(|n| format!("{n}@y")).collect();
         let writes: Vec<_> = owners.iter().map(|owner| Write::Put(document(owner), vec![1])).collect();
-        assert_eq!(store.try_write(Batch::fenced(slot, 4, writes.clone())).await, Err(StoreError::Stale));
+        assert_eq!(
+            store.try_write(Batch::fenced(slot, Epoch(4), writes.clone())).await,
+            Err(StoreError::Stale)
+        );
         for owner in &owners {
             assert_eq!(store.document(owner).await, None);
         }
-        assert_eq!(store.try_write(Batch::fenced(slot, 5, writes)).await, Ok(()));
+        assert_eq!(store.try_write(Batch::fenced(slot, Epoch(5), writes)).await, Ok(()));
         for owner in &owners {
             assert!(store.document(owner).await.is_some());
         }

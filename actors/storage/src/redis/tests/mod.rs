@@ -11,6 +11,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_cluster::{Epoch, Slot};
 use muster_store::{Reply, StoreError, Write};
 
 use crate::contract::{self, StoreUnderTest, all, document, log};
@@ -72,14 +73,14 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
         for n in 0..100 {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
-        store.write(Batch::fenced(7, 5, vec![])).await.unwrap();
+        store.write(Batch::fenced(Slot(7), Epoch(5), vec![])).await.unwrap();
         server.redis.kill();
         // Requests that are made while Redis restarts are served afterwards, so no caller notices a quick restart.
         let (query, write) = (StoreUnderTest(store.clone()), store.write(put("b@x", "x")));
         server.resume();
         assert_eq!(write.await, Ok(()));
         assert_eq!(query.page("a@x", all()).await.len(), 100);
-        assert_eq!(store.write(Batch::fenced(7, 4, vec![])).await, Err(StoreError::Stale));
+        assert_eq!(store.write(Batch::fenced(Slot(7), Epoch(4), vec![])).await, Err(StoreError::Stale));
     });
 }
 

@@ -7,6 +7,7 @@ use minidom::Element;
 use muster_proto::archive::{self, ARCHIVE};
 use muster_proto::form::invalid_value;
 use muster_proto::hooks::{Cx, IqAnswer};
+use muster_proto::machine::SessionId;
 use muster_proto::stanza::{Condition, ErrorType, Facts, MessageType, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Query, Select};
 use muster_proto::xml::{Build, el};
@@ -48,7 +49,7 @@ impl Entry {
 struct ListQuery {
     iq: Stanza,
     /// The client that asks. `None`: the API asks.
-    sid: Option<u64>,
+    sid: Option<SessionId>,
     is_unread_only: bool,
     wants_messages: bool,
     max: usize,
@@ -81,7 +82,7 @@ pub(super) fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaE
 }
 
 impl ListQuery {
-    fn parse(iq: &Stanza, sid: Option<u64>) -> Result<Self, StanzaError> {
+    fn parse(iq: &Stanza, sid: Option<SessionId>) -> Result<Self, StanzaError> {
         let request = iq.child("inbox", ns::INBOX).ok_or(Condition::BadRequest)?;
         let flag = |name: &'static str, default| match request.attr(name) {
             None => Ok(default),

@@ -8,6 +8,7 @@ use minidom::Element;
 use muster_proto::archive;
 use muster_proto::classify::{Content, classify};
 use muster_proto::hooks::Cx;
+use muster_proto::machine::SessionId;
 use muster_proto::session::Change;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::store::QueueState;
@@ -52,14 +53,14 @@ fn element(name: &'static str, message: &Stanza, archive_id: u64) -> Element {
         .with("archive-id", &archive_id)
 }
 
-fn clients_outside(cx: &Cx<'_, '_>, room: Option<&BareJid>) -> Vec<u64> {
+fn clients_outside(cx: &Cx<'_, '_>, room: Option<&BareJid>) -> Vec<SessionId> {
     let is_room = |to: &jid::Jid| room.is_some_and(|room| to.as_bare_str() == room.as_str());
     let clients =
         cx.session.resources.iter().filter(|it| it.wants_messages() && !it.directed.iter().any(is_room));
     clients.map(|client| client.sid).collect()
 }
 
-fn send(cx: &mut Cx<'_, '_>, clients: Vec<u64>, from: BareJid, notice: &Element) {
+fn send(cx: &mut Cx<'_, '_>, clients: Vec<SessionId>, from: BareJid, notice: &Element) {
     let headline = Stanza::message(MessageType::Headline)
         .with_from(from)
         .with_to(cx.session.address.clone())

@@ -4,7 +4,7 @@
 
 use jid::Jid;
 use muster_proto::hooks::{Cx, State};
-use muster_proto::machine::ClusterTime;
+use muster_proto::machine::{ClusterTime, SessionId};
 use muster_proto::stanza::{IqType, Stanza};
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const TIMEOUT_MILLIS: u64 = 10_000;
 
 /// The client, and the id and the receiver of its request.
-type RequestKey = (u64, String, Option<Jid>);
+type RequestKey = (SessionId, String, Option<Jid>);
 
 /// The deadline of each request. The account's rate limit for work bounds their number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ impl State for OpenRequests {
 pub(super) struct OpenRequest(RequestKey, ClusterTime);
 
 impl OpenRequest {
-    pub fn new(cx: &mut Cx<'_, '_>, sid: u64, iq: &Stanza) -> Self {
+    pub fn new(cx: &mut Cx<'_, '_>, sid: SessionId, iq: &Stanza) -> Self {
         let key = (sid, iq.id.as_deref().unwrap_or_default().to_owned(), iq.to.clone());
         let until = cx.step.now.after_millis(TIMEOUT_MILLIS);
         cx.change::<OpenRequests>(&(key.clone(), Some(until)));

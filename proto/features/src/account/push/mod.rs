@@ -16,7 +16,7 @@ use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
 use muster_proto::events::{self, EventKind};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
-use muster_proto::machine::Env;
+use muster_proto::machine::{Env, SessionId};
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
@@ -258,7 +258,7 @@ pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reaso
 }
 
 /// Handles a new stanza for the account. The last argument lists the clients that got the stanza.
-fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
+fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     let has_receivers = events::is_wanted(cx, EventKind::PushNeeded);
     if !has_receivers && !has_registrations(cx.session) {
         return;
@@ -300,7 +300,7 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
 }
 
 /// Whether devices that did not get a stanza can get it later: as a carbon copy, from the archive or from the offline store.
-fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) -> bool {
+fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) -> bool {
     let facts = stanza.facts;
     match stanza.kind {
         Kind::Presence(_) => true,
@@ -323,7 +323,7 @@ fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) -> b
 /// Sends the device of a client one notification for its unconfirmed stanzas and a new one.
 ///
 /// Without a new stanza no budget applies, because deadlines and lost connections are rare enough.
-fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
+fn notify_client(cx: &mut Cx<'_, '_>, sid: SessionId, new: Option<(&Alert, Budget)>) {
     let mut earlier = unconfirmed::take(cx, sid);
     earlier.retain(|alert| !alert.is_blocked(cx.session));
     let Some(client) = cx.session.resource(sid).filter(|_| new.is_some() || !earlier.is_empty()) else {
@@ -340,12 +340,12 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
     }
 }
 
-pub(super) fn registration_numbers(session: &Session, sid: u64) -> Vec<u64> {
+pub(super) fn registration_numbers(session: &Session, sid: SessionId) -> Vec<u64> {
     registrations::of_client(session, sid).map(|registration| registration.number).collect()
 }
 
 /// The app is running, so its earlier notifications need not be repeated.
-fn on_client_active(cx: &mut Cx<'_, '_>, sid: u64) {
+fn on_client_active(cx: &mut Cx<'_, '_>, sid: SessionId) {
     registration_numbers(cx.session, sid).into_iter().for_each(|number| outbox::cancel(cx, number));
     registrations::record_login(cx, sid);
 }

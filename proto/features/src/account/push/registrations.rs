@@ -4,7 +4,7 @@ use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::accounts::Revocation;
 use muster_proto::hooks::{Cx, IqAnswer, State, Verdict};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{SessionId, Timestamp};
 use muster_proto::ns;
 use muster_proto::push::Device;
 use muster_proto::sasl::tokens::device_of;
@@ -128,7 +128,7 @@ pub(super) fn find(session: &Session, number: u64) -> Option<&Registration> {
 }
 
 /// The registrations of a client's device.
-pub(super) fn of_client(session: &Session, sid: u64) -> impl Iterator<Item = &Registration> {
+pub(super) fn of_client(session: &Session, sid: SessionId) -> impl Iterator<Item = &Registration> {
     all(session).iter().filter(move |known| known.client(session).is_some_and(|client| client.sid == sid))
 }
 
@@ -302,7 +302,7 @@ pub(super) fn ended_by(session: &Session, message: &Stanza) -> Option<u64> {
 }
 
 /// Records a login of a client's device, at most once a day.
-pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: u64) {
+pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let now = cx.step.date;
     let outdated: Vec<_> =
         of_client(cx.session, sid).filter(|known| known.is_outdated(now)).cloned().collect();

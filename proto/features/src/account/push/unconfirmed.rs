@@ -5,7 +5,7 @@
 //! replicated, so its deadlines survive a failover.
 
 use muster_proto::hooks::{Cx, State};
-use muster_proto::machine::{ClusterTime, ToSocket};
+use muster_proto::machine::{ClusterTime, SessionId, ToSocket};
 use muster_proto::ns;
 use muster_proto::session::{REPORT_ID, Resource};
 use muster_proto::sm_queue::is_ahead;
@@ -70,7 +70,7 @@ fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
 }
 
 /// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits behind stored messages.
-pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) {
+pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: bool) {
     let Some(client) = cx.session.resource(sid) else { return };
     let (acked, open) = entries(client);
     let (acked, is_pinged) = (acked.len(), !open.is_empty());
@@ -95,7 +95,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) 
 }
 
 /// A client has sent a stanza, which confirms the entries that no acknowledgement can confirm.
-pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: u64) {
+pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return };
     if let Some(last) = open.iter().rposition(|entry| entry.number.is_none()) {
         cx.change_client::<Unconfirmed>(sid, &(acked.len() + last + 1, None));
@@ -103,7 +103,7 @@ pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: u64) {
 }
 
 /// Removes all entries of a client. Returns the alerts of the unconfirmed ones.
-pub(super) fn take(cx: &mut Cx<'_, '_>, sid: u64) -> Vec<Alert> {
+pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return vec![] };
     let (count, alerts) = (acked.len() + open.len(), open.iter().map(|entry| entry.alert.clone()).collect());
     if count > 0 {
@@ -113,7 +113,7 @@ pub(super) fn take(cx: &mut Cx<'_, '_>, sid: u64) -> Vec<Alert> {
 }
 
 /// Removes the acknowledged entries of a client. Returns whether another entry has missed its deadline.
-pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: u64) -> bool {
+pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: SessionId) -> bool {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return false };
     let (acked, is_overdue) = (acked.len(), open.iter().any(|entry| entry.due <= cx.step.now));
     if acked > 0 {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::hooks::{Cx, FeatureChange, State};
+use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::session::{self, Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
@@ -111,7 +112,7 @@ impl Occupancies {
 }
 
 /// The occupancies of all clients and then of all sleepers, with the numbers of their sessions.
-pub(super) fn all(session: &Session) -> impl Iterator<Item = (u64, &Occupancies)> {
+pub(super) fn all(session: &Session) -> impl Iterator<Item = (SessionId, &Occupancies)> {
     let clients = session.resources.iter().filter_map(|it| Some((it.sid, it.features.get::<Occupancies>()?)));
     clients.chain(sleepers(session).iter().map(|sleeper| (sleeper.sid, &sleeper.occupancies)))
 }
@@ -157,7 +158,7 @@ impl OwnPresence {
 }
 
 /// Sets or removes an occupancy of a client.
-pub(super) fn set(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Option<Occupancy>) {
+pub(super) fn set(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid, occupancy: Option<Occupancy>) {
     let Some(client) = cx.session.resource(sid) else { return };
     // Rooms that never confirmed a departure are removed, so the limits of directed presence bound the occupancies.
     let occupancies = client
@@ -202,7 +203,7 @@ pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 }
 
 /// The sessions and nicknames of the clients that have sent presence to this room, and have no occupancy there.
-fn untracked_clients(session: &Session, room: &BareJid) -> Vec<(u64, String)> {
+fn untracked_clients(session: &Session, room: &BareJid) -> Vec<(SessionId, String)> {
     let is_new = |it: &&Resource| {
         it.features.get::<Occupancies>().is_none_or(|occupancies| occupancies.get(room).is_none())
     };
@@ -283,7 +284,7 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
         && options.conference(room.domain().as_str()).is_some()
         && options.is_here(room);
     let differs = |it: &&Occupancy| (it.is_private, it.is_stored) != (is_private, is_stored);
-    let corrected = |(sid, occupancies): (u64, &Occupancies)| {
+    let corrected = |(sid, occupancies): (SessionId, &Occupancies)| {
         Some((sid, occupancies.get(room).filter(differs)?.nick.clone()))
     };
     let mut changes: Vec<_> = all(cx.session).filter_map(corrected).collect();

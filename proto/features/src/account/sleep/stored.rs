@@ -5,7 +5,7 @@
 
 use jid::BareJid;
 use muster_proto::hooks::{Cx, FEATURES, State};
-use muster_proto::machine::ClusterTime;
+use muster_proto::machine::{ClusterTime, SessionId};
 use muster_proto::ns;
 use muster_proto::session::sleeping::index_write;
 use muster_proto::stanza::{IqType, Stanza};
@@ -71,7 +71,7 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
 }
 
 /// Asks a room to keep this client through a restart, if the room is local.
-pub(super) fn ask_to_keep(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid) {
+pub(super) fn ask_to_keep(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid) {
     let is_local = cx.step.options.conference(room.domain().as_str()).is_some();
     let Some(client) = cx.session.resource(sid).filter(|_| is_local) else { return };
     let keep = el("keep", ns::OCCUPANTS).with("resource", client.jid.resource().as_str());

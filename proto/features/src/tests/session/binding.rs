@@ -1,6 +1,7 @@
 //! Binding and unbinding of resources (RFC 6120 §7).
 
 use muster_proto::BareJid;
+use muster_proto::machine::Incarnation;
 use muster_proto::session::roster::ROSTER;
 use muster_proto::stream::error::StreamCondition;
 
@@ -94,9 +95,9 @@ fn an_account_made_while_its_machine_was_in_memory_is_found() {
 fn the_clients_of_a_lost_node_are_gone_and_all_hear_of_it() {
     let mut world = crate::testing::new_world();
     let (_, juliet) = lovers(&mut world);
-    world.session_input("romeo@montague.lit", muster_proto::machine::Input::NodeLost(2));
+    world.session_input("romeo@montague.lit", muster_proto::machine::Input::NodeLost(Incarnation(2)));
     assert_eq!(hears(&mut world, juliet), [""; 0]);
-    world.session_input("romeo@montague.lit", muster_proto::machine::Input::NodeLost(1));
+    world.session_input("romeo@montague.lit", muster_proto::machine::Input::NodeLost(Incarnation(1)));
     assert_eq!(hears(&mut world, juliet), [format!("presence unavailable {ROMEO}")]);
     assert!(world.session("romeo@montague.lit").is_none());
 }

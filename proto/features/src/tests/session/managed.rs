@@ -1,6 +1,6 @@
 //! Managed clients (XEP-0198) lose no stanza when they lose their connection.
 
-use muster_proto::machine::{Input, Resumption, SocketId, ToSocket};
+use muster_proto::machine::{Incarnation, Input, Resumption, SessionId, SocketId, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::stream::StreamCondition;
@@ -118,7 +118,7 @@ fn an_id_is_of_no_use_to_others_nor_with_another_nonce() {
         // A login with a device password.
         &format!("{id}~abcdefgh"),
         &muster_proto::session::stream_management::resumption_id(sid, nonce ^ 1),
-        &muster_proto::session::stream_management::resumption_id(sid + 1, nonce),
+        &muster_proto::session::stream_management::resumption_id(SessionId(sid.0 + 1), nonce),
         &format!("{id}.signature.guest"),
     ] {
         let client = world.resumes("juliet@capulet.lit", guess, 0);
@@ -381,7 +381,7 @@ fn a_lost_node_detaches_its_managed_clients_and_closes_the_others() {
     let (romeo, juliet, id) = managed_lovers(&mut world);
     world.enter(PHONE);
     world.hears(romeo);
-    world.session_input("juliet@capulet.lit", Input::NodeLost(1));
+    world.session_input("juliet@capulet.lit", Input::NodeLost(Incarnation(1)));
     assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {PHONE}")]);
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
@@ -455,7 +455,7 @@ fn a_connection_that_was_never_managed_costs_a_pointer() {
     assert_eq!(world.session("juliet@capulet.lit").unwrap().next_timer(), None);
     assert_eq!(
         world.session("juliet@capulet.lit").unwrap().resources[0].socket,
-        SocketId { node: 1, number: 1 }
+        SocketId { node: Incarnation(1), number: 1 }
     );
 }
 

@@ -1,5 +1,6 @@
 //! Messages and requests to bare and full addresses, by RFC 6121 §8.5.
 
+use muster_proto::machine::{Incarnation, SessionId};
 use muster_proto::session::Resource;
 use muster_proto::session::delivery::{DeliveryDecision, decide_delivery};
 use muster_proto::stanza::{IqType, MessageType, PresenceType};
@@ -8,9 +9,9 @@ use super::*;
 
 fn resource(sid: u64, name: &str, priority: Option<i8>) -> Resource {
     Resource {
-        sid,
+        sid: SessionId(sid),
         jid: format!("juliet@capulet.lit/{name}").parse().unwrap(),
-        socket: muster_proto::machine::SocketId { node: 1, number: sid },
+        socket: muster_proto::machine::SocketId { node: Incarnation(1), number: sid },
         presence: priority.map(|_| Stanza::presence(PresenceType::Available)),
         priority: priority.unwrap_or(0),
         interested: false,
@@ -73,7 +74,7 @@ fn messages_to_the_account_follow_8_5_2() {
         }
     }
     let all = [high(), low(), negative(), silent()];
-    let both = DeliveryDecision::Deliver(vec![1, 2]);
+    let both = DeliveryDecision::Deliver(vec![SessionId(1), SessionId(2)]);
     let table = [
         (Normal, both.clone()),
         (Chat, both.clone()),
@@ -92,18 +93,18 @@ fn messages_to_a_resource_follow_8_5_3() {
     for kind in [Normal, Chat, Groupchat, Headline, Error] {
         assert_eq!(
             decide_delivery(message(kind), true, Some("bot"), &all),
-            DeliveryDecision::Deliver(vec![3]),
+            DeliveryDecision::Deliver(vec![SessionId(3)]),
             "{kind:?}"
         );
         assert_eq!(
             decide_delivery(message(kind), true, Some("silent"), &all),
-            DeliveryDecision::Deliver(vec![4]),
+            DeliveryDecision::Deliver(vec![SessionId(4)]),
             "{kind:?}"
         );
     }
     let table = [
         (Normal, REFUSE),
-        (Chat, DeliveryDecision::Deliver(vec![1])),
+        (Chat, DeliveryDecision::Deliver(vec![SessionId(1)])),
         (Groupchat, REFUSE),
         (Headline, DeliveryDecision::Drop),
         (Error, DeliveryDecision::Drop),

@@ -3,7 +3,8 @@
 use jid::BareJid;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    ClusterTime, Effect, Env, Input, Machine, Out, SessionRequest, SocketId, Step, Timestamp, ToSocket,
+    ClusterTime, Effect, Env, Incarnation, Input, Machine, Out, SessionRequest, SocketId, Step, Timestamp,
+    ToSocket,
 };
 use muster_proto::session::{Change, Session, SmEvent};
 use muster_proto::stanza::MessageType;
@@ -38,7 +39,7 @@ fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
 /// Juliet's session, with one client.
 fn juliet() -> Session {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
-    let socket = SocketId { node: 1, number: 1 };
+    let socket = SocketId { node: Incarnation(1), number: 1 };
     let request = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
     step(&mut session, Input::Login { socket, request, instead_of: None });
     session
@@ -79,7 +80,7 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
         effects.map(|effect| if let Effect::Socket(_, told) = effect { told } else { panic!() }).collect()
     };
     assert_eq!(reattach(socket, Some(2)), told[told.len() - 1..], "as it was written the first time");
-    let other = reattach(SocketId { node: 9, ..socket }, Some(2));
+    let other = reattach(SocketId { node: Incarnation(9), ..socket }, Some(2));
     assert!(matches!(&other[..], [ToSocket::Interrupt(_)]), "a connection that was replaced");
 }
 
@@ -87,7 +88,8 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
 fn a_repeated_resumption_does_not_number_stanzas_again() {
     let mut session = juliet();
     let (sid, old) = (session.resources[0].sid, session.resources[0].socket);
-    let (socket, event) = (SocketId { node: 2, number: 7 }, SmEvent::Enable { resume: true, max: None });
+    let (socket, event) =
+        (SocketId { node: Incarnation(2), number: 7 }, SmEvent::Enable { resume: true, max: None });
     step(&mut session, Input::SmEvent { sid, socket: old, event });
     let nonce = session.resources[0].managed.as_ref().unwrap().nonce;
     let id = muster_proto::session::stream_management::resumption_id(sid, nonce);
@@ -103,7 +105,8 @@ fn a_repeated_resumption_does_not_number_stanzas_again() {
 #[test]
 fn delayed_requests_do_not_affect_newer_sessions() {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
-    let (late, socket) = (SocketId { node: 1, number: 1 }, SocketId { node: 2, number: 7 });
+    let (late, socket) =
+        (SocketId { node: Incarnation(1), number: 1 }, SocketId { node: Incarnation(2), number: 7 });
     let bind = || SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
     step(&mut session, Input::Login { socket, request: bind(), instead_of: None });
     let sid = session.resources[0].sid;
@@ -114,7 +117,7 @@ fn delayed_requests_do_not_affect_newer_sessions() {
     );
     for ask in [bind(), SessionRequest::Resume { id, h: 0 }] {
         // A request of an earlier connection may have been delayed for as long.
-        for instead_of in [None, Some(SocketId { node: 2, number: 6 })] {
+        for instead_of in [None, Some(SocketId { node: Incarnation(2), number: 6 })] {
             let out = step(&mut session, Input::Login { socket: late, request: ask.clone(), instead_of });
             let asked = (late, ToSocket::HeldBy(socket));
             assert!(

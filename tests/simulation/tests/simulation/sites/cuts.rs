@@ -193,7 +193,7 @@ fn contacts_and_rooms_are_told_when_an_owner_and_its_backup_leave_in_separate_vi
         nodes.kill(3, false);
         nodes.kill(4, true);
         sleep(seconds(30)).await;
-        assert_eq!(epoch(), before + 2, "each node leaves in its own view");
+        assert_eq!(epoch(), before.next().next(), "each node leaves in its own view");
         let seen: Vec<_> = users.iter().map(User::take).collect();
         let (mut lost_occupants, mut lost_rooms) = (0, 0);
         let both_ways =

@@ -1,0 +1,17 @@
+//! Identifiers that the cluster and the state machines share.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// One run of a node's process: microseconds since 1970 at its start, below 2^53, higher at each start.
+/// No node has the default value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Incarnation(pub u64);
+
+impl fmt::Display for Incarnation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
