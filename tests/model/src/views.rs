@@ -8,10 +8,12 @@
 mod faults;
 mod links;
 mod node;
+mod omissions;
 mod scenarios;
 mod store;
 mod world;
 
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model, Path, Property};
@@ -37,6 +39,8 @@ struct Views {
     repairs: u8,
     /// The only fault with which a history can begin.
     first: Option<Fault>,
+    /// Unless it is empty, a history has only these deviations, in this order. This replaces the four bounds above.
+    script: Script,
     /// `true`: an event can precede each message and tick, and the first event can be in any round of the first second.
     /// `false`: an event can precede each round and each decisive message, and the first event precedes the first round.
     is_fine: bool,
@@ -47,6 +51,9 @@ struct Views {
     /// A part of the protocol that is omitted.
     without: Option<Fence>,
 }
+
+/// Deviations, each with the rounds in or after which it can happen.
+type Script = &'static [(Event, RangeInclusive<u32>)];
 
 /// An operation of the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,9 +87,18 @@ enum Fence {
     PingTime,
     /// The speeds of clocks differ by less than 25 %.
     ClockSpeed,
-    /// A removal reaches the store before the store's vote passes to the removed node.
-    /// **The server does not enforce this.** The model ends each history that breaks this assumption.
-    TimelyRemoval,
+    /// The store's vote does not restore an expired lease.
+    KeyOnlyExtends,
+    /// A voter votes against no silent node for the time of a promise after the voters have changed.
+    WaitAfterChange,
+    /// A node gives up its lease when it proposes to leave.
+    LeaseGivenUp,
+    /// A node promises nothing from `RESIGNED_FOR` after it has proposed to leave.
+    Resignation,
+    /// A vote counts only in its own view.
+    VoteEpoch,
+    /// A promise does not count if its sender knows a newer view.
+    PongEpoch,
 }
 
 /// One step of the model.
@@ -116,14 +132,16 @@ impl Views {
     /// Panics unless the omission of the fence gives a counterexample.
     fn check_without(self, fence: Fence) {
         let property = if fence == Fence::CompareAndSet { ONE_VIEW } else { ONE_OWNER };
-        let model = Views { without: Some(fence), ..self };
+        Views { without: Some(fence), ..self }.check_violates(property);
+    }
 
+    /// Panics unless the property has a counterexample.
+    fn check_violates(self, property: &'static str) {
         let start = Instant::now();
-        let checker =
-            model.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_dfs().join();
-        println!("{model:?}: {} states, {:.1?}", checker.unique_state_count(), start.elapsed());
+        let checker = self.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_dfs().join();
+        println!("{self:?}: {} states, {:.1?}", checker.unique_state_count(), start.elapsed());
 
-        let path = checker.discovery(property).expect("each omission gives a counterexample");
+        let path = checker.discovery(property).expect("the scenario has a counterexample");
         println!("  violated: {property}: {}", describe(path));
     }
 }
@@ -163,8 +181,14 @@ impl Model for Views {
             Property::always(NO_LEASE, |_, world: &World| !world.seen.lease_after_removal),
             Property::always(ONE_OWNER, |_, world: &World| !world.seen.two_owners),
             Property::always(ONE_VIEW, |_, world: &World| !world.seen.two_views),
-            Property::sometimes("a node removes a live peer", |_, world: &World| world.seen.removal),
         ];
+        if self.script.is_empty() {
+            properties.push(Property::sometimes("a node removes a live peer", |_, world: &World| {
+                world.seen.removal
+            }));
+        } else {
+            properties.push(Property::sometimes("the script ends", |_, world: &World| !world.may_deviate()));
+        }
 
         properties.extend(self.planned.map(|planned| match planned {
             Planned::Join => Property::sometimes("a new node acts", |_, world: &World| world.has_joined()),

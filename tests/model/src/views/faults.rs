@@ -1,6 +1,7 @@
 //! The deviations from the default schedule: faults, their repairs and planned operations.
 
 use std::mem::take;
+use std::ops::RangeInclusive;
 
 use muster_cluster::membership::{DesiredState, Input};
 
@@ -60,6 +61,18 @@ pub struct Used {
 }
 
 impl World {
+    fn next_in_script(&self) -> Option<&(Event, RangeInclusive<u32>)> {
+        let Used { planned, faults, repairs } = self.used;
+        self.bounds.script.get(usize::from(u8::from(planned) + faults + repairs))
+    }
+
+    fn scripted_events(&self, events: &mut Vec<Event>) {
+        let Some((event, rounds)) = self.next_in_script() else { return events.push(Event::Continue) };
+        let round = self.round - START;
+        events.extend(rounds.contains(&round).then_some(*event));
+        events.extend((round <= *rounds.end()).then_some(Event::Continue));
+    }
+
     fn may_fail(&self) -> bool {
         self.used.faults < self.bounds.faults && self.round <= FAULT_ROUND_MAX
     }
@@ -74,14 +87,20 @@ impl World {
 
     /// Whether the bounds permit a further deviation.
     pub fn may_deviate(&self) -> bool {
+        if !self.bounds.script.is_empty() {
+            return self.next_in_script().is_some();
+        }
         self.may_fail() || self.may_repair() || self.possible_operation().is_some()
     }
 
     /// Lists all events that can happen next.
     pub fn events(&self, events: &mut Vec<Event>) {
         let is_first = self.used == Used::default();
-        if self.round >= ROUND_MAX || self.seen.late_removal {
+        if self.round >= ROUND_MAX {
             return;
+        }
+        if !self.bounds.script.is_empty() {
+            return self.scripted_events(events);
         }
         if is_first && let Some(fault) = self.bounds.first {
             return events.push(Event::Fail(fault));

@@ -167,14 +167,17 @@ impl World {
     fn answer_ping(&mut self, node: usize, peer: usize, sent: Duration) {
         let own = &self.nodes[node];
         let is_heard = own.links[peer].unanswered < UNANSWERED_MAX;
-        let promises = own.membership.promises(incarnation(peer), own.stepped_at)
-            || !self.bounds.has(Fence::BindingVote);
+        // At time zero, no resignation has taken effect.
+        let at = if self.bounds.has(Fence::Resignation) { own.stepped_at } else { Duration::ZERO };
+        let promises = own.membership.promises(incarnation(peer), at) || !self.bounds.has(Fence::BindingVote);
         self.send(node, peer, Frame::Pong((is_heard && promises).then_some(sent)));
     }
 
     fn count_promise(&mut self, node: usize, peer: usize, sent: Duration) {
         let since = if self.bounds.has(Fence::PingTime) { sent } else { self.now(node) };
-        if self.nodes[node].links[peer].known_epoch <= self.view(node).epoch {
+        if self.nodes[node].links[peer].known_epoch <= self.view(node).epoch
+            || !self.bounds.has(Fence::PongEpoch)
+        {
             self.nodes[node].links[peer].answered = since;
         }
     }

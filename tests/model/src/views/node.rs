@@ -115,7 +115,8 @@ impl World {
         }
     }
 
-    fn handle(&mut self, node: usize, input: Input) -> Vec<Effect> {
+    /// Passes an input to the state machine.
+    pub fn handle(&mut self, node: usize, input: Input) -> Vec<Effect> {
         let now = self.now(node);
         let mut effects = Vec::new();
         Arc::make_mut(&mut self.nodes[node].membership).handle(input, now, &mut effects);
@@ -128,8 +129,10 @@ impl World {
             return;
         }
 
-        let effects = self.handle(node, input);
-        self.nodes[node].lease = self.nodes[node].membership.lease();
+        let effects = self.handle_with_omission(node, input);
+        if !self.keeps_lease(node) {
+            self.nodes[node].lease = self.nodes[node].membership.lease();
+        }
         self.nodes[node].stepped_at = self.now(node);
         self.check_owners();
 

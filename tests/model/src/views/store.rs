@@ -41,8 +41,6 @@ impl Call {
 #[derive(Clone, Copy, Debug, Hash)]
 struct Key {
     holder: usize,
-    /// The round in which the key passed from another node to the holder.
-    passed_in_round: Option<u32>,
     until: Duration,
 }
 
@@ -89,7 +87,7 @@ impl World {
                 let is_accepted =
                     expected == self.store.view().epoch || !self.bounds.has(Fence::CompareAndSet);
                 if is_accepted {
-                    self.write(node, view, call.round);
+                    self.write(node, view);
                 }
                 Input::Proposed(is_accepted)
             }
@@ -110,30 +108,17 @@ impl World {
             return false;
         }
 
-        let passed = |key: Key| if key.holder == node { key.passed_in_round } else { Some(self.round) };
-        self.store.key = Some(Key {
-            holder: node,
-            passed_in_round: self.store.key.and_then(passed),
-            until: now + PROMISE,
-        });
+        self.store.key = Some(Key { holder: node, until: now + PROMISE });
         true
     }
 
-    fn write(&mut self, node: usize, view: Arc<View>, called_in_round: u32) {
+    fn write(&mut self, node: usize, view: Arc<View>) {
         let removes = |peer: usize| {
             peer != node
                 && !self.nodes[peer].has_ended
                 && is_active(self.store.view(), peer)
                 && !is_active(&view, peer)
         };
-        let is_late = self
-            .store
-            .key
-            .is_some_and(|key| removes(key.holder) && key.passed_in_round > Some(called_in_round));
-        if is_late && self.bounds.has(Fence::TimelyRemoval) {
-            self.seen.late_removal = true;
-            return;
-        }
 
         self.seen.removal |= (0..self.nodes.len()).any(removes);
         self.store.views.push(view);

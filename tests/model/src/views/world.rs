@@ -61,8 +61,6 @@ pub struct Seen {
     pub removal: bool,
     /// A node has left after its drain.
     pub departure: bool,
-    /// The history has ended, because it breaks [`Fence::TimelyRemoval`].
-    pub late_removal: bool,
 }
 
 /// All nodes, the network and the store.
@@ -154,7 +152,7 @@ impl World {
 
     /// Runs the default schedule until an event is possible, or to the next full second, where equal histories merge.
     pub fn run(&mut self) {
-        while !self.seen.late_removal {
+        loop {
             self.advance();
 
             let stops = match self.queue.front() {
