@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::map::{HashMap, Unordered};
-use crate::{Epoch, Incarnation, View};
+use crate::{Epoch, Incarnation, State, View};
 
 /// How long an answer is valid, from when its ping was sent.
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
@@ -31,6 +31,10 @@ pub(crate) struct Lease {
     is_stand_alone: bool,
     epoch: Epoch,
     voters: Vec<Incarnation>,
+    /// The members that can make themselves voters with the next view.
+    future_voters: Vec<Incarnation>,
+    /// A time at which the store had no newer view.
+    view_confirmed_at: Option<Duration>,
     /// The epoch of the last view that changed the number of voters.
     resized_in_epoch: Option<Epoch>,
     peers: Unordered<HashMap<Incarnation, Peer>>,
@@ -59,6 +63,8 @@ impl Lease {
             is_stand_alone,
             epoch: Epoch::ZERO,
             voters,
+            future_voters: Vec::new(),
+            view_confirmed_at: None,
             resized_in_epoch: None,
             peers,
             key_requested_at: None,
@@ -75,6 +81,15 @@ impl Lease {
         }
         (self.epoch, self.voters) = (view.epoch, voters);
         self.peers.retain(|peer, _| view.member_of(*peer).is_some());
+
+        let future_voters =
+            view.members.iter().filter(|it| !it.voter && it.can_own() && it.state != State::Down);
+        self.future_voters = future_voters.map(|it| it.incarnation).collect();
+    }
+
+    /// A call that has begun at that time has found no newer view in the store.
+    pub(crate) fn confirm_view(&mut self, called_at: Duration) {
+        self.view_confirmed_at = Some(called_at);
     }
 
     /// A peer that knew no newer view has answered the ping that was sent at that time.
@@ -113,7 +128,22 @@ impl Lease {
         }
         let key_counts = self.key_extends_lease && self.is_even() && self.is_settled();
         let key = self.key_granted_at.filter(|_| key_counts).map(|asked| asked + LEASE);
-        self.nth_vote(self.peers_votes().chain(key).collect())
+        self.nth_vote(self.peers_votes().chain(key).collect()).min(self.limit_of_growth())
+    }
+
+    /// The time until which an unknown further voter cannot help to remove this node.
+    ///
+    /// If the number of voters becomes even, the new voter and the store can outvote the smallest majority of the old view.
+    /// So that majority needs one more vote, or recent proof that its view is current: from the store, or from all future voters.
+    fn limit_of_growth(&self) -> Duration {
+        if self.future_voters.is_empty() || self.is_even() || !self.voters.contains(&self.me) {
+            return Duration::MAX;
+        }
+
+        let answered = self.future_voters.iter().map(|node| self.peers.get(node)?.answered).min().flatten();
+        let proof = answered.max(self.view_confirmed_at).map_or(Duration::ZERO, |at| at + LEASE);
+        // Without its own vote, this node needs one more from its peers.
+        proof.max(self.nth_vote(self.peers_votes().filter(|until| *until != Duration::MAX).collect()))
     }
 
     /// Whether this node holds the store's key, and its vote counts.
@@ -187,7 +217,7 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Member, NodeId, Roles, State};
+    use crate::{Member, NodeId, Roles};
 
     const ME: Incarnation = Incarnation(1);
 
@@ -277,6 +307,19 @@ mod tests {
 
         assert_eq!(lease.until(), at(3000));
         assert!(lease.has_key(at(3000)), "this node can still remove the other one");
+    }
+
+    #[test]
+    fn the_only_voter_needs_news_of_a_joining_member() {
+        let mut view = view(2, 2);
+        view.members[1] = Member { state: State::Joining, voter: false, ..view.members[1].clone() };
+        let mut lease = lease(1);
+        lease.set_view(&view);
+
+        lease.confirm_view(at(1000));
+        assert_eq!(lease.until(), at(3000));
+        lease.answered(Incarnation(2), at(1500));
+        assert_eq!(lease.until(), at(3500));
     }
 
     #[test]

@@ -362,6 +362,7 @@ impl Membership {
         let view = view.unwrap_or_default();
         if view.epoch >= self.view.epoch {
             self.loaded = true;
+            self.lease.confirm_view(self.register_called_at);
             if view != self.view {
                 self.adopt(view, false, now, out);
             }
@@ -378,6 +379,7 @@ impl Membership {
         match self.register_call.take().flatten() {
             Some(view) if agreed => {
                 self.loaded = true;
+                self.lease.confirm_view(self.register_called_at);
                 self.load_at = now + POLL_EVERY;
                 // A peer may have reported a newer view meanwhile.
                 if view.epoch > self.view.epoch {

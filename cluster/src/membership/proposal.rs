@@ -104,7 +104,7 @@ impl Membership {
         let takes_slots = |share: &u8| match mine.state {
             State::Joining => self.may_go_up(),
             State::Up => *share != mine.share_percent,
-            State::Draining => true,
+            State::Draining => mine.voter || !mine.can_own() || self.may_go_up(),
             State::Down => false,
         };
         if self.desired_state == DesiredState::Up
