@@ -81,6 +81,8 @@ enum Fence {
     KeyEpoch,
     /// The store's vote counts only after a majority knows the number of voters.
     KnownVoters,
+    /// The lease of the only voter has an end while another member can become a voter.
+    FutureVoters,
     /// A lease expires.
     Expiry,
     /// A lease counts from the ping, and not from its answer.
@@ -132,14 +134,12 @@ impl Views {
     /// Panics unless the omission of the fence gives a counterexample.
     fn check_without(self, fence: Fence) {
         let property = if fence == Fence::CompareAndSet { ONE_VIEW } else { ONE_OWNER };
-        Views { without: Some(fence), ..self }.check_violates(property);
-    }
+        let bounds = Views { without: Some(fence), ..self };
 
-    /// Panics unless the property has a counterexample.
-    fn check_violates(self, property: &'static str) {
         let start = Instant::now();
-        let checker = self.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_dfs().join();
-        println!("{self:?}: {} states, {:.1?}", checker.unique_state_count(), start.elapsed());
+        let checker =
+            bounds.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_dfs().join();
+        println!("{bounds:?}: {} states, {:.1?}", checker.unique_state_count(), start.elapsed());
 
         let path = checker.discovery(property).expect("the scenario has a counterexample");
         println!("  violated: {property}: {}", describe(path));

@@ -3,7 +3,7 @@
 use super::Event::{Drain, Fail, Join, Repair};
 use super::Fault::{Crash, Cut, Isolate, Stall};
 use super::store::STORE;
-use super::{Fence, ONE_OWNER, Planned, Script, Views};
+use super::{Fence, Planned, Script, Views};
 
 const TWO: Views = Views {
     nodes: 2,
@@ -57,7 +57,7 @@ const UNNOTICED_DEPARTURE: Script = &[
 const RESTART_OF_SECOND_VOTER: Script =
     &[(Join, 0..=0), (Fail(Isolate(0)), 2..=3), (Fail(Crash(1)), 3..=4), (Repair(Crash(1)), 4..=4)];
 
-/// Explores all scenarios. Panics unless exactly the omissions of necessary fences and the known defect have a counterexample.
+/// Explores all scenarios. Panics unless exactly the omissions of necessary fences have a counterexample.
 pub fn check_all() {
     let join = Some(Planned::Join);
     let drain = Some(Planned::Drain);
@@ -70,7 +70,7 @@ pub fn check_all() {
         (Fence::CompareAndSet, Views { planned: drain, ..THREE }),
         (Fence::ExclusiveKey, TWO),
         (Fence::KeyEpoch, Views { script: KEY_AFTER_THIRD_VOTER, ..TWO }),
-        (Fence::KnownVoters, Views { nodes: 1, planned: join, ..TWO }),
+        (Fence::FutureVoters, Views { nodes: 1, script: RESTART_OF_SECOND_VOTER, ..TWO }),
         (Fence::Expiry, THREE),
         (Fence::PingTime, Views { repairs: 1, is_fine: true, ..TWO }),
         (Fence::ClockSpeed, Views { has_drift: true, ..THREE }),
@@ -86,9 +86,9 @@ pub fn check_all() {
         scenario.check_without(fence);
     }
 
-    // `docs/protocol.md` explains these two: a rule that is redundant with three nodes, and a known defect of the server.
+    // `docs/protocol.md` explains why these two rules are redundant with three nodes.
     Views { without: Some(Fence::PongEpoch), nodes: 3, planned: drain, ..cut }.check();
-    Views { nodes: 1, script: RESTART_OF_SECOND_VOTER, ..TWO }.check_violates(ONE_OWNER);
+    Views { without: Some(Fence::KnownVoters), nodes: 1, planned: join, ..TWO }.check();
 
     let scenarios = [
         Views { repairs: 1, is_fine: true, has_drift: true, ..TWO },
@@ -99,7 +99,7 @@ pub fn check_all() {
         Views { faults: 2, repairs: 1, has_gossip: true, ..THREE },
         Views { faults: 2, planned: drain, ..TWO },
         Views { faults: 2, planned: drain, has_gossip: true, ..THREE },
-        Views { faults: 2, planned: join, nodes: 1, ..TWO },
+        Views { faults: 2, repairs: 1, planned: join, nodes: 1, ..TWO },
         Views { faults: 2, planned: join, has_gossip: true, ..TWO },
     ];
     scenarios.into_iter().for_each(Views::check);

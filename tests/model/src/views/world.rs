@@ -194,7 +194,8 @@ impl World {
     /// Whether a node may act as an owner. A paused node counts, because it can continue at any moment.
     fn acts(&self, node: usize) -> bool {
         let now = if self.bounds.has(Fence::Expiry) { self.now(node) } else { Duration::ZERO };
-        self.nodes[node].lease > now && is_active(self.view(node), node)
+        let is_unlimited = !self.bounds.has(Fence::FutureVoters) && self.view(node).voters().count() == 1;
+        (is_unlimited || self.nodes[node].lease > now) && is_active(self.view(node), node)
     }
 
     /// The view that a node knows.
