@@ -43,7 +43,6 @@ use crate::runtime::live_options::LiveOptions;
 use crate::runtime::membership::Membership;
 use crate::runtime::redacted::Redacted;
 use crate::runtime::sabotage;
-use crate::state::lock_messages::LockMessages;
 use crate::state::moving_slots::Handovers;
 use crate::state::registry::Kinds;
 use crate::state::replicas::ReplicaRepair;
@@ -132,7 +131,6 @@ pub struct NodeContext {
     pub lifecycle: Lifecycle,
     /// The work outside this crate that the removal of an account needs.
     pub(crate) removal_hooks: RemovalHooks,
-    pub(crate) lock_messages: LockMessages,
     pub(crate) clients: ServiceClients,
     cluster: OnceLock<Cluster<NodeMessage>>,
     pub(crate) log_jids: bool,
@@ -244,7 +242,6 @@ impl NodeContext {
                 repair: ReplicaRepair::new(parts.copies_min),
                 lifecycle: Lifecycle::default(),
                 removal_hooks: RemovalHooks::default(),
-                lock_messages: LockMessages::default(),
                 clients: ServiceClients::default(),
                 cluster: OnceLock::new(),
                 log_jids: parts.log_jids,

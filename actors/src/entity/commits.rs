@@ -3,8 +3,13 @@
 //! The first step waits for three things: the commit of its changes, the lease of this node, and room on the links to its sockets.
 //! A step without changes waits too, because its effects can show the changes of earlier steps.
 //!
-//! Two kinds of effects lead to further steps. [Queries](super::queries) continue in the order in which they were sent.
-//! A [write](super::writes) continues after the earlier writes, and after all queries that were sent before its confirmation.
+//! Three kinds of effects lead to further steps:
+//!
+//! - [Queries](super::queries), and writes that may fail, continue in the order in which they were sent.
+//! - A [write that must succeed](super::writes) continues after the earlier ones, and after all queries that were sent before its confirmation.
+//! - An `Ask` continues as soon as it has its answer.
+//!
+//! A write that replaces data is followed by an empty change, for which later effects wait.
 
 use std::collections::VecDeque;
 

@@ -105,7 +105,8 @@ impl<M: EntityKind> EntityActor<M> {
         let waits = !self.continuations.is_empty()
             || !self.commits.is_empty()
             || self.writes.is_some()
-            || !self.inbox.is_empty();
+            || !self.inbox.is_empty()
+            || self.exit.is_eviction();
         waits || !self.tracker.is_settled() || !self.unacked.is_clear() || self.exit.is_handover()
     }
 

@@ -4,12 +4,16 @@
 //!
 //! | stage | an input waits for | also waiting behind it | order afterwards |
 //! |---|---|---|---|
-//! | 1. [start](State) | the store, or the takeover from another owner | all calls | arrival |
+//! | 1. [start](State) | the store, its [home](super::home), or the takeover from another owner | all calls | arrival |
 //! | 2. [questions](super::questions) | a filter, or a search of the archive | the inputs of its sender | arrival, for each sender |
-//! | 3. [backpressure](super::backpressure) | room on links, or the pacer; only if the entity fans out | all inputs | senders in turn, each by arrival |
+//! | 3. [backpressure](super::backpressure) | room on links, the pacer or the size limit; only if the entity fans out | all inputs | senders in turn, each by arrival |
 //! | 4. [turn](crate::delivery::exactly_once::Turn) | the safety of the clients' earlier inputs | behind a relocation, the inputs of all clients | arrival |
 //!
 //! Each stage keeps the order of one sender's stanzas (RFC 6120 §10.1). So a later stage always has the older stanzas of a sender.
+//! In stage 2, all connections of the account count as one sender, and most orders do not wait. A partition of another site is one sender too.
+//!
+//! A wait that lasts too long ends with an error, except for a resumption. That continues, and its client repeats the inputs that are not safe yet.
+//! An [evicted](super::eviction) entity empties all stages, and keeps these and later inputs for its successor.
 //!
 //! In stage 4, a [request for an acknowledgement](super::ack_requests) waits among the inputs of its own session.
 //! After stage 4, a repeated input takes no step, and only [waits for its confirmation](super::duplicates).

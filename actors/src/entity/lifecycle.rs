@@ -35,6 +35,7 @@ pub(super) enum Exit {
     /// The entity is [idle](super::idle), and waits for the revocation of its replicas.
     Idle,
     /// The entity [moves](super::handover) when its changes are committed and its queries are answered.
+    /// [`EntityActor::try_leave`] has the further conditions: writes, revocations and room on the link.
     Handover(Box<Departure>),
     /// The machine is gone. The actor keeps its address and later inputs until its replicas are revoked.
     Eviction(Box<Eviction>),

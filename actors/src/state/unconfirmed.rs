@@ -12,6 +12,7 @@ use muster_proto::stanza::Stanza;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
+use super::lock_messages::LockMessages;
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::retention::KeyRetention;
 use crate::delivery::tracker::seconds;
@@ -39,6 +40,7 @@ pub struct Deliveries {
     /// For how long receivers on this node recognise a repetition.
     pub(crate) retention: KeyRetention,
     pub(crate) open: OpenDeliveries,
+    pub(crate) under_locks: LockMessages,
 }
 
 /// Names a message between two incarnations.

@@ -3,6 +3,7 @@
 //! A writer can pause between the check of its lock and the other parts, until another writer has that lock.
 //! So it stores a random *token* in each other slot before the check, and each part requires its token.
 //! The next holder of the lock replaces the token before it writes to that slot. The late part then fails.
+//! A late token of the old holder can make a part of the new one fail too. That is an error, with the effect of a crash.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,9 @@ use muster_store::{Key, Write, collection};
 use super::{Batch, slots};
 
 /// The slot of a token, which its key names. `None`: the key belongs to another record.
+/// The table does not matter, because the replay of a batch replaces it.
 pub(super) fn slot_of_token(key: &Key) -> Option<u16> {
-    let name = key.owner.strip_prefix('/').filter(|_| key.collection == collection::LOCK)?;
+    let name = key.owner.strip_prefix('/')?;
     name.split_once('/')?.0.parse().ok().filter(|slot| usize::from(*slot) < slots::SLOTS)
 }
 

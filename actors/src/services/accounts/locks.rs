@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_proto::site::SiteId;
-use muster_proto::store::Write;
+use muster_proto::store::{StoreError, Write};
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
@@ -26,25 +26,26 @@ impl Request for HasLockMessages {
     type Response = bool;
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
-        Ok(context.lock_messages.has_open(self.0.as_str()))
+        Ok(context.deliveries.under_locks.has_open(self.0.as_str()))
     }
 }
 
 impl NodeContext {
-    /// Permits messages under the lock with this condition. `None`: the lock may have another holder.
-    pub(super) async fn check_lock(&self, condition: Write) -> Option<LockReference> {
+    /// Permits messages under the lock with this condition. After an error, the lock may have another holder.
+    pub(super) async fn check_lock(&self, condition: Write) -> Result<LockReference, StoreError> {
         let me = self.membership.me();
-        let reference = self.lock_messages.open(&condition.key().owner);
-        self.storage.write(Batch::unfenced(vec![condition])).await.ok()?;
+        let reference = self.deliveries.under_locks.open(&condition.key().owner);
+        self.storage.write(Batch::unfenced(vec![condition])).await?;
 
         // A later holder has not asked this node while it was no member.
-        (self.membership.me() == me && !self.is_fenced()).then_some(reference)
+        (self.membership.me() == me && !self.is_fenced()).then_some(reference).ok_or(StoreError::Stale)
     }
 
     /// Whether all members report that they have no unhandled message under the lock of this account.
     pub(super) async fn are_lock_messages_handled(&self, account: BareJid) -> bool {
         let request = HasLockMessages(account);
         let answers = self.requests.ask_each(self.membership.active_others(), &request).await;
-        !self.lock_messages.has_open(request.0.as_str()) && answers.iter().all(|it| matches!(it, Ok(false)))
+        !self.deliveries.under_locks.has_open(request.0.as_str())
+            && answers.iter().all(|it| matches!(it, Ok(false)))
     }
 }

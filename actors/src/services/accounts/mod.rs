@@ -263,7 +263,7 @@ impl AccountEnvironment for AccountService {
             match message {
                 Message::Barrier => is_done &= context.await_nodes().await,
                 Message::Require(condition) => {
-                    let Some(lock) = context.check_lock(condition).await else { return false };
+                    let Ok(lock) = context.check_lock(condition).await else { return false };
                     locks.push(lock);
                 }
                 Message::AwaitLockMessages(account) => {
