@@ -56,14 +56,15 @@ pub fn sender_dies() -> Script {
     crowded(4, 10, 300, &faults)
 }
 
-/// As [`sender_dies`], but the flush of the old owner reaches the new owner before the view does.
+/// The death of the room's node ends the flush of the old owner. The slots then reach their new owner before that view does.
 pub fn new_owner_learns_of_death_late() -> Script {
     let delay = Duration::from_millis(200);
     let faults = [
-        (600, 4_000, CutOneWay(0, 2)),
+        (600, 4_000, Fault::Stall(Stall::new(2, 0))),
         (1_000, 2_000, Drain(2)),
         (1_390, 500, Slow(1, 4, delay)),
         (1_390, 500, Slow(3, 4, delay)),
+        (1_390, 500, StoreCut(4)),
         (1_400, 4_000, Kill(0, false)),
     ];
     crowded(5, 24, 2_000, &faults)

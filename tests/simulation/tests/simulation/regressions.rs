@@ -215,11 +215,10 @@ fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
 #[test]
 fn two_nodes_can_stop_at_the_same_time() {
     let faults = [(1_000, 8_000, Fault::Drain(0)), (1_040, 8_000, Fault::Drain(1))];
-    reach_after(
-        24,
-        "incomplete-replica-is-replaced",
-        &Script { slow: Duration::from_millis(150), ..script(5, &faults) },
-    );
+    for seed in 0..24 {
+        hold(seed, Script { slow: Duration::from_millis(150), ..script(5, &faults) });
+    }
+    reach("incomplete-replica-is-replaced", &races::slot_moves_twice());
 }
 
 /// Regression: messages that the connections of a node had sent for its former incarnation were never confirmed. So the
@@ -240,9 +239,7 @@ fn a_node_that_rejoins_has_no_old_deliveries() {
 /// last messages of the dead node for handled.
 #[test]
 fn a_handover_brings_the_view_that_caused_it() {
-    for seed in 0..4 {
-        hold(seed, races::new_owner_learns_of_death_late());
-    }
+    reach("slots-moved-before-view-of-death", &races::new_owner_learns_of_death_late());
 }
 
 /// Regression: a repeated message was confirmed at once because it was known, while the first copy was not replicated
