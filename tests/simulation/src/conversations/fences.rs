@@ -3,7 +3,7 @@
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_proto::BareJid;
-use muster_proto::accounts::{AccountEnvironment, Operation};
+use muster_proto::accounts::{AccountEnvironment, LOCK, Operation};
 use muster_proto::session::roster::ROSTER;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
@@ -58,10 +58,16 @@ fn a_name_stays_blocked_while_a_notice_of_its_removal_is_on_its_way() {
     around_owner(0, async |scene, [owner, backup, third]| {
         assert!(operate(&scene, third, Operation::Close).await);
         let network = scene.network.clone();
-        let stall = Stall { is_persistent: true, ..Stall::new(third, owner) };
-        let stall = spawn_local(async move { stall.play(&network, Duration::from_secs(18)).await });
+        let stall = Stall::new(third, owner);
+        let stall = spawn_local(async move { stall.play(&network, Duration::from_secs(8)).await });
 
-        assert!(!operate(&scene, third, Operation::Purge).await);
+        // The purge sends its order after a barrier of three seconds. Then it loses its lock.
+        scene.nodes.spawn(third, async |system| {
+            _ = system.accounts().operate(&account(), Operation::Purge).await;
+        });
+        sleep(Duration::from_secs(4)).await;
+        scene.store.put(Batch::unfenced(vec![LOCK.clear(account())])).await;
+
         assert!(!operate(&scene, backup, creation()).await, "the late order would erase this account");
         stall.await.unwrap();
         sleep(Duration::from_secs(1)).await;
