@@ -75,6 +75,8 @@ pub fn memory_growth_during_a_cut() -> f64 {
         world.cut_off(MANTUA);
         sleep(Duration::from_secs(16)).await;
         write(&romeo, juliet.bare(), 0..FIRST_MESSAGES).await;
+        // The start of the nodes leaves gaps in the heap. Bodies in these gaps would not count as growth.
+        let _filled_gaps = std::hint::black_box(vec![vec![1_u8; BODY_BYTES]; MESSAGES]);
         let before = memory_outside_stores(&world);
         let numbers = FIRST_MESSAGES..FIRST_MESSAGES + MESSAGES;
         tokio::join!(
