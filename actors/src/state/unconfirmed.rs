@@ -76,6 +76,8 @@ pub(crate) struct UnconfirmedMessages {
     pub(crate) count: usize,
     /// The messages that wait for room on the link, in order.
     pub(crate) unsent: VecDeque<Unsent>,
+    /// The repetitions of the last slow message. All messages wait as long, until one is confirmed quickly (RFC 6298 §5).
+    last_repetitions: u32,
 }
 
 /// A message that waits for room on its link.
@@ -113,6 +115,12 @@ impl UnconfirmedMessages {
     pub(crate) fn take(&mut self, number: u64) -> Option<InFlight> {
         let in_flight = self.entry(number)?.take()?;
         self.count -= 1;
+
+        let has_recovered = self.last_repetitions > 0 && in_flight.since.elapsed() < RESEND.first;
+        if in_flight.repetitions > 0 || has_recovered {
+            self.last_repetitions = in_flight.repetitions;
+        }
+
         while let Some(None) = self.messages.front() {
             self.messages.pop_front();
             self.first += 1;
@@ -128,7 +136,8 @@ impl UnconfirmedMessages {
             return 0;
         }
 
-        let wait = |it: &InFlight| simulation::time_limit(RESEND.limit(it.repetitions));
+        let wait =
+            |it: &InFlight| simulation::time_limit(RESEND.limit(it.repetitions.max(self.last_repetitions)));
         let numbered =
             (self.first..).zip(&mut self.messages).filter_map(|(number, it)| Some((number, it.as_mut()?)));
         for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait(it)) {
