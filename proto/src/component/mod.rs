@@ -99,6 +99,9 @@ impl Protocol for ComponentConnection {
     }
 
     /// If the component has several connections, the answer to a request must find the right one.
+    ///
+    /// Any stanza can be the reply to an unconfirmed one, and a component never repeats it. So it enters the replicated log
+    /// before the confirmation does. After a failover, either the reply continues or the component gets its stanza again.
     fn admit(
         domain: &mut Component,
         sid: SessionId,
@@ -107,7 +110,11 @@ impl Protocol for ComponentConnection {
     ) -> bool {
         if stanza.is_answer() {
             domain.commit(Change::State(sid, RequestChange::answered(stanza)), step);
-        } else if domain.connections.len() > 1
+        } else if domain.connection(sid).is_some_and(|it| !it.queue.queue.is_empty()) {
+            domain.commit(Change::InputRecorded, step);
+        }
+
+        if domain.connections.len() > 1
             && stanza.is_request()
             && let (Some(id), Some(connection)) = (&stanza.id, domain.connection(sid))
         {

@@ -161,7 +161,7 @@ pub enum Change<P: Protocol> {
     InboundHandled(SessionId, u32),
     /// The state that the protocol adds has changed.
     State(SessionId, P::Change),
-    /// A stanza was refused. The change only replicates its idempotency key.
+    /// The change only replicates the idempotency key and the pending effects of its step.
     InputRecorded,
     /// The socket belongs to this other partition.
     HeldBy(SessionId, u8),

@@ -2,6 +2,7 @@
 
 mod added_kind;
 mod closing;
+mod components;
 mod crowds;
 mod fences;
 mod filters;
@@ -29,6 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::connection::{Connection, DOMAIN};
 use crate::fault::FaultTargets;
+use crate::network::StalledConnections;
 use crate::parser::Element;
 use crate::runner::{Script, simulate, start};
 
@@ -110,6 +112,12 @@ fn owner_of(scene: &FaultTargets, address: &str) -> usize {
         |place| scene.nodes.ask(place, |system| system.ring(&address.parse().unwrap()).owner).flatten();
     let owner = (0..scene.nodes.count()).find_map(ring).unwrap();
     (0..scene.nodes.count()).find(|place| crate::environment::name(*place).to_string() == owner).unwrap()
+}
+
+/// Stalls the present connection for messages in one direction. Pings still pass.
+fn stall(scene: &FaultTargets, from: usize, to: usize) {
+    let connections = StalledConnections { opened_before: Instant::now(), passes_handshakes: false };
+    scene.network.stall(from, to, Some(connections));
 }
 
 /// A node that neither owns this address nor has the connections.

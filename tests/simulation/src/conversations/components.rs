@@ -1,0 +1,54 @@
+//! A component replies to a user while its node dies.
+
+use tokio::task::spawn_local;
+
+use super::*;
+use crate::external::{self, COMPONENT, domain_of};
+
+/// Replies to each message, and answers each ping.
+async fn echo(mut connection: Connection, before_reply: impl Fn()) {
+    while let Ok(stanza) = connection.receive().await {
+        let addresses = format!("from='{}' to='{}'", domain_of(COMPONENT), stanza.attr("from").unwrap());
+        let reply = match stanza.name.as_str() {
+            "iq" => format!("<iq type='result' id='{}' {addresses}/>", stanza.attr("id").unwrap()),
+            _ => {
+                before_reply();
+                format!("<message type='chat' {addresses}><body>echo</body></message>")
+            }
+        };
+
+        if connection.send(&reply).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The confirmation of the message reaches the component's backup node, while the reply does not reach the user's owner.
+#[test]
+fn a_reply_is_not_lost_after_the_component_has_confirmed_its_cause() {
+    const USERS: usize = 12;
+    for step in [1, 2] {
+        let script = Script { nodes: Some(3), ..Script::default() };
+        on_nodes(0, script, USERS, async move |scene, _| {
+            let domain = domain_of(COMPONENT);
+            let owner = owner_of(&scene, domain);
+            let place = (owner + step) % 3;
+            let user = (0..USERS).find(|it| owner_of(&scene, &format!("u{it}@{DOMAIN}")) == place).unwrap();
+            let mut client = Connection::open(&scene.network, place, &format!("u{user}")).await.unwrap();
+            ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+            let first = external::connect(&scene.network, COMPONENT, owner).await.unwrap();
+            let targets = scene.clone();
+            spawn_local(echo(first, move || stall(&targets, owner, place)));
+            sleep(Duration::from_secs(2)).await;
+
+            client.send(&burst(domain, "chat", 1)).await.unwrap();
+            sleep(Duration::from_secs(2)).await;
+            scene.nodes.kill(owner, true);
+            sleep(Duration::from_secs(6)).await;
+            let second = external::connect(&scene.network, COMPONENT, place).await.unwrap();
+            spawn_local(echo(second, || ()));
+
+            wait_for(&mut client, "<body>echo").await;
+        });
+    }
+}
