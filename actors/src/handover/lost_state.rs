@@ -1,61 +1,82 @@
 //! Tells sessions and rooms about those that were lost with their owner and its backup.
 //!
-//! If one view removes both nodes, every node sees the loss in its table. If they leave in separate views, the table names a new
-//! backup, which may have all replicas, some, or none. Only the next owner knows which, so it reports the entities that it has.
+//! If one view removes both nodes, every node sees the loss in its table. But while the [`Redundancy`] is reduced, the table
+//! can name a backup node that may have all replicas, some, or none. Only the next owner knows which, so it reports the entities that it has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Epoch, Incarnation, Member, Role, Slot, State, View, hash64, reached};
+use muster_cluster::{Load, Member, Role, RoutingTable, Slot, hash64, reached};
 use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::session::Session;
 
 use super::HandoverDriver;
+use super::recovery::is_settled;
 use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
-use crate::state::moving_slots::SlotKey;
 use crate::state::moving_slots::table_diff::TableDiff;
+use crate::state::moving_slots::{Redundancy, SlotKey};
 use crate::state::registry::EntityRegistry;
 
 fn hash_of(address: &BareJid) -> u64 {
     hash64(address.as_str().as_bytes())
 }
 
-/// The epoch of the last view that removed a node which was up, among this view and its history.
-fn last_death(view: &View) -> Option<Epoch> {
-    let views: Vec<View> = std::iter::successors(Some(view.clone()), View::before).collect();
-    views.iter().zip(&views[1..]).find_map(|(after, before)| {
-        let is_gone =
-            |member: &Member| after.member_of(member.incarnation).is_none_or(|it| it.state == State::Down);
-        before
-            .members
-            .iter()
-            .any(|member| member.state == State::Up && is_gone(member))
-            .then_some(after.epoch)
-    })
+/// Whether the owners of a role have no backup nodes. That is the same for all its slots.
+fn lacks_backup_nodes(table: &RoutingTable) -> bool {
+    Role::ALL
+        .into_iter()
+        .any(|role| table.owner(role, Slot(0)).is_some() && table.backup(role, Slot(0)).is_none())
 }
 
 impl HandoverDriver<'_> {
-    /// Whether a view can have removed both copies of an entity. `old` precedes that view.
-    ///
-    /// That needs two deaths. They are in this view, or a node has died before it had replaced the replicas of an earlier one.
-    pub(super) fn may_lack_replicas(&self, old: &View, diff: &TableDiff) -> bool {
-        let was_up = |node: Incarnation| old.member_of(node).is_some_and(|it| it.state == State::Up);
-        let mut owners = diff.dead.clone();
-        let last_failover = self.handovers.with(|moves| {
-            owners.retain(|node| was_up(*node) || moves.old_owners.contains_key(node));
-            moves.last_failover
-        });
+    /// Whether a view removes an owner, or a node whose handover is unfinished.
+    pub(super) fn removes_owner(&self, diff: &TableDiff) -> bool {
+        !diff.owner_died.is_empty()
+            || self.handovers.with(|moves| diff.dead.iter().any(|node| moves.old_owners.contains_key(node)))
+    }
 
-        let other_death = match owners.len() {
-            0 => None,
-            1 => last_death(old).max(last_failover),
-            _ => Some(old.epoch),
+    /// Records the replicas that a view removes. Returns whether a node that it removes can have had the last copy of an entity.
+    pub(super) fn reduce_redundancy(
+        &self,
+        new: &RoutingTable,
+        diff: &TableDiff,
+        removes_owner: bool,
+    ) -> bool {
+        let redundancy = if removes_owner || new.view().is_last_owner(self.membership.me()) {
+            Redundancy::ReducedHere
+        } else if lacks_backup_nodes(new) {
+            Redundancy::ReducedElsewhere
+        } else {
+            Redundancy::Full
         };
-        other_death.is_some_and(|epoch| self.settled_nodes(&owners, epoch) != owners)
+
+        self.handovers.with(|moves| {
+            let before = moves.redundancy;
+            moves.redundancy = before.min(redundancy);
+            before != Redundancy::Full || diff.dead.len() > 1
+        })
+    }
+
+    /// Records full redundancy when all active members have reported it for the applied view. `own` is this node's report.
+    pub fn check_redundancy(&self, own: Load) {
+        let table = self.membership.table();
+        let is_active = table.member_of(self.membership.me()).is_some_and(Member::is_active);
+        if !is_active
+            || !is_settled(own, table.epoch())
+            || lacks_backup_nodes(&table)
+            || self.handovers.with(|moves| moves.redundancy == Redundancy::Full)
+        {
+            return;
+        }
+
+        let others = self.membership.active_others().into_iter().collect();
+        if self.settled_nodes(&others, table.epoch()) == others {
+            self.handovers.with(|moves| moves.redundancy = Redundancy::Full);
+        }
     }
 
     /// Tells all nodes which entities these slots have. All have arrived, and no parked call has loaded another one.
@@ -138,23 +159,5 @@ impl HandoverDriver<'_> {
         let call =
             |_: &_| Some(Call::Input(Input::AddressesLost(is_lost.clone()), DeliveryContext::default()));
         self.context.kinds.iter().for_each(|registry| registry.call_each(call));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::table;
-
-    #[test]
-    fn the_history_names_the_last_death_and_ignores_an_orderly_stop() {
-        let next = |view: &View, incarnation, state| {
-            view.next(table(0, &[("a", 1, State::Up), ("b", incarnation, state)]).view().members.clone())
-        };
-        let first = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
-        let stopped = next(&next(first.view(), 2, State::Draining), 2, State::Down);
-        assert_eq!(last_death(&stopped), None);
-        let replaced = next(&next(&stopped, 3, State::Up), 4, State::Joining);
-        assert_eq!(last_death(&next(&replaced, 4, State::Up)), Some(replaced.epoch));
     }
 }

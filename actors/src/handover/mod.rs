@@ -88,7 +88,8 @@ impl HandoverDriver<'_> {
         let old = self.membership.table();
         debug_assert!(new.epoch() > old.epoch(), "epochs rise");
         let diff = TableDiff::between(&old, &new, self.membership.me());
-        let may_lack_replicas = self.may_lack_replicas(old.view(), &diff);
+        let removes_owner = self.removes_owner(&diff);
+        let may_lack_replicas = self.reduce_redundancy(&new, &diff, removes_owner);
 
         // Sockets hold back new events, which would overtake those that they must repeat.
         let lost_sessions = self.track_old_owners(&diff, new.epoch());
@@ -113,7 +114,7 @@ impl HandoverDriver<'_> {
 
         // A repair with other sites does no harm if nothing was lost.
         let starts_empty = diff.gained.iter().any(|slot| slot.previous_owner.is_none());
-        if starts_empty || may_lack_replicas || diff.has_unreplicated_death || !diff.state_lost.is_empty() {
+        if starts_empty || removes_owner && may_lack_replicas {
             self.context.sites.notify(NodeEvent::StateLost);
         }
 
@@ -175,8 +176,7 @@ impl HandoverDriver<'_> {
 
                 let handover = &mut moves.slots.add(slot_key).handover;
                 handover.arrive(new.epoch(), source, asked, needs_snapshots);
-                if matches!(source, Source::ReplicasOf(_)) && (may_lack_replicas || previous_backup.is_none())
-                {
+                if matches!(source, Source::ReplicasOf(_)) && may_lack_replicas {
                     handover.suspect_loss();
                 }
             }
@@ -202,8 +202,7 @@ impl HandoverDriver<'_> {
                 let loses_source = handover.requests().any(|(node, _)| diff.dead.contains(&node));
                 reached!("old-owner-dies-during-handover", if loses_source);
                 reached!("new-owner-dies-during-handover", if handover.destination().is_some_and(|to| diff.dead.contains(&to)));
-                // If only this node is left, the source may have had no backup node.
-                if may_lack_replicas || loses_source && others.is_empty() {
+                if may_lack_replicas && loses_source {
                     handover.suspect_loss();
                 }
 

@@ -48,9 +48,6 @@ impl HandoverDriver<'_> {
             for (_, given) in moves.old_owners.extract_if(.., |node, _| !diff.is_alive(*node)) {
                 interrupted.extend(given.slots.keys());
             }
-            if !interrupted.is_empty() {
-                moves.last_failover = Some(epoch);
-            }
         });
 
         let mut lost = vec![false; usize::from(Slot::COUNT)];

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jid::BareJid;
 use muster_cluster::handover::Transfer;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Epoch, Incarnation, Role, Slot, reached};
+use muster_cluster::{Epoch, Incarnation, Load, Role, Slot, reached};
 
 use super::HandoverDriver;
 use crate::kinds::KindId;
@@ -20,14 +20,19 @@ use crate::state::moving_slots::SlotKey;
 use crate::state::registry::EntityRegistry;
 use crate::state::replicas::{EntityName, slot_of};
 
+/// Whether a node had all its entities and replicas in the view of that epoch, by this report.
+pub(super) fn is_settled(load: Load, epoch: Epoch) -> bool {
+    load.is_replicated(epoch) && load.arriving == 0
+}
+
 impl HandoverDriver<'_> {
-    /// Those of these nodes that had all their entities and replicas in the view of that epoch, by their last gossip.
+    /// Those of these nodes whose last gossip satisfies [`is_settled`].
     pub(super) fn settled_nodes(&self, nodes: &HashSet<Incarnation>, epoch: Epoch) -> HashSet<Incarnation> {
         let Some(cluster) = self.context.cluster().filter(|_| !nodes.is_empty()) else {
             return HashSet::default();
         };
         let reports = cluster.status().members.into_iter().filter_map(|member| member.gossip);
-        let settled = reports.filter(|it| it.load.is_replicated(epoch) && it.load.arriving == 0);
+        let settled = reports.filter(|it| is_settled(it.load, epoch));
         settled.map(|it| it.incarnation).filter(|node| nodes.contains(node)).collect()
     }
 

@@ -63,6 +63,8 @@ pub(crate) enum Stage {
 pub(crate) struct StopState {
     /// The last [`Stage`], or zero.
     pub(crate) stage: AtomicU8,
+    /// A view has removed this node during its drain, when it may have had the last copies of entities.
+    pub(crate) has_lost_entities: AtomicBool,
     /// The snapshots that wait for their write.
     pub(crate) unwritten: Mutex<Vec<(SnapshotName, Vec<u8>)>>,
     /// The number of snapshots that have left `unwritten`, and are not in the store yet.

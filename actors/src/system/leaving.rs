@@ -113,6 +113,7 @@ impl System {
     /// The node was removed from the cluster or stopped meanwhile.
     pub async fn cancel_drain(&self) -> Result<(), muster_cluster::TransitionError> {
         self.cluster.join().await?;
+        self.context.lifecycle.stops.has_lost_entities.store(false, Ordering::Relaxed);
         self.context.lifecycle.leaving.store(false, Ordering::Relaxed);
         self.context.lifecycle.draining.store(false, Ordering::Release);
         self.context.lifecycle.closing.store(false, Ordering::Release);

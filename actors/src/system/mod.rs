@@ -547,6 +547,10 @@ impl System {
             || join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier));
         context.handover().apply_table(self.cluster.table(), NodeContext::handle_message);
         context.lifecycle.started.store(false, Ordering::Relaxed);
+        if context.lifecycle.leaving.load(Ordering::Relaxed) && self.may_have_last_copies() {
+            context.lifecycle.stops.has_lost_entities.store(true, Ordering::Relaxed);
+        }
+
         let why = "this node was cut off; please connect again";
         // A slow node needs many seconds to end all connections. So active users reach the other nodes before idle devices do.
         if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
@@ -621,6 +625,7 @@ impl System {
             self.context.overload.tick(self.cluster.peer_delay());
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
+            self.context.handover().check_redundancy(load);
             // A round visits each arriving slot. On a slow node, overdue rounds would leave no time to start these slots.
             if began.elapsed() > TICK / 2 {
                 tick.reset();

@@ -24,6 +24,7 @@ use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::message::call::Call;
 use crate::requests::Request;
+use crate::state::moving_slots::Redundancy;
 use crate::state::stops::{
     SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, fenced_batch, has_entity, partition_name,
 };
@@ -170,12 +171,19 @@ impl System {
     /// # Errors
     /// Sessions or rooms can be lost, as in a crash. The node has ended nevertheless.
     pub async fn stop(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
+        let lifecycle = &self.context.lifecycle;
+        lifecycle.leaving.store(true, Ordering::Relaxed);
         self.tasks().stop();
-        let (saved, left) = match self.cluster.leave_unless_last().await {
+
+        let (mut saved, left) = match self.cluster.leave_unless_last().await {
             Some(Err(error)) if entities(&self.context) > 0 => (Err(IncompleteStop::NoSuccessor), Err(error)),
+            Some(left) if self.may_have_last_copies() => (Err(IncompleteStop::Handover), left),
             Some(left) => (Ok(()), left),
             None => (self.store_entities(hurry).await, self.cluster.leave().await),
         };
+        if lifecycle.stops.has_lost_entities.load(Ordering::Relaxed) {
+            saved = Err(IncompleteStop::Removed);
+        }
 
         if let Err(reason) = saved {
             tracing::error!(
@@ -194,6 +202,13 @@ impl System {
         self.context.quarantine.close();
         self.kill();
         saved
+    }
+
+    /// Whether the end of this node can lose an entity that runs here, or is on its way to another node.
+    pub(super) fn may_have_last_copies(&self) -> bool {
+        let handovers = &self.context.handovers;
+        handovers.with(|moves| moves.redundancy == Redundancy::ReducedHere)
+            && entities(&self.context) + handovers.leaving_count() > 0
     }
 
     /// Hands the entities over to the store. Marks the stop as complete only if none is missing.

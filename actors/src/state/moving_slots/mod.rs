@@ -50,6 +50,18 @@ pub struct Handovers {
     pub(crate) applied_epoch: AtomicU64,
 }
 
+/// The knowledge of a node about the second copies of all entities. A view lowers it, and only the reports of all members raise it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Redundancy {
+    /// Entities of any node can lack a replica, also those of this node.
+    ReducedHere,
+    /// Entities of other nodes can lack a replica. A new node must assume that.
+    #[default]
+    ReducedElsewhere,
+    /// Each entity has a replica.
+    Full,
+}
+
 /// All that this node knows of unfinished handovers.
 #[derive(Default)]
 pub(crate) struct Moves {
@@ -57,8 +69,8 @@ pub(crate) struct Moves {
     pub(crate) barriers: Barriers,
     /// The members that have not announced the end of their handovers.
     pub(crate) old_owners: BTreeMap<Incarnation, GivenSlots>,
-    /// The epoch of the last view that has removed an owner, or one of these members.
-    pub(crate) last_failover: Option<Epoch>,
+    /// Whether the next death can lose entities.
+    pub(crate) redundancy: Redundancy,
     /// When a periodic check first found that no slot and no entity had advanced since the previous one.
     pub(crate) stalled_since: Option<Instant>,
 }

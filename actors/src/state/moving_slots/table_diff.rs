@@ -28,8 +28,6 @@ pub(crate) struct TableDiff {
     pub(crate) owner_died: Vec<SlotKey>,
     /// Slots whose owner and backup node died, or that no node can take over. Nothing of them is left.
     pub(crate) state_lost: HashSet<SlotKey>,
-    /// An owner that was up has died without a backup node.
-    pub(crate) has_unreplicated_death: bool,
     pub(crate) dead: HashSet<Incarnation>,
     alive: BTreeSet<Incarnation>,
 }
@@ -71,7 +69,6 @@ impl TableDiff {
             // A draining owner stores its entities before it leaves.
             let was_up = old.owner(role, slot).is_some_and(|member| member.state == State::Up);
             self.owner_died.push(slot_key);
-            self.has_unreplicated_death |= was_up && previous_backup.is_none();
             if previous_backup.map_or(was_up && owner.is_none(), |node| !self.is_alive(node)) {
                 self.state_lost.insert(slot_key);
             }

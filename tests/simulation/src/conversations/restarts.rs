@@ -379,6 +379,52 @@ fn the_store_refuses_the_late_snapshots_of_a_removed_node() {
 }
 
 #[test]
+fn a_last_owner_that_is_removed_during_its_drain_reports_an_incomplete_stop() {
+    with_waiting_message(0, nodes(2), async |scene, _| {
+        let last = owner_of(&scene, &format!("u1@{DOMAIN}"));
+        let other = 1 - last;
+        scene.nodes.spawn(other, async |system| _ = system.drain(Duration::from_secs(20)).await);
+        sleep(Duration::from_secs(5)).await;
+
+        let freeze = async {
+            wait_until(|| scene.nodes.why_not_ready(last) == Some("draining")).await;
+            scene.nodes.pause(last, true);
+            sleep(Duration::from_secs(10)).await;
+            scene.nodes.pause(last, false);
+        };
+        let (outcome, ()) = tokio::join!(signal_twice(&scene, last, Duration::from_secs(3_600)), freeze);
+
+        assert_eq!(outcome, Err(IncompleteStop::Removed));
+    });
+}
+
+/// The owner of the room has been the only node that is up, and its snapshots have not reached the returning node.
+#[test]
+fn a_room_that_dies_before_it_has_a_replica_again_is_reported_to_its_occupants() {
+    const USERS: usize = 8;
+    on_nodes(0, nodes(2), USERS, async |scene, _| {
+        let owner = owner_of(&scene, ROOM);
+        let other = 1 - owner;
+        let user = (0..USERS).find(|it| owner_of(&scene, &format!("u{it}@{DOMAIN}")) == other).unwrap();
+        let mut clients = [Connection::open(&scene.network, other, &format!("u{user}")).await.unwrap()];
+        ask(&mut clients[0], "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+        enter_room(&mut clients).await;
+        sleep(Duration::from_secs(3)).await;
+
+        stall(&scene, other, owner);
+        let cut = async {
+            sleep(Duration::from_millis(200)).await;
+            stall(&scene, owner, other);
+        };
+        tokio::join!(scene.nodes.drain_for(other, Duration::from_secs(1)), cut);
+        sleep(Duration::from_secs(1)).await;
+        scene.nodes.kill(owner, true);
+
+        assert!(wait_for(&mut clients[0], "type='unavailable'").await.has(ROOM));
+    });
+}
+
+#[test]
 fn two_signals_during_a_start_lose_no_session() {
     for millis in [0, 5, 20, 60, 120, 250, 500] {
         with_waiting_message(millis, nodes(1), async move |scene, ids| {
