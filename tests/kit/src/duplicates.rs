@@ -18,6 +18,27 @@ const CHANGE: &str = "change";
 const KINDS: usize = 11;
 /// A request has lost its response when the probe gets the response to one that it has sent so many stanzas later.
 const OVERTAKING_MAX: usize = 300;
+/// The id of the request from [`DuplicateProbe::compose_last`] ends with this text.
+const LAST: &str = "-last]";
+
+/// A request without a response.
+#[derive(Default)]
+struct OpenRequest {
+    /// The number of stanzas before it.
+    position: usize,
+    /// The address of the archive that it queries.
+    archive: Option<String>,
+}
+
+impl OpenRequest {
+    /// Whether the response to `later` shows that this request has lost its response.
+    ///
+    /// Flow control defers the queries of archives in their order, and lets any number of other requests pass.
+    fn is_overtaken_by(&self, later: &Self) -> bool {
+        self.position + OVERTAKING_MAX <= later.position
+            && (self.archive.is_none() || self.archive == later.archive)
+    }
+}
 
 /// The state of one session.
 pub struct DuplicateProbe {
@@ -28,8 +49,8 @@ pub struct DuplicateProbe {
     is_in_room: bool,
     sent: usize,
     received: BTreeSet<String>,
-    /// The requests without a response by their ids, each with the number of stanzas before it.
-    open: BTreeMap<String, usize>,
+    /// The requests without a response by their ids.
+    open: BTreeMap<String, OpenRequest>,
     /// The receiver and the payload of the request that reverts an open change, by the id of that change.
     inverses: BTreeMap<String, (String, String)>,
 }
@@ -48,7 +69,8 @@ impl DuplicateProbe {
         // The probe does not answer its own pings.
         let [id, to] = ["id", "to"].map(|name| attribute(stanza.as_bytes(), name).unwrap_or_default());
         if stanza.starts_with("<iq") && to != self.address {
-            self.open.insert(id.to_owned(), self.sent);
+            let archive = stanza.contains(FIRST_PAGE).then(|| to.to_owned());
+            self.open.insert(id.to_owned(), OpenRequest { position: self.sent, archive });
         }
         stanza
     }
@@ -56,8 +78,8 @@ impl DuplicateProbe {
     /// A request for a time at which all earlier requests must have their responses.
     pub fn compose_last(&mut self) -> String {
         self.sent += OVERTAKING_MAX;
-        let id = format!("[{}-last]", self.name);
-        self.open.insert(id.clone(), self.sent);
+        let id = format!("[{}{LAST}", self.name);
+        self.open.insert(id.clone(), OpenRequest { position: self.sent, archive: None });
         format!("<iq type='get' id='{id}'>{PING}</iq>")
     }
 
@@ -88,7 +110,7 @@ impl DuplicateProbe {
 
     fn request(&mut self, id: String, to: &str, payload: &str) -> String {
         let request = format!("<iq type='set' to='{to}' id='{id}'>{payload}</iq>");
-        self.open.insert(id, self.sent);
+        self.open.insert(id, OpenRequest { position: self.sent, archive: None });
         request
     }
 
@@ -163,8 +185,12 @@ impl DuplicateProbe {
     }
 
     fn receive_response(&mut self, id: &str, is_result: bool, xml: &str) -> Result<Option<String>, String> {
-        let (sent, inverse) = (self.open.remove(id).unwrap_or_default(), self.inverses.remove(id));
-        let is_lost = |_: &String, earlier: &mut usize| *earlier + OVERTAKING_MAX <= sent;
+        let answered = self.open.remove(id).unwrap_or_default();
+        let inverse = self.inverses.remove(id);
+
+        let is_lost = |_: &String, earlier: &mut OpenRequest| {
+            earlier.is_overtaken_by(&answered) || id.ends_with(LAST) && earlier.position < answered.position
+        };
         let lost = Vec::from_iter(self.open.extract_if(.., is_lost).map(|(id, _)| id));
         if !lost.is_empty() {
             return Err(format!("{} gets no response to {lost:?}", self.address));
@@ -207,6 +233,18 @@ mod tests {
             "<iq type='set' id='2'><item name='[a-1]'/></iq>",
         ];
         assert_eq!(stanzas.map(|xml| probe.receive(xml).is_err()), [false, false, true, true]);
+    }
+
+    #[test]
+    fn only_the_same_archive_or_the_last_response_shows_the_loss_of_a_query() {
+        for (id, is_lost) in [("[a-335]", false), ("[a-337]", true), ("[a-338]", false), ("[a-last]", true)] {
+            let mut probe = DuplicateProbe::new("a".into(), "a@b/c".into(), "d@b".into(), "e@f".into());
+            (0..340).for_each(|_| drop(probe.compose()));
+            probe.compose_last();
+            probe.open.retain(|open, _| open == "[a-7]" || open == id);
+
+            assert_eq!(probe.receive(&format!("<iq type='result' id='{id}'/>")).is_err(), is_lost, "{id}");
+        }
     }
 
     #[test]
