@@ -171,6 +171,11 @@ fn response_is_kept<M: Machine>(effects: &[Effect<M>]) -> Option<bool> {
     })
 }
 
+/// Whether the step handles an input that no socket has sent, and is no continuation.
+fn is_first_routed_step(delivery: &DeliveryContext) -> bool {
+    !delivery.is_request && delivery.origin.is_none() && delivery.replies == 0
+}
+
 /// The responses for clients without stream management, each with its index and with a key. The key makes a response a pending effect.
 /// `has_open_request`: the step opens or closes a request. Without one, a query needs no copy, because its socket repeats it.
 pub fn keyed_responses<M: Machine>(
@@ -182,11 +187,14 @@ pub fn keyed_responses<M: Machine>(
     if delivery.is_query && !has_open_request {
         return Vec::new();
     }
+
+    // A former owner can have passed a response on without any change. Here, the same step can also begin a deferred request.
+    let has_key_of_input = !has_open_request || is_first_routed_step(delivery);
     let mut names = EffectNumbering::default();
     let keyed = |(index, effect): (usize, &Effect<M>)| match effect {
         Effect::Socket(socket, ToSocket::Stanza(stanza)) if is_response(stanza) => {
             let key = names.stanza_key(entity, delivery, (*socket, stanza), StanzaKey::REPEATED);
-            let key = key.filter(|_| !has_open_request).unwrap_or_else(|| {
+            let key = key.filter(|_| has_key_of_input).unwrap_or_else(|| {
                 IdempotencyKey::single(random ^ index as u64).for_socket(StanzaKey::REPEATED)
             });
             Some((index, Effect::Socket(*socket, ToSocket::KeyedStanza(key, stanza.clone()))))
@@ -300,8 +308,7 @@ impl EffectNumbering {
         let has_unique_key =
             delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
         // Each owner passes a repeated response on, also after a handover.
-        let is_passed_on =
-            !delivery.is_request && delivery.origin.is_none() && delivery.replies == 0 && is_response(stanza);
+        let is_passed_on = is_first_routed_step(delivery) && is_response(stanza);
         let is_repeated = is_passed_on || delivery.is_request && delivery.is_repeated && has_unique_key;
         Some(key.for_socket(if is_repeated { StanzaKey::REPEATED } else { failovers }))
     }

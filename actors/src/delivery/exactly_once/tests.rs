@@ -194,10 +194,12 @@ fn a_repeated_input_keeps_its_identity() {
 }
 
 #[test]
-fn a_response_has_the_key_of_its_input_unless_a_request_is_open() {
+fn a_response_has_the_key_of_its_input_unless_it_can_end_an_open_request() {
     for (delivery, has_open_request, indexes, is_random) in [
         (request(0), false, vec![1, 3], false),
         (request(0), true, vec![1, 3], true),
+        (routed(0), true, vec![1, 3], false),
+        (routed(1), true, vec![1, 3], true),
         (DeliveryContext::default(), false, vec![1, 3], true),
         (DeliveryContext { is_query: true, ..request(0) }, false, vec![], false),
         (DeliveryContext { is_query: true, ..request(0) }, true, vec![1, 3], true),
