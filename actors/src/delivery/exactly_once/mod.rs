@@ -226,6 +226,7 @@ pub fn step_key<M: Machine>(
 ///
 /// A socket does not repeat an answered request, so only the replica can repeat the effects beside the response.
 /// The next owner could deliver a refused message after all, for example when its sender is no longer blocked.
+/// Its flow control could defer a repeated query of another archive. That query would get a new key, and a second response.
 pub fn must_replicate<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -240,8 +241,11 @@ pub fn must_replicate<M: Machine>(
         }
         _ => false,
     };
+    let is_paced = |effect: &Effect<M>| matches!(effect, Effect::Route(it) if input::is_archive_query(it));
+
     delivery.key.is_some()
         && (delivery.is_request && response_is_kept(effects).is_some() && effects.iter().any(must_survive)
+            || delivery.is_request && effects.iter().any(is_paced)
             || effects.iter().any(is_refusal) && exists())
 }
 

@@ -163,3 +163,31 @@ fn a_failover_does_not_revive_an_invitation_that_was_revoked_after_its_response(
         assert_eq!(invitations(), 0);
     });
 }
+
+/// The first queries pass flow control, and the others wait. The new owner fills its window with those.
+#[test]
+fn a_failover_amid_deferred_queries_of_a_room_gives_each_one_response() {
+    const QUERIES: usize = 40;
+
+    for is_managed in [false, true] {
+        super::socket_copies::around_owner(0, async move |scene, [owner, _, third, fourth]| {
+            let room = (0..100).map(|it| room(it, "hall")).find(|it| owner_of(&scene, it) == fourth).unwrap();
+            let mut client = super::handovers::log_in(&scene, third, "reader", is_managed).await;
+            client
+                .send(&format!("<presence to='{room}/me'><x xmlns='{}'/></presence>", ns::MUC))
+                .await
+                .unwrap();
+            wait_for(&mut client, "<subject").await;
+            ask(&mut client, &format!("to='{room}'"), &crate::client::configuration(true)).await;
+
+            scene.network.cut(fourth, owner, true);
+            let query =
+                |id| format!("<iq type='set' id='r{id}' to='{room}'><query xmlns='{}'/></iq>", ns::MAM);
+            client.send(&(0..QUERIES).map(query).collect::<String>()).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+            scene.nodes.kill(owner, true);
+
+            hears_results(&mut client, QUERIES).await;
+        });
+    }
+}
