@@ -3,7 +3,6 @@
 use jid::BareJid;
 use muster_proto::classify::{Content, classify};
 use muster_proto::machine::{Input, Order, SessionId, SessionRequest};
-use muster_proto::ns;
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
@@ -113,12 +112,6 @@ pub fn outlasts_sessions(input: &Input) -> bool {
 /// Whether the stanza is the result or the error of an IQ request.
 pub fn is_response(stanza: &Stanza) -> bool {
     matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
-}
-
-/// Whether the stanza queries an archive (XEP-0313 §4).
-pub(crate) fn is_archive_query(stanza: &Stanza) -> bool {
-    stanza.kind == Kind::Iq(IqType::Set)
-        && stanza.payload.as_ref().is_some_and(|it| &*it.ns == ns::MAM && &*it.name == "query")
 }
 
 /// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,

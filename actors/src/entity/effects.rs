@@ -23,7 +23,7 @@ use super::{Call, EntityActor, EntityKind, Exit, RELEASE_RETRY, State, Uncommitt
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext};
-use crate::delivery::exactly_once::{EffectNumbering, has_continuation};
+use crate::delivery::exactly_once::{EffectNumbering, has_continuation, passes_set_request_on};
 use crate::delivery::input::is_response;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
@@ -139,12 +139,11 @@ impl<M: EntityKind> EntityActor<M> {
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
         // The replica holds the pending effects. From here on this owner is responsible for them. But a message
-        // is acknowledged only after its receiver has stored it.
+        // is acknowledged only after its receiver has stored it. A request waits too, so that a slow receiver slows its sender.
         let own = pending.map(|number| {
-            let input = effects
-                .iter()
-                .any(|effect| is_message(effect, &self.context))
-                .then(|| delivery.completion.clone());
+            let waits = effects.iter().any(|effect| is_message(effect, &self.context))
+                || passes_set_request_on(&delivery, &effects);
+            let input = waits.then(|| delivery.completion.clone());
             self.pending_delivery(number, input.unwrap_or_default())
         });
         let mut writes = StepWrites {

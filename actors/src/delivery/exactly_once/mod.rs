@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use muster_cluster::{Incarnation, hash64};
 use muster_proto::machine::{Effect, Input, Machine, SessionId, SocketId, StanzaKey, ToSocket};
 use muster_proto::session::SmEvent;
-use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 
 use super::completion::{DeliveryContext, IdempotencyKey};
 use super::input::{self, ClientInput, is_response};
@@ -222,11 +222,19 @@ pub fn step_key<M: Machine>(
     Some(if is_settled { key.derive(KeySource::Settled) } else { key })
 }
 
+/// Whether the step of a connection's request routes a `set` request.
+pub fn passes_set_request_on<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
+    delivery.is_request
+        && effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Route(it) if it.kind == Kind::Iq(IqType::Set)))
+}
+
 /// Whether a step without changes must be replicated. `exists`: the address exists. Others get no replica for a refusal.
 ///
 /// A socket does not repeat an answered request, so only the replica can repeat the effects beside the response.
 /// The next owner could deliver a refused message after all, for example when its sender is no longer blocked.
-/// Its flow control could defer a repeated query of another archive. That query would get a new key, and a second response.
+/// Its flow control could defer a repeated `set` request to another address. That request would get a new key, and run twice.
 pub fn must_replicate<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -241,11 +249,10 @@ pub fn must_replicate<M: Machine>(
         }
         _ => false,
     };
-    let is_paced = |effect: &Effect<M>| matches!(effect, Effect::Route(it) if input::is_archive_query(it));
 
     delivery.key.is_some()
         && (delivery.is_request && response_is_kept(effects).is_some() && effects.iter().any(must_survive)
-            || delivery.is_request && effects.iter().any(is_paced)
+            || passes_set_request_on(delivery, effects)
             || effects.iter().any(is_refusal) && exists())
 }
 
