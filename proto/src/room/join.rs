@@ -12,6 +12,7 @@ use super::errors::no_room;
 use super::history::{HistoryRequest, delay};
 use super::nick_index::comparable;
 use super::occupants::{Occupant, OccupantSession};
+use super::site_repair::end_lost_occupancy;
 use super::{Change, Room};
 use crate::authorization::Requester;
 use crate::events::refusals::record_at_room;
@@ -108,6 +109,7 @@ impl Room {
         if let Err(error) = may_enter {
             return step.refuse(stanza, error);
         }
+        end_lost_occupancy(&jid, from, step);
         self.cancel_delayed_presence(from, step);
         let user = Requester::of(from);
         let mut notice = Notice { id: stanza.id.clone(), own_codes: self.room_codes(), ..Notice::default() };

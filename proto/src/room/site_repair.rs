@@ -10,7 +10,7 @@ use super::{Room, room_lost_presence};
 use crate::accounts::references::is_local;
 use crate::hooks::State;
 use crate::machine::{Effect, Step};
-use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
+use crate::site::repair::{CHECK_ID, NEW_OCCUPANCY_ID, Repair, RepairStep, check};
 use crate::stanza::Stanza;
 
 /// Kept sessions of other sites that the room has restored from the store. Their clients may show occupants who are gone.
@@ -83,6 +83,17 @@ impl Room {
         if self.is_restored(session) != is_restored {
             self.change_state::<RestoredSessions>(&(session.clone(), is_restored), step);
         }
+    }
+}
+
+/// Ends the occupancy that an entering client of another site can still assume. Its account drops the presence if there is none.
+///
+/// A request to enter a room that has lost its state can precede the check, which then finds no difference.
+pub(super) fn end_lost_occupancy(occupant: &FullJid, client: &FullJid, step: &mut Step<'_, Room>) {
+    if !step.options.is_here(client) && is_local(&client.to_bare(), step.options) {
+        step.route(
+            room_lost_presence(occupant.clone().into()).with_to(client.clone()).with_id(NEW_OCCUPANCY_ID),
+        );
     }
 }
 

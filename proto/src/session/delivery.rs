@@ -187,6 +187,9 @@ impl Session {
     }
 
     fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        if self.ends_no_occupancy(&stanza, step) {
+            return;
+        }
         let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza, step)
             || self.is_stale_room_presence(&stanza, step);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {

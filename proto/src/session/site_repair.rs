@@ -14,7 +14,7 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, State};
 use crate::machine::{ClusterTime, Effect, Env, Machine, SessionId, Step};
 use crate::site::SiteId;
-use crate::site::repair::{CHECK_ID, REMOVED_ID, Repair, RepairStep, check};
+use crate::site::repair::{CHECK_ID, NEW_OCCUPANCY_ID, REMOVED_ID, Repair, RepairStep, check};
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
@@ -185,6 +185,14 @@ impl Session {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
         env.options.sites.is_enabled()
             && self.resources.iter().any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
+    }
+
+    /// Whether a room ends the earlier occupancy of an entering client that has none.
+    pub(super) fn ends_no_occupancy(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        stanza.kind == Kind::Presence(PresenceType::Unavailable)
+            && stanza.id.as_deref() == Some(NEW_OCCUPANCY_ID)
+            && classify(stanza).is_self_presence()
+            && !self.is_for_occupant(stanza, env)
     }
 
     /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of the client's rooms at a site.

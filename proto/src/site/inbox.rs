@@ -1,6 +1,6 @@
 //! The inbox of one partition: it decides when each received entry is routed, and when the cursor advances.
 //!
-//! Entries are routed in order. The stored cursors are the only state that outlives a connection, so an inbox needs no replica.
+//! Entries are routed in order. Only the stored cursors and [attempts](super::attempts) outlive a connection, so an inbox needs no replica.
 //! The outbox repeats all entries behind the cursor, and their receivers recognise them by their ids.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -112,6 +112,17 @@ impl Inbox {
         self.open.insert(entry.cursor.number, (now, entry.bytes));
         self.routed = Some((entry.cursor, entry.is_notice()));
         Some(entry)
+    }
+
+    /// The last waiting entry that shares an [attempt](super::attempts) with the one from [`Inbox::next`].
+    pub fn end_of_attempt(&self, first: Cursor) -> Cursor {
+        let limit = Cursor { number: first.number.saturating_add(OPEN_MAX - 1), ..first };
+        self.waiting
+            .iter()
+            .map(|entry| entry.cursor)
+            .take_while(|it| limit.covers(*it))
+            .last()
+            .unwrap_or(first)
     }
 
     /// Whether the next entry waits for a write of the cursor.

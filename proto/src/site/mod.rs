@@ -3,6 +3,7 @@
 //! Each site has its own view, leases and store. Every account and room has one home site, which stores and runs it.
 
 mod answers;
+pub mod attempts;
 pub mod copy;
 pub mod entry;
 pub mod greeting;

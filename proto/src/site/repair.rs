@@ -27,6 +27,8 @@ pub const DOUBT_MILLIS: u64 = 20_000;
 pub(crate) const CHECK_ID: &str = "site-check";
 /// The id of the probe with which an account tells a room of another site that a client knows of its removal.
 pub(crate) const REMOVED_ID: &str = "site-removed";
+/// The id of the unavailable presence that precedes each new occupancy of a client of another site.
+pub(crate) const NEW_OCCUPANCY_ID: &str = "site-new-occupancy";
 /// The id of the check of a sleeping device. Such a device has no list of occupants that could be outdated.
 pub const SLEEPER_CHECK_ID: &str = "site-check-asleep";
 

@@ -48,6 +48,8 @@ struct OracleState {
     online: BTreeSet<usize>,
     /// When a session entered a room.
     entered: BTreeMap<(SessionKey, usize), Instant>,
+    /// When a session entered a room after its last unavailable presence from that room.
+    occupant_since: BTreeMap<(SessionKey, usize), Instant>,
     sees: BTreeMap<(usize, usize), BTreeSet<String>>,
     faults: Vec<(Invariant, String)>,
 }
@@ -216,7 +218,14 @@ impl Oracle {
 
     /// A client has entered a room.
     pub fn entered(&self, client: usize, session: u32, room: usize) {
-        self.known.borrow_mut().entered.entry(((client, session), room)).or_insert_with(Instant::now);
+        let mut known = self.known.borrow_mut();
+        known.entered.entry(((client, session), room)).or_insert_with(Instant::now);
+        known.occupant_since.entry(((client, session), room)).or_insert_with(Instant::now);
+    }
+
+    /// A client has received its own unavailable presence from a room. It may have asked to enter again already.
+    pub fn occupancy_ended(&self, client: usize, session: u32, room: usize) {
+        self.known.borrow_mut().occupant_since.remove(&((client, session), room));
     }
 
     /// A client was told that it is not in a room any more.
@@ -335,7 +344,7 @@ impl OracleState {
                     let skipped = Message { number, ..message.clone() };
                     let Some(delivery) = self.sent.get(&skipped) else { continue };
                     // A client that was told of its removal from the room expects the gap.
-                    let entered = self.entered.get(&(*session, message.to));
+                    let entered = self.occupant_since.get(&(*session, message.to));
                     let is_due =
                         message.kind == Kind::Chat || entered.is_some_and(|at| Some(*at) < delivery.at);
 

@@ -2,6 +2,7 @@
 //!
 //! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all active members.
 
+mod attempts;
 mod decode;
 mod notices;
 
@@ -21,11 +22,12 @@ use muster_actors::{now, sabotage};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, Member, Role, Slot};
 use muster_proto::machine::{Arrival, Timestamp};
+use muster_proto::site::attempts::Attempts;
 use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
 use muster_proto::site::link::{Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
 use muster_proto::site::{PARTITIONS, Partition, SiteId, receipts};
-use muster_proto::stanza::{Kind, MessageType};
+use muster_proto::stanza::{Kind, MessageType, StanzaError};
 use muster_proto::store::Write;
 use muster_proto::write_queue::QueueState;
 use parking_lot::Mutex;
@@ -202,6 +204,8 @@ impl InboxTask {
         }
         let stored = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
         let inbox = stored.map_err(io::Error::other)?;
+        let attempts = Attempts::select(inbox::owner(self.site, self.partition));
+        let attempts = attempts.read(&*self.local.storage).await.map_err(io::Error::other)?;
         let first = Confirmation { cursors: inbox.cursors().to_vec() };
         *self.handle.inbox.lock() = inbox;
         let (reader, mut writer) = tokio::io::split(connection.stream);
@@ -211,12 +215,19 @@ impl InboxTask {
             biased;
             ended = self.confirm_entries(writer) => ended,
             ended = self.read_entries(BufReader::new(reader)) => ended,
-            ended = self.route_entries() => ended,
+            ended = self.route_entries(attempts) => ended,
         }
     }
 
     async fn write(&self, write: Write) -> io::Result<()> {
-        self.local.storage.write(Batch::unfenced(vec![write])).await.map_err(io::Error::other)
+        self.write_all(vec![write]).await
+    }
+
+    async fn write_all(&self, writes: Vec<Write>) -> io::Result<()> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.local.storage.write(Batch::unfenced(writes)).await.map_err(io::Error::other)
     }
 
     fn check_open(&self) -> io::Result<()> {
@@ -338,7 +349,7 @@ impl InboxTask {
             || local.sites.are_retries_full()
     }
 
-    async fn route_entries(&self) -> io::Result<()> {
+    async fn route_entries(&self, mut attempts: Attempts) -> io::Result<()> {
         let (mut receipts, mut paced) = (Receipts::default(), (0, 0));
         while !is_draining(&self.local) {
             self.check_open()?;
@@ -382,8 +393,9 @@ impl InboxTask {
             } else if !sabotage::is_on(sabotage::SITE_DEDUP_OFF) {
                 self.remove_stored(&mut entry, &mut receipts).await?;
             }
+            let refusal = self.begin_attempt(&entry, &mut attempts).await?;
             self.check_open()?;
-            self.route(entry, age).await?;
+            self.route(entry, age, refusal).await?;
         }
         // The next inbox begins behind the stored cursor, so it routes none of these entries again.
         let settled = async {
@@ -391,8 +403,9 @@ impl InboxTask {
                 self.handle.cursor_awaited.notify_one();
                 self.handle.routable.notified().await;
             }
+            self.write_all(attempts.finish()).await
         };
-        Ok(timeout(SETTLE_TIME_MAX, settled).await?)
+        timeout(SETTLE_TIME_MAX, settled).await?
     }
 
     /// Removes the receivers that have stored the message of this entry before.
@@ -433,7 +446,7 @@ impl InboxTask {
         Ok(())
     }
 
-    async fn route(&self, entry: Received, age: Duration) -> io::Result<()> {
+    async fn route(&self, entry: Received, age: Duration, refusal: Option<StanzaError>) -> io::Result<()> {
         let (local, Received { cursor, mut content, is_replay, .. }) = (&self.local, entry);
         if is_replay {
             content.restrict_to_replay(&local.options.load());
@@ -455,6 +468,10 @@ impl InboxTask {
             Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog, is_replay };
         delivery.arrival = Some(Box::new(arrival));
         if !local.homes.admit_content(self.site, &content, &delivery).await.map_err(io::Error::other)? {
+            content = Content::Empty;
+        }
+        if let Some((stanza, error)) = content.stanza().zip(refusal) {
+            local.router.route_error(stanza, error, &delivery);
             content = Content::Empty;
         }
         match content {

@@ -1,7 +1,7 @@
 //! The ordered, durable logs between sites: notices, the outboxes of this node, and their backlogs.
 //!
 //! Each direction of a link has partitions, chosen by the sender's slot. An outbox is an entity. An inbox is not, because its
-//! only state is a stored cursor. After a recovery the cursors roll back with the store, and peers repeat the entries.
+//! whole state is stored. After a recovery the cursors roll back with the store, and peers repeat the entries.
 
 pub(crate) mod log_metrics;
 pub(crate) mod retries;

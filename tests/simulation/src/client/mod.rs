@@ -468,6 +468,9 @@ impl Client {
                     }
                     Some("unavailable") => {
                         occupants.remove(nick);
+                        if own {
+                            self.oracle.occupancy_ended(me, session.number, room);
+                        }
                         if own && was_in {
                             occupants.clear();
                             session.put_out.insert(room, received.xml.clone());

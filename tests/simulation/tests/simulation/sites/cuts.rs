@@ -144,6 +144,74 @@ fn a_restarted_site_leaves_no_ghosts_and_its_rooms_ask_clients_to_enter_again() 
 }
 
 #[test]
+fn a_client_that_enters_a_lost_room_before_the_repair_learns_of_the_loss() {
+    simulate(Layout { nodes: [1, 1, 1], ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
+        romeo.enter(&hall, "R").await;
+        assert!(world.wait_home(&hall, VERONA, seconds(10)).await);
+        assert!(!juliet.enter(&hall, "J").await.has(UNAVAILABLE));
+        assert!(world.wait_for_empty_backlogs(seconds(30)).await);
+
+        world.kill(VERONA, false);
+        juliet
+            .send(&format!("<presence to='{hall}/J'><x xmlns='http://jabber.org/protocol/muc'/></presence>"));
+        juliet.acknowledged().await;
+        world.start(VERONA);
+
+        assert_eq!(presence_of(&juliet, &format!("{hall}/J")).await, [false, true]);
+    });
+}
+
+/// One node lacks the store before its site crashes. Returns whether a room has sent a message that it has not stored.
+async fn crash_with_unstored_room_messages(world: World, node: usize) -> bool {
+    let romeo = world.user(VERONA, "romeo").await;
+    let juliet = world.user(PADUA, "padua-juliet").await;
+    let halls = Vec::from_iter((0..8).map(|number| room(&format!("hall{number}"))));
+    for hall in &halls {
+        romeo.enter(hall, "R").await;
+        assert!(world.wait_home(hall, VERONA, seconds(10)).await);
+        juliet.enter(hall, "J").await;
+    }
+    settle(&[&juliet]).await;
+
+    let store = world.site(VERONA).store;
+    store.cut(node, true);
+    halls.iter().for_each(|hall| juliet.say(hall, &format!("early-{hall}")));
+    sleep(seconds(1)).await;
+    world.kill(VERONA, false);
+    let mut received = juliet.take();
+    let is_unstored =
+        |id: &str| id.starts_with("early-") && store.find(id).iter().all(|(table, _)| table == "site-log");
+    let has_unstored = received.iter().filter_map(|it| it.attr("id")).any(is_unstored);
+
+    juliet.say(&halls[0], "backlog");
+    store.heal();
+    world.start(VERONA);
+    juliet.expect_all(&["type='groupchat'", "<body>backlog"]).await;
+    assert!(world.wait_for_empty_backlogs(seconds(30)).await);
+
+    received.extend(juliet.take());
+    for id in halls.iter().map(|hall| format!("early-{hall}")) {
+        let count = |kind| received.iter().filter(|it| it.has(&id) && it.attr("type") == Some(kind)).count();
+        assert!(count("groupchat") <= 1, "{id} is repeated");
+        assert_eq!(count("error"), usize::from(is_unstored(&id)), "{id}");
+    }
+    has_unstored
+}
+
+#[test]
+fn a_room_does_not_send_a_message_again_after_the_crash_of_its_site() {
+    let play = |node| {
+        simulate(Layout::default(), async move |world| crash_with_unstored_room_messages(world, node).await)
+    };
+
+    // The node without the store must run a room, but neither its outbox nor the inbox.
+    assert!((0..3).any(play), "each message was stored before it was sent");
+}
+
+#[test]
 fn lost_nodes_of_one_site_do_not_affect_the_users_of_another() {
     simulate(Layout { nodes: [5, 1, 1], ..Layout::default() }, async |world| {
         let (juliet, hall) = (world.user(PADUA, "padua-juliet").await, room("padua-hall"));
