@@ -7,21 +7,33 @@
 
 use std::collections::BTreeSet;
 
-use muster_cluster::simulation;
+use muster_cluster::{Slot, simulation};
 use muster_store::{Key, Write, collection};
 
 use super::{Batch, slots};
 
-/// The slot of a token, which its key names. `None`: the key belongs to another record.
+/// The beginning of a token's name, after its slot.
+const TOKEN_PREFIX: &str = "token/";
+
+/// The record owner of a lock that the store keeps in this slot. A batch is atomic only within a slot.
+pub fn lock_in_slot(slot: Slot, name: &str) -> String {
+    format!("/{}/lock/{name}", slot.0)
+}
+
+/// The slot that the key of a token or a lock names, and the rest of its name. `None`: the key names no slot.
 /// The table does not matter, because the replay of a batch replaces it.
-pub(super) fn slot_of_token(key: &Key) -> Option<u16> {
-    let name = key.owner.strip_prefix('/')?;
-    name.split_once('/')?.0.parse().ok().filter(|slot| usize::from(*slot) < slots::SLOTS)
+pub(super) fn named_slot(key: &Key) -> Option<(u16, &str)> {
+    let (slot, name) = key.owner.strip_prefix('/')?.split_once('/')?;
+    let slot = slot.parse().ok().filter(|slot| usize::from(*slot) < slots::SLOTS)?;
+
+    Some((slot, name))
 }
 
 /// The documents of the conditions that are no tokens.
 pub(super) fn locks_of(batch: &Batch) -> Vec<Key> {
-    batch.conditions().map(|(key, _)| key).filter(|key| slot_of_token(key).is_none()).cloned().collect()
+    let is_token = |key: &Key| named_slot(key).is_some_and(|(_, name)| name.starts_with(TOKEN_PREFIX));
+
+    batch.conditions().map(|(key, _)| key).filter(|key| !is_token(key)).cloned().collect()
 }
 
 /// Lets the batch require and remove a token of each lock, in each slot that does not check the lock itself.
@@ -34,9 +46,9 @@ pub(super) fn require_tokens(locks: &[Key], batch: &mut Batch) -> Batch {
     let mut keys = Vec::new();
     for lock in locks {
         let others = written.iter().filter(|slot| **slot != slots::slot(lock) || !checked.contains(lock));
-        keys.extend(
-            others.map(|slot| Key::new(collection::LOCK, format!("/{slot}/{}", lock.owner).as_str())),
-        );
+        keys.extend(others.map(|slot| {
+            Key::new(collection::LOCK, format!("/{slot}/{TOKEN_PREFIX}{}", lock.owner).as_str())
+        }));
     }
 
     let token = simulation::random().to_string().into_bytes();
@@ -75,5 +87,19 @@ mod tests {
                 Ok(Reply::Document(Some(vec![2])))
             );
         });
+    }
+
+    #[test]
+    fn a_lock_in_a_named_slot_also_guards_the_other_parts() {
+        let lock = Key::new(collection::LOCK, lock_in_slot(Slot(7), "pause").as_str());
+        let record = Key::new("vcard", "capulet.lit");
+        let mut batch =
+            Batch::unfenced(vec![Write::Require(lock.clone(), vec![1]), Write::Remove(record.clone())]);
+
+        let tokens = require_tokens(&locks_of(&batch), &mut batch);
+
+        assert_eq!(slots::slot(&lock), 7);
+        assert_eq!(slots::of_batch(&tokens), [slots::slot(&record)]);
+        assert_eq!(locks_of(&batch), [lock]);
     }
 }

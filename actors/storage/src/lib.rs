@@ -43,6 +43,7 @@ use muster_store::{Query, QueueState, Reply, StoreError, Write};
 
 pub use clock::{ClockOffset, clock_offset};
 pub use compression::{CompressedArchives, compress_frame, decompress_frame};
+pub use condition_tokens::lock_in_slot;
 pub use config::{Config, Kind, Synchronous, Topology};
 pub use error::StartError;
 pub use measured::MeteredStorage;

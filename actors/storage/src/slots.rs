@@ -4,14 +4,14 @@ use muster_cluster::Slot;
 use muster_store::{Key, Query};
 
 use super::Batch;
-use super::condition_tokens::slot_of_token;
+use super::condition_tokens::named_slot;
 
 /// The number of slots.
 pub(super) const SLOTS: usize = Slot::COUNT as usize;
 
 /// The slot of a record: that of its owner.
 pub(super) fn slot(key: &Key) -> u16 {
-    slot_of_token(key).unwrap_or_else(|| Slot::of(key.owner.as_bytes()).0)
+    named_slot(key).map_or_else(|| Slot::of(key.owner.as_bytes()).0, |(slot, _)| slot)
 }
 
 /// The slot of a query.

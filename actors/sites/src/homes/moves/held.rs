@@ -16,6 +16,7 @@ use jid::{BareJid, Jid};
 use muster_actors::extension::{
     Call, Completion, DeliveryContext, IdempotencyKey, KeySource, count_dropped, until_safe,
 };
+use muster_actors::storage::lock_in_slot;
 use muster_actors::{EntityKind, now};
 use muster_cluster::{Incarnation, Slot, hash64, simulation};
 use muster_proto::accounts::LOCK;
@@ -69,10 +70,7 @@ pub(in crate::homes) struct Gate {
 
 /// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is atomic only within a slot.
 fn token_name(address: &BareJid) -> String {
-    let slot = Slot::of(index_of(address).as_bytes());
-    let mut names = (0..u64::MAX).map(|number| format!("{address}/pause/{number}"));
-
-    names.find(|name| Slot::of(name.as_bytes()) == slot).expect("the hash reaches every slot")
+    lock_in_slot(Slot::of(index_of(address).as_bytes()), &format!("{address}/pause"))
 }
 
 /// Held stanzas and orders for the home of their receiver. Their senders have one partition.
@@ -608,9 +606,9 @@ mod tests {
     #[test]
     fn the_token_of_a_pause_has_the_slot_of_the_record() {
         with_paused_stanza(async |_, entry, condition| {
-            let slot = |write: Write| Slot::of(write.key().owner.as_bytes());
+            let slot = Slot::of(entry.write().key().owner.as_bytes());
 
-            assert_eq!(slot(condition), slot(entry.write()));
+            assert!(condition.key().owner.starts_with(&lock_in_slot(slot, "")));
         });
     }
 
