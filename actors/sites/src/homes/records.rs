@@ -298,7 +298,7 @@ impl Homes {
             (is_new && !found.decision.incoming.follows(old))
                 .then(|| Decision { awaits_copy_until: until, ..found.decision.clone() })
         };
-        Ok(self.decide(address, expect).await?.decision.awaits_copy_until > now())
+        Ok(self.decide(address, expect).await?.decision.awaits_copy_until != Timestamp::default())
     }
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.

@@ -96,7 +96,6 @@ impl Homes {
             self.wake_move(address);
             return Ok(Some(Timestamp(now().0 + RETRY)));
         }
-        self.check_copied(&found)?;
         if found.record().is_none() {
             return self.remove_decision(address, &found).await.map(|()| None);
         }

@@ -157,7 +157,8 @@ impl Homes {
         }
         let is_permitted = found.record().is_some_and(|record| match is_home {
             true => {
-                version < record.version && (self.is_replaying() || found.awaits_copy(record.home, now()))
+                version < record.version
+                    && (self.is_replaying() || found.awaits_copy(record.home, Default::default()))
             }
             false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
         });
@@ -269,10 +270,38 @@ impl Homes {
 
     /// Fails while a recovered site waits for the data of an address that has moved to it.
     pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
-        match found.awaits_copy(self.options.sites.me(), now()) {
+        match found.awaits_copy(self.options.sites.me(), Default::default()) {
             true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
             false => Ok(()),
         }
+    }
+
+    /// Ends the wait of a recovered site for the data of an address, if no other site has that data in its log.
+    pub(super) async fn abandon_copy(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        seen: &StoredHome,
+    ) -> Result<(), HomeError> {
+        if now() < seen.decision.awaits_copy_until {
+            return self.check_copied(seen);
+        }
+        self.drain_logs(entry).await?;
+
+        // This version exceeds that of each earlier copy, so no late row replaces newer data.
+        let closed = IncomingCopy { version: entry.record.version, is_complete: true };
+        let close = |found: &StoredHome| {
+            (found.decision == seen.decision).then(|| Decision {
+                incoming: closed.max(found.decision.incoming),
+                incoming_bytes: None,
+                awaits_copy_until: Timestamp::default(),
+                ..found.decision.clone()
+            })
+        };
+
+        if self.decide(&entry.address, close).await?.decision.incoming == closed {
+            tracing::error!(jid = %self.accounts.redacted(&entry.address), "no site has the data of a moved address; it continues without that data");
+        }
+        Ok(())
     }
 
     /// Whether the new home has as much data as this site, in every part.
@@ -350,7 +379,9 @@ impl Homes {
 mod tests {
     use muster_proto::accounts::files::UPLOADS;
     use muster_proto::archive::HISTORY;
+    use muster_proto::site::SiteTable;
     use muster_proto::site::homes::HomeRecord;
+    use muster_proto::site::homes::stored::HOME;
 
     use super::*;
 
@@ -395,6 +426,35 @@ mod tests {
                 let count = table.map().count(&hall).read(&*homes.storage).await.unwrap();
                 assert_eq!(count, stored, "{}", table.name);
             }
+        });
+    }
+
+    #[test]
+    fn the_wait_for_a_replayed_copy_needs_all_sites_and_excludes_a_later_copy() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let homes = &local.homes;
+            let juliet = BareJid::new("juliet@capulet.lit").unwrap();
+            let record = HomeRecord { version: 5, home: SiteId::PRIMARY, state: HomeState::Active };
+            let entry = HomeEntry { address: juliet.clone(), is_room: false, record };
+            let expired = Decision { awaits_copy_until: Timestamp(1), ..Decision::default() };
+            homes.write_unfenced(vec![entry.write(), HOME.put(&juliet, &expired)]).await.unwrap();
+            let waits = async || homes.check_copied(&homes.read_home(&juliet).await.unwrap()).is_err();
+            tokio::time::pause();
+
+            assert!(homes.advance_move(&juliet).await.is_err());
+            assert!(waits().await, "the unreachable site can have the data");
+
+            let mut table = SiteTable::clone(&homes.table_of_sites().unwrap());
+            table.change(SiteId(1), |site| site.is_removed = true);
+            local.options.sites.set_table(table);
+            homes.advance_move(&juliet).await.unwrap();
+            assert!(!waits().await);
+
+            let copying = HomeRecord { version: 4, home: SiteId(1), state: HomeState::Copying };
+            let late = CopiedRows { entry: entry.with(copying), rows: vec![], is_last: true };
+            homes.receive_rows(SiteId::PRIMARY, late).await.unwrap();
+            assert!(local.providers.exists(&juliet).await.unwrap().is_some());
         });
     }
 }

@@ -101,7 +101,11 @@ impl Homes {
     ) -> Result<bool, HomeError> {
         let state = found.record().map(|record| (record.state, record.home == self.options.sites.me()));
         Ok(match state {
-            _ if found.decision.moving.is_some() => true,
+            _ if found.decision.moving.is_some()
+                || found.awaits_copy(self.options.sites.me(), Default::default()) =>
+            {
+                true
+            }
             Some((HomeState::Releasing, _)) => true,
             Some((HomeState::Moving | HomeState::Copying, is_home))
                 if self.options.load().is_moving(address) =>
@@ -113,14 +117,17 @@ impl Homes {
     }
 
     /// Performs one step. Returns whether there was one.
-    async fn advance_move(self: &Arc<Self>, address: &BareJid) -> Result<bool, HomeError> {
+    pub(super) async fn advance_move(self: &Arc<Self>, address: &BareJid) -> Result<bool, HomeError> {
         let (found, table) = (self.decide(address, |_| None).await?, self.table_of_sites()?);
-        self.check_copied(&found)?;
         let entry = found.record().map(|record| HomeEntry {
             address: address.clone(),
             is_room: found.is_room(),
             record,
         });
+        if let Some(entry) = entry.as_ref().filter(|_| found.awaits_copy(table.me, Default::default())) {
+            return self.abandon_copy(entry, &found).await.map(|()| true);
+        }
+
         let in_use = entry.clone().filter(|entry| entry.record.is_in_use(&table));
         let state = in_use.as_ref().map(|entry| entry.record.state);
         let is_held = matches!(state, Some(HomeState::Moving | HomeState::Copying));
@@ -243,10 +250,16 @@ impl Homes {
         tracing::debug!(jid = %self.accounts.redacted(address), %error, is_noted, "a step of a move will be repeated");
     }
 
+    /// Waits until the other sites know this record, and its home has handled all earlier entries of their logs.
+    pub(super) async fn drain_logs(&self, entry: &HomeEntry) -> Result<(), HomeError> {
+        let drain = |site| self.sites.ask(site, DrainLogs(entry.clone()));
+        try_join_all(self.other_sites().into_iter().map(drain)).await?;
+        Ok(())
+    }
+
     async fn drain_sites(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
         if !sabotage::is_on(sabotage::SITE_MOVE_NO_MARKERS) {
-            let drain = |site| self.sites.ask(site, DrainLogs(entry.clone()));
-            try_join_all(self.other_sites().into_iter().map(drain)).await?;
+            self.drain_logs(entry).await?;
         }
         // A session confirms a revocation in the store of its own site.
         let (address, domain) = (entry.address.as_str(), entry.address.domain().as_str());
