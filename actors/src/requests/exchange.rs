@@ -16,6 +16,11 @@ use super::{Request, RequestError, Requests};
 use crate::delivery::completion::Completion;
 use crate::runtime::metrics::count_dropped;
 
+/// The pause before [`Requests::confirm`] repeats a request.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
+/// [`Requests::confirm`] begins no attempt after this time.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
+
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;
 /// The requests by id. Each names the asked node, unless any node can answer.
@@ -91,6 +96,41 @@ impl Requests {
         request: &R,
     ) -> impl Future<Output = Vec<Result<R::Response, RequestError>>> + use<R> {
         join_all(nodes.into_iter().map(|node| self.ask(node, request)))
+    }
+
+    /// Asks these nodes at once. Returns those that have not carried out the request, and are still members.
+    pub(crate) async fn unconfirmed<R: Request<Response = ()>>(
+        &self,
+        nodes: Vec<Incarnation>,
+        request: &R,
+    ) -> Vec<Incarnation> {
+        let answers = self.ask_each(nodes.clone(), request).await;
+        let failed = nodes.into_iter().zip(answers).filter(|(_, answer)| answer.is_err());
+
+        failed.map(|(node, _)| node).filter(|node| !self.membership.is_dead(*node)).collect()
+    }
+
+    /// Repeats an idempotent request until each other active member has carried it out. A joining member is asked once.
+    ///
+    /// # Errors
+    /// An active member has neither confirmed the request nor left the view in time.
+    pub async fn confirm<R: Request<Response = ()>>(&self, request: &R) -> Result<(), RequestError> {
+        let began = tokio::time::Instant::now();
+        let mut nodes = self.membership.others();
+
+        loop {
+            nodes = self.unconfirmed(nodes, request).await;
+            let active = self.membership.active_others();
+            nodes.retain(|node| active.contains(node));
+
+            if nodes.is_empty() {
+                return Ok(());
+            }
+            if began.elapsed() >= CONFIRM_TIME_MAX {
+                return Err(RequestError::Timeout);
+            }
+            tokio::time::sleep(CONFIRM_INTERVAL).await;
+        }
     }
 
     /// Asks this node and all other running members at once.

@@ -116,9 +116,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             context.store_outage.needs_reload.store(true, Ordering::Relaxed);
             untold = context.membership.others();
         }
-        untold.retain(|node| context.membership.others().contains(node));
-        let mut answers = context.requests.ask_each(untold.clone(), &ReloadEntities).await.into_iter();
-        untold.retain(|_| answers.next().is_some_and(|answer| answer.is_err()));
+        untold = context.requests.unconfirmed(untold.clone(), &ReloadEntities).await;
         Ok(Next::Interval)
     });
     let context = node.clone();

@@ -123,6 +123,11 @@ impl Homes {
 
     /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
     pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
+        // The store can know a new site before this node does.
+        if !self.links.refresh_site_table().await {
+            return false;
+        }
+
         let Some(table) = self.options.sites.table() else { return true };
         // An account without a record gets version 1 from the adoption.
         let version = self.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);

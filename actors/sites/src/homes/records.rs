@@ -19,7 +19,6 @@ use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{StoreError, Write};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::{HomeError, POLL};
 use crate::logs::SiteNotice;
@@ -29,8 +28,6 @@ use crate::{Homes, LocalSite};
 const ATTEMPTS_MAX: usize = 20;
 /// The time limit for the answer of another node.
 const NODE_TIME_MAX: Duration = Duration::from_secs(3);
-/// A change returns an error if an active member has neither confirmed it nor left the view after this time.
-const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Tells a node of this site that the store has these changes.
 #[derive(Serialize, Deserialize)]
@@ -358,23 +355,8 @@ impl Homes {
 
     /// Waits until each other active member knows these stored changes. A joining member that misses them reads them from the store.
     pub(super) async fn tell_nodes(&self, changes: HomeChanges) -> Result<(), HomeError> {
-        let request = HomesChanged(changes);
-        let until = Instant::now() + CONFIRM_TIME_MAX;
-        let mut untold = self.membership.others();
-
-        loop {
-            let mut answers = self.requests.ask_each(untold.clone(), &request).await.into_iter();
-            let active = self.membership.active_others();
-            untold.retain(|node| answers.next().is_some_and(|it| it.is_err()) && active.contains(node));
-
-            if untold.is_empty() {
-                return Ok(());
-            }
-            if Instant::now() >= until {
-                return Err(HomeError::busy("A node of this site has not confirmed the change."));
-            }
-            tokio::time::sleep(POLL).await;
-        }
+        let confirmed = self.requests.confirm(&HomesChanged(changes)).await;
+        confirmed.map_err(|_| HomeError::busy("A node of this site has not confirmed the change."))
     }
 
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use muster_actors::StartError;
 use muster_actors::requests::Request;
 use muster_actors::storage::Storage;
@@ -51,12 +52,17 @@ impl Request for ReportLinks {
     }
 }
 
-/// Why the table of sites was not changed.
+/// Why a change of the table of sites has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SiteTableError {
     /// The change is not allowed. The text is for the operator.
     #[error("{0}")]
     Refused(String),
+    /// The change is stored, but a node can still act by the old table.
+    #[error(
+        "the list of sites has changed, but a node of this site has not confirmed that; repair or stop that node"
+    )]
+    Unconfirmed,
     /// The store has failed. The change may have taken effect.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -130,24 +136,23 @@ impl Links {
         let change =
             |old: Option<&SiteTable>| change(old.cloned()).map(Some).map_err(SiteTableError::Refused);
         let next = SITES.update(&*self.storage, CLUSTER, change).await?;
-        self.reload_site_table_on_all_nodes().await;
-        Ok(next.expect("each change stores a table"))
-    }
 
-    async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
-        let responses = self.requests.ask_each(self.membership.others(), &ReloadSiteTable);
-        if !self.refresh_site_table().await {
+        let (confirmed, is_read) =
+            join(self.requests.confirm(&ReloadSiteTable), self.refresh_site_table()).await;
+        if !is_read {
             self.settings_outdated.request(None);
         }
-        if responses.await.iter().any(Result::is_err) {
+        if !is_read || confirmed.is_err() {
             tracing::warn!("a node has not confirmed the new table of sites in time");
+            return Err(SiteTableError::Unconfirmed);
         }
+        Ok(next.expect("each change stores a table"))
     }
 
     /// Stores the newer facts in the table of an authenticated site. For a branch, see [`SiteTable::credible`].
     ///
     /// # Errors
-    /// The store has failed.
+    /// See [`SiteTableError`].
     pub(crate) async fn merge_site_table(
         self: &Arc<Self>,
         from: SiteId,
@@ -204,5 +209,27 @@ pub(crate) async fn admit(storage: &dyn Storage, sites: &Sites) -> Result<(), St
             Err(StoreError::Unavailable(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
             Err(error) => return Err(StartError::Site(error.to_string())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State;
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_not_confirmed_while_an_active_member_is_silent() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let table = SiteTable::clone(&local.options.sites.table().unwrap());
+            let members = [("me", 7, State::Up), ("silent", 8, State::Up)];
+            local.membership.set_table(Arc::new(muster_actors::testing::table(2, &members)));
+            tokio::time::pause();
+
+            let changed = local.links.change_site_table(&mut |_| Ok(table.clone())).await;
+
+            assert!(matches!(changed, Err(SiteTableError::Unconfirmed)));
+        });
     }
 }

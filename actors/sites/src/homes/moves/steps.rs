@@ -252,6 +252,11 @@ impl Homes {
 
     /// Waits until the other sites know this record, and its home has handled all earlier entries of their logs.
     pub(super) async fn drain_logs(&self, entry: &HomeEntry) -> Result<(), HomeError> {
+        // The store can know a new site before this node does.
+        if !self.links.refresh_site_table().await {
+            return Err(HomeError::busy("The list of sites could not be read."));
+        }
+
         let drain = |site| self.sites.ask(site, DrainLogs(entry.clone()));
         try_join_all(self.other_sites().into_iter().map(drain)).await?;
         Ok(())
