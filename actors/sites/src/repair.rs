@@ -251,8 +251,10 @@ impl Repairs {
         site: SiteId,
         work: RepairWork,
     ) -> Result<(), HomeError> {
-        let responses = self.requests.ask_all(&BeginRepair(site, work)).await;
-        responses.into_iter().collect::<Result<(), _>>().map_err(|error| HomeError::Busy(error.to_string()))
+        self.request_repair(site, work.clone());
+
+        let confirmed = self.requests.confirm(&BeginRepair(site, work)).await;
+        confirmed.map_err(|error| HomeError::Busy(error.to_string()))
     }
 
     /// Begins the part of this node.

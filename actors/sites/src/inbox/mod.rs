@@ -469,7 +469,7 @@ impl InboxTask {
             Content::Fanout { stanza, to } => local.router.fanout(stanza, to, delivery),
             Content::Order { to, order } => local.router.order(&to, order, delivery),
             Content::Notice { name, notice } => {
-                self.handle_notice(cursor.number, name, notice, &delivery).await?;
+                self.handle_notice(cursor.number, name, notice).await?;
                 delivery.completion.settle();
             }
             Content::Empty => delivery.completion.settle(),
