@@ -108,7 +108,7 @@ pub enum SiteData {
     Table,
     /// The table of sites, in one attempt.
     TableOnce,
-    /// The home registry, if this cluster is a site. The call waits until the records are in memory.
+    /// The home registry, if this cluster is a site. The call waits until all records that were stored before it are in memory.
     Homes,
 }
 

@@ -1,10 +1,11 @@
 //! Slots whose entities can be in the store, because their last owner has stopped without a successor.
 //!
 //! Such a slot waits like one in a handover, until this node has restored its snapshots. So no newer work precedes a snapshot.
+//! The first slots of a node of a site wait in the same way, until it has read the changes that it has missed while joining.
 
 use std::sync::atomic::Ordering;
 
-use muster_cluster::{Role, RoutingTable, Slot, State};
+use muster_cluster::{Member, Role, RoutingTable, Slot, State};
 
 use crate::context::NodeContext;
 
@@ -15,10 +16,17 @@ pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
     Role::ALL.into_iter().any(is_draining)
 }
 
-/// Returns whether the slots that this table gives to this node must wait for their snapshots.
-pub(super) fn expect(context: &NodeContext, new: &RoutingTable) -> bool {
+/// Returns whether the slots that this table gives to this node must wait for the store.
+pub(super) fn expect(context: &NodeContext, [old, new]: [&RoutingTable; 2]) -> bool {
     let stops = &context.lifecycle.stops;
-    let is_expected = has_draining_owner(new) || stops.expects_snapshots.load(Ordering::Acquire);
+    let was_active = old.member_of(context.membership.me()).is_some_and(Member::is_active);
+    if !was_active && context.options.sites.is_enabled() {
+        stops.lacks_site_changes.store(true, Ordering::Release);
+    }
+
+    let is_expected = has_draining_owner(new)
+        || stops.lacks_site_changes.load(Ordering::Acquire)
+        || stops.expects_snapshots.load(Ordering::Acquire);
     if is_expected {
         stops.expect_snapshots();
     }

@@ -154,7 +154,7 @@ impl HandoverDriver<'_> {
     ) -> HashMap<SlotKey, Incarnation> {
         let me = self.membership.me();
         let others = active_others(new, me);
-        let needs_snapshots = from_store::expect(self.context, new);
+        let needs_snapshots = from_store::expect(self.context, [old, new]);
         let settled = self.settled_nodes(&diff.dead, old.epoch());
         let mut taken = HashMap::default();
 

@@ -69,6 +69,8 @@ pub(crate) struct StopState {
     pub(crate) writing: AtomicUsize,
     /// The epoch to which this node has raised the fence of [`STOPS`].
     pub(crate) fenced_epoch: AtomicU64,
+    /// This node of a site can have missed changes while it was joining. Its slots wait until it has read them.
+    pub(crate) lacks_site_changes: AtomicBool,
     /// Whether the store can have snapshots. Meanwhile each new slot of this node waits for its snapshots.
     pub(crate) expects_snapshots: AtomicBool,
     /// Wakes the task that restores snapshots.

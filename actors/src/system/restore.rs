@@ -85,6 +85,9 @@ impl System {
         }
 
         let slots = context.handovers.awaiting_snapshots();
+        if !slots.is_empty() {
+            self.read_site_changes().await;
+        }
         let records = read_stops(context, table.epoch()).await?;
         let stops =
             records.iter().filter_map(|(field, stop)| Some((Incarnation(field.parse().ok()?), stop.clone())));

@@ -12,7 +12,7 @@ use muster_proto::store::StoreError;
 
 use super::{StartError, System};
 use crate::context::NodeContext;
-use crate::other_sites::OtherSites;
+use crate::other_sites::{OtherSites, SiteData};
 use crate::storage::Storage;
 use crate::system::assembly::KindSpec;
 
@@ -34,6 +34,25 @@ impl System {
     /// Whether the home registry is up to date. A recovered site must first read the registries of the other sites.
     pub fn knows_homes(&self) -> bool {
         self.other_sites().is_none_or(OtherSites::knows_homes)
+    }
+
+    /// Reads the changes of sites and homes that this node can have missed while it was joining.
+    ///
+    /// A slot must have arrived before. All active members then know that this node is active, so each later change waits for it.
+    pub(super) async fn read_site_changes(&self) {
+        let context = &self.context;
+        let lacks_changes = &context.lifecycle.stops.lacks_site_changes;
+        if !lacks_changes.load(Ordering::Acquire) {
+            return;
+        }
+
+        let me = context.membership.me();
+        context.sites.load(SiteData::Table).await;
+        context.sites.load(SiteData::Homes).await;
+
+        if context.membership.me() == me {
+            lacks_changes.store(false, Ordering::Release);
+        }
     }
 
     /// The members, also those that are down, whose version does not know sites.

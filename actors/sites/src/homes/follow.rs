@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_actors::now;
 use muster_actors::tasks::Next;
+use muster_proto::machine::Timestamp;
 use muster_proto::site::homes::stored::{
     self, HOME_CHANGES, HOME_PROGRESS, HOME_WRITERS, HomeChanges, LogEnd, Progress,
 };
@@ -30,22 +31,40 @@ const BUCKETS_AT_ONCE: usize = 8;
 /// The id of the last applied entry of each log.
 type Cursors = BTreeMap<String, u64>;
 
+/// How far this node has read the logs.
+#[derive(Default)]
+pub(super) struct ReadPosition {
+    /// `None`: the node must read the whole index.
+    cursors: Option<Cursors>,
+    read_at: Timestamp,
+}
+
 /// Keeps the registry of this node up to date while the node runs.
 pub(super) fn start(homes: Arc<Homes>) {
-    let (mut cursors, mut read_at) = (None, now());
     homes.tasks.clone().every("homes", INTERVAL, async move || {
-        let began = now();
-        cursors.take_if(|_| began.0.abs_diff(read_at.0) > LAG_MAX);
-        homes.follow_homes(&mut cursors).await?;
-        read_at = began;
-        if !homes.is_loaded.swap(true, Ordering::AcqRel) {
-            homes.exchange_due.request(None);
-        }
+        homes.read_changes().await?;
         Ok(Next::Interval)
     });
 }
 
 impl Homes {
+    /// Reads all changes that were stored before this call. It also works during a stop, when the task has ended.
+    pub(super) async fn read_changes(self: &Arc<Self>) -> Result<(), StoreError> {
+        let mut position = self.position.lock().await;
+        let began = now();
+        if began.0.abs_diff(position.read_at.0) > LAG_MAX {
+            position.cursors = None;
+        }
+
+        self.follow_homes(&mut position.cursors).await?;
+        position.read_at = began;
+
+        if !self.is_loaded.swap(true, Ordering::AcqRel) {
+            self.exchange_due.request(None);
+        }
+        Ok(())
+    }
+
     async fn follow_homes(self: &Arc<Self>, cursors: &mut Option<Cursors>) -> Result<(), StoreError> {
         // The records that the progress describes were written before it.
         let progress = HOME_PROGRESS.get(CLUSTER).read(&*self.storage).await?.unwrap_or_default();
@@ -121,5 +140,32 @@ impl Homes {
         stream::iter(0..=u8::MAX).map(Ok).try_for_each_concurrent(BUCKETS_AT_ONCE, &read_bucket).await?;
         registry.end_pass();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jid::BareJid;
+    use muster_proto::site::SiteId;
+    use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+
+    use super::*;
+
+    #[test]
+    fn a_second_load_reads_a_change_that_this_node_was_not_told() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let address = BareJid::new("nurse@capulet.lit").unwrap();
+            let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Moving };
+            let kept = vec![HomeEntry { address: address.clone(), is_room: false, record }];
+            let changes = HomeChanges { kept, ..HomeChanges::default() };
+            local.homes.load_homes().await;
+
+            let writes = changes.append("other", &mut LogEnd::default(), now());
+            local.homes.write_unfenced(Vec::from_iter(writes)).await.unwrap();
+            local.homes.load_homes().await;
+
+            assert_eq!(local.homes.record_in_use(&address), Some(record));
+        });
     }
 }

@@ -38,6 +38,7 @@ use parking_lot::Mutex;
 use crate::Links;
 use crate::Logs;
 use crate::PrimaryCopy;
+use crate::links::table::RETRY_INTERVAL;
 use crate::repair::Repairs;
 
 /// The interval at which a task looks at a condition that it waits for.
@@ -50,6 +51,7 @@ crate::parts::part! {
         sites, storage, tasks {
         is_started: AtomicBool,
         is_loaded: AtomicBool,
+        position: tokio::sync::Mutex<follow::ReadPosition>,
         progress: Mutex<Progress>,
         /// The name and the end of this node's log of changes.
         log: Mutex<(String, LogEnd)>,
@@ -122,10 +124,12 @@ fn running(homes: &Weak<Homes>) -> Option<Arc<Homes>> {
 }
 
 impl Homes {
-    /// Starts the tasks of the registry if this cluster is a site, and waits until the records are in memory.
+    /// Starts the tasks of the registry if this cluster is a site, and reads all records that the store has now.
     pub(crate) async fn load_homes(self: &Arc<Self>) {
         self.start_homes();
-        self.homes_loaded().await;
+        while self.options.sites.is_enabled() && self.read_changes().await.is_err() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Waits until the records are in memory. A cluster that is no site does not wait.
