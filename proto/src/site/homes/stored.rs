@@ -134,7 +134,8 @@ pub struct Decision {
     /// The sum of [`super::moves::Row::state_bytes`] in an unfinished copy from a branch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incoming_bytes: Option<usize>,
-    /// This site was recovered from before a move to it. The address waits for the replayed copy until this time.
+    /// This site was recovered from before a move to it. The address waits for the replayed copy at least until this time.
+    /// Only a decision that resets this field ends the wait.
     pub awaits_copy_until: Timestamp,
     /// The version of the record for which this site has removed the rights of an account of a removed site.
     pub forgotten_version: u64,
@@ -183,8 +184,8 @@ impl StoredHome {
     }
 
     /// Whether this site is the home, and still waits for the data: see [`Decision::awaits_copy_until`].
-    pub fn awaits_copy(&self, me: SiteId, now: Timestamp) -> bool {
-        self.decision.awaits_copy_until > now
+    pub fn awaits_copy(&self, me: SiteId) -> bool {
+        self.decision.awaits_copy_until != Timestamp::default()
             && self.record().is_some_and(|it| it.home == me && it.state != HomeState::Removed)
     }
 

@@ -156,10 +156,7 @@ impl Homes {
             return Ok(());
         }
         let is_permitted = found.record().is_some_and(|record| match is_home {
-            true => {
-                version < record.version
-                    && (self.is_replaying() || found.awaits_copy(record.home, Default::default()))
-            }
+            true => version < record.version && (self.is_replaying() || found.awaits_copy(record.home)),
             false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
         });
         // A branch knows the keys that it sends, so it must not send those of an administrator.
@@ -270,7 +267,7 @@ impl Homes {
 
     /// Fails while a recovered site waits for the data of an address that has moved to it.
     pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
-        match found.awaits_copy(self.options.sites.me(), Default::default()) {
+        match found.awaits_copy(self.options.sites.me()) {
             true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
             false => Ok(()),
         }

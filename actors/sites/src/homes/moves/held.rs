@@ -462,8 +462,7 @@ impl Homes {
         let queries =
             receipts::queries(address.as_str(), site, partition).map(|query| query.read(&*self.storage));
         let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
-        let awaits_copy =
-            self.read_home(&address).await?.awaits_copy(self.options.sites.me(), Default::default());
+        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
             for (number, HeldEntry { id, at, content, is_replay }) in (2..).zip(entries) {

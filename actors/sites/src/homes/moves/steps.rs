@@ -101,11 +101,7 @@ impl Homes {
     ) -> Result<bool, HomeError> {
         let state = found.record().map(|record| (record.state, record.home == self.options.sites.me()));
         Ok(match state {
-            _ if found.decision.moving.is_some()
-                || found.awaits_copy(self.options.sites.me(), Default::default()) =>
-            {
-                true
-            }
+            _ if found.decision.moving.is_some() || found.awaits_copy(self.options.sites.me()) => true,
             Some((HomeState::Releasing, _)) => true,
             Some((HomeState::Moving | HomeState::Copying, is_home))
                 if self.options.load().is_moving(address) =>
@@ -124,7 +120,7 @@ impl Homes {
             is_room: found.is_room(),
             record,
         });
-        if let Some(entry) = entry.as_ref().filter(|_| found.awaits_copy(table.me, Default::default())) {
+        if let Some(entry) = entry.as_ref().filter(|_| found.awaits_copy(table.me)) {
             return self.abandon_copy(entry, &found).await.map(|()| true);
         }
 
