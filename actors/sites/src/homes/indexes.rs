@@ -16,7 +16,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::room::MEMBERSHIPS;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{Store, StoreError, Write};
+use muster_proto::store::{Store, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -73,8 +73,7 @@ impl SiteNotice for ForgetAccount {
         let forgotten =
             accounts::forget_removed(&local.accounts.service(), &self.account, self.removed_at, self.version)
                 .await;
-        // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
-        forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
+        forgotten.map_err(|error| HomeError::Busy(error.to_string()))
     }
 }
 
@@ -123,6 +122,11 @@ impl Homes {
 
     /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
     pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
+        // The store can know a new site before this node does.
+        if !self.links.refresh_site_table().await {
+            return false;
+        }
+
         let Some(table) = self.options.sites.table() else { return true };
         // An account without a record gets version 1 from the adoption.
         let version = self.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);

@@ -16,6 +16,7 @@ use jid::{BareJid, Jid};
 use muster_actors::extension::{
     Call, Completion, DeliveryContext, IdempotencyKey, KeySource, count_dropped, until_safe,
 };
+use muster_actors::storage::lock_in_slot;
 use muster_actors::{EntityKind, now};
 use muster_cluster::{Incarnation, Slot, hash64, simulation};
 use muster_proto::accounts::LOCK;
@@ -69,10 +70,7 @@ pub(in crate::homes) struct Gate {
 
 /// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is atomic only within a slot.
 fn token_name(address: &BareJid) -> String {
-    let slot = Slot::of(index_of(address).as_bytes());
-    let mut names = (0..u64::MAX).map(|number| format!("{address}/pause/{number}"));
-
-    names.find(|name| Slot::of(name.as_bytes()) == slot).expect("the hash reaches every slot")
+    lock_in_slot(Slot::of(index_of(address).as_bytes()), &format!("{address}/pause"))
 }
 
 /// Held stanzas and orders for the home of their receiver. Their senders have one partition.
@@ -132,16 +130,6 @@ impl SiteNotice for HeldEntries {
             }
         }
         local.homes.deliver_held(self, from, partition).await
-    }
-
-    fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
-        let (options, refusal) = (&local.options.load(), Refusal::Expired);
-        for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay) {
-            let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
-            error
-                .into_iter()
-                .for_each(|error| local.router.route(error, delivery.for_effect(KeySource::Refusal(id))));
-        }
     }
 }
 
@@ -474,7 +462,7 @@ impl Homes {
         let queries =
             receipts::queries(address.as_str(), site, partition).map(|query| query.read(&*self.storage));
         let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
-        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me(), now());
+        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
             for (number, HeldEntry { id, at, content, is_replay }) in (2..).zip(entries) {
@@ -608,9 +596,9 @@ mod tests {
     #[test]
     fn the_token_of_a_pause_has_the_slot_of_the_record() {
         with_paused_stanza(async |_, entry, condition| {
-            let slot = |write: Write| Slot::of(write.key().owner.as_bytes());
+            let slot = Slot::of(entry.write().key().owner.as_bytes());
 
-            assert_eq!(slot(condition), slot(entry.write()));
+            assert!(condition.key().owner.starts_with(&lock_in_slot(slot, "")));
         });
     }
 
