@@ -9,7 +9,7 @@
 //! - A [write that must succeed](super::writes) continues after the earlier ones, and after all queries that were sent before its confirmation.
 //! - An `Ask` continues as soon as it has its answer.
 //!
-//! A write that replaces data is followed by an empty change, for which later effects wait.
+//! A write that replaces data is followed by its removal from the replica, for which later effects wait.
 
 use std::collections::VecDeque;
 

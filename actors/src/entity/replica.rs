@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use actix::Context;
 use muster_cluster::Lsn;
-use muster_proto::machine::{ClusterTime, Out, Step};
+use muster_proto::machine::{ClusterTime, Out};
 
 use super::requests::RequestUpdates;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::exactly_once;
-use crate::delivery::tracker::TrackerDelta;
+use crate::delivery::tracker::{TrackerDelta, writes_of};
 use crate::runtime::mailbox::{after_mailbox, later};
 
 /// Settled effects are reported to the backup with the next change, or after this time.
@@ -77,18 +77,10 @@ impl<M: EntityKind> EntityActor<M> {
         (self.append(std::mem::take(&mut out.changes), delta, ctx), pending)
     }
 
-    /// Replicates a change without content. Its commit shows that the replica knows all effects that are safe now.
-    pub(super) fn append_empty_change(&mut self, ctx: &mut Context<Self>) {
-        let State::Ready(machine) = &mut self.state else { return };
-        let context = self.context.clone();
-        let options = context.options.load();
-        let mut step = Step::new(context.env(&options));
-        machine.record_input(&mut step);
-
-        let changes = step.out.changes;
-        if !changes.is_empty() {
-            self.append(changes, TrackerDelta::default(), ctx);
-        }
+    /// Removes the writes of that step from the tracker. The removal is an entry of the log, so later effects wait for its commit.
+    pub(super) fn append_write_removal(&mut self, number: u32, ctx: &mut Context<Self>) {
+        self.on_effects_safe(writes_of(number), ctx);
+        self.append(Vec::new(), TrackerDelta::default(), ctx);
     }
 
     /// Replicates the changes of a step. Returns the number that its effects wait for.

@@ -22,7 +22,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::{Call, EntityActor, EntityKind, Input, UncommittedEffects, input};
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
-use crate::delivery::tracker::{DeliveryTracker, writes_of};
+use crate::delivery::tracker::DeliveryTracker;
 use crate::overload::RefusalCause;
 use crate::runtime::executor::PollFn;
 use crate::state::stops::STORE;
@@ -238,8 +238,7 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         };
 
-        self.on_effects_safe(writes_of(number), ctx);
-        self.append_empty_change(ctx);
+        self.append_write_removal(number, ctx);
         true
     }
 

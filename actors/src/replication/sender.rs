@@ -165,7 +165,7 @@ impl<C: Serialize> ReplicaSender<C> {
         mut delta: TrackerDelta,
         may_wait: bool,
     ) -> Lsn {
-        // Changes that are not recorded count as one.
+        // Changes that are not recorded count as one. So does a removal of writes.
         let lsn = self.extend_log(changes.len().max(1));
         match (self.replica_holder(context, M::ROLE, slot), self.holder()) {
             (None, _) => self.drop_backup::<M>(context, state.0),

@@ -583,11 +583,9 @@ impl KindInfo {
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
-                // The owner has an acknowledgement of this number already.
-                let is_only_tracker = changes.is_empty();
-                let is_applied =
-                    replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
-                (!is_applied || !is_only_tracker).then_some((address, is_applied))
+                let entries = replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
+                // Without new entries, the owner has an acknowledgement of this number already.
+                (entries != Some(0)).then_some((address, entries.is_some()))
             },
             decode: body::decode::<M>,
             decode_stored: |bytes| {

@@ -144,8 +144,9 @@ impl Replicas {
         self.machines(address).remove(address);
     }
 
-    /// Applies changes; `lsn` is the number of the last one. Returns whether the replica has them now. After a gap it
-    /// stays unchanged until the owner sends a snapshot. If a change fails, the replica is dropped.
+    /// Applies entries of the log, which are changes and removals of writes. `lsn` is the number of the last one. Returns their count.
+    ///
+    /// `None`: the replica lacks them. After a gap it stays unchanged until the owner sends a snapshot. If a change fails, the replica is dropped.
     pub fn apply<M: EntityKind>(
         &self,
         panic_guard: &PanicGuard,
@@ -154,18 +155,21 @@ impl Replicas {
         lsn: u64,
         changes: Vec<M::Change>,
         (delta, time): (TrackerDelta, TrackerTime),
-    ) -> bool {
+    ) -> Option<u64> {
         let shard = self.shard(slot_of(address));
         let mut machines = shard.machines.lock();
-        let follows =
-            |replica: &&mut Replica| replica.owner == of && replica.lsn + changes.len() as u64 == lsn;
-        let Some(replica) = machines.get_mut(address).filter(follows) else { return false };
+        let replica = machines.get_mut(address).filter(|replica| replica.owner == of)?;
+
+        let entries = lsn.checked_sub(replica.lsn)?;
+        let removals = entries.checked_sub(changes.len() as u64)?;
+        if removals > 0 && removals != replica.snapshot.tracker.write_removals(&delta) as u64 {
+            return None;
+        }
+
         if let Some(machine) = replica.snapshot.machine.decompressed() {
             replica.snapshot.machine = machine;
         }
-        let Some(machine) = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
-            return false;
-        };
+        let machine = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>()?;
         let applied = panic_guard
             .guard(address.as_str(), || changes.into_iter().for_each(|change| machine.apply(change)));
         match applied {
@@ -178,7 +182,7 @@ impl Replicas {
             }
             Err(_) => drop(machines.remove(address)),
         }
-        applied.is_ok()
+        applied.is_ok().then_some(entries)
     }
 
     /// The replica is no longer needed. Returns the nodes that can drop older ones.
@@ -314,11 +318,11 @@ impl ReplicaRepair {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::machine::Machine;
+    use muster_proto::machine::{Effect, Machine};
     use muster_proto::session::{Change, Session};
 
     use super::*;
-    use crate::delivery::tracker::DeliveryTracker;
+    use crate::delivery::tracker::{DeliveryTracker, writes_of};
 
     #[test]
     fn a_replica_takes_the_next_change_and_no_later_one() {
@@ -332,14 +336,16 @@ mod tests {
             EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] },
         );
         let apply = |of, lsn, count| {
-            replicas.apply::<Session>(
-                &panic_guard,
-                Incarnation(of),
-                &address,
-                lsn,
-                vec![Change::OfflineStored(lsn); count],
-                (TrackerDelta::default(), muster_proto::machine::ClusterTime::from_millis(1).into()),
-            )
+            replicas
+                .apply::<Session>(
+                    &panic_guard,
+                    Incarnation(of),
+                    &address,
+                    lsn,
+                    vec![Change::OfflineStored(lsn); count],
+                    (TrackerDelta::default(), muster_proto::machine::ClusterTime::from_millis(1).into()),
+                )
+                .is_some()
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
         assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
@@ -350,6 +356,27 @@ mod tests {
             "it stays as it was"
         );
         assert!(apply(1, 9, 1));
+    }
+
+    #[test]
+    fn a_removal_of_writes_is_one_entry_and_hides_no_gap() {
+        let replicas = Replicas::new(1);
+        let address = BareJid::new("juliet@capulet.lit").unwrap();
+        let now = muster_proto::machine::ClusterTime::from_millis(1);
+        let mut tracker = DeliveryTracker::default();
+        let step = tracker.add_pending(&[Effect::<Session>::Persist(vec![], None)], now).unwrap().number;
+        let machine = Box::new(Session::new(address.clone()));
+        let snapshot = EntitySnapshot { machine, tracker, old_holders: vec![] };
+        replicas.insert(Incarnation(1), (Epoch(1), 5), address.clone(), snapshot);
+
+        let apply = |lsn, done| {
+            let delta = (TrackerDelta { done, ..TrackerDelta::default() }, now.into());
+            replicas.apply::<Session>(&PanicGuard::new(None), Incarnation(1), &address, lsn, vec![], delta)
+        };
+
+        assert_eq!(apply(6, vec![step]), None);
+        assert_eq!(apply(7, vec![writes_of(step)]), None);
+        assert_eq!(apply(6, vec![writes_of(step), step]), Some(1));
     }
 
     #[test]
@@ -396,14 +423,11 @@ mod tests {
             assert_eq!(read(), None, "the replica is compressed");
             let tracker = (TrackerDelta::default(), time);
             let changes = vec![Change::OfflineStored(lsn)];
-            assert!(replicas.apply::<Session>(
-                &PanicGuard::new(None),
-                Incarnation(1),
-                &address,
-                lsn,
-                changes,
-                tracker
-            ));
+            assert!(
+                replicas
+                    .apply::<Session>(&PanicGuard::new(None), Incarnation(1), &address, lsn, changes, tracker)
+                    .is_some()
+            );
             session.apply(Change::OfflineStored(lsn));
             assert_eq!(read().as_ref(), Some(&session));
         }

@@ -376,6 +376,15 @@ impl DeliveryTracker {
         self.all_pending.iter().find(|it| it.number == number).is_some_and(|it| it.items.iter().any(is_write))
     }
 
+    /// The number of steps from which the delta removes only the writes: see [`writes_of`].
+    pub fn write_removals(&self, delta: &TrackerDelta) -> usize {
+        let is_removal = |done: u32| {
+            let step = self.all_pending.iter().find(|it| it.number == done || it.number == writes_of(done));
+            step.is_some_and(|step| step.number != done)
+        };
+        delta.done.iter().filter(|done| is_removal(**done)).count()
+    }
+
     /// The owner has died.
     pub fn count_death(&mut self) {
         self.failovers = self.failovers.saturating_add(1);

@@ -1,22 +1,25 @@
 //! A kind of entity that is defined outside `proto` and `actors` gets routing, failover and handover.
 
+use muster_actors::storage::Batch;
 use muster_actors::{EntityKind, KindId, KindSpec};
 use muster_proto::machine::{Machine, Step};
 use muster_proto::options::Options;
+use muster_proto::session::offline::WAITING;
 use muster_proto::stanza::MessageType;
 use muster_proto::{BareJid, Jid, Stanza};
 use serde::{Deserialize, Serialize};
 
-use super::{on_nodes, wait_for};
+use super::{on_nodes, owner_of, wait_for};
 use crate::client::connection::Connection;
 use crate::environment::name;
 use crate::fault::{FaultTargets, wait_ready};
 use crate::runner::Script;
 
 const COUNTERS: usize = 24;
+const RECORD_OWNER: &str = "counters.lit";
 
 /// Counts the stanzas that it gets, and answers each with the count. It stores nothing, so only a replica or a handover
-/// keeps the count.
+/// keeps the count. A stanza with the id `erase` removes a record before its answer, and `flush` waits for earlier writes.
 #[derive(Clone, Serialize, Deserialize)]
 struct Counter(u32);
 
@@ -33,7 +36,13 @@ impl Machine for Counter {
         let mut answer = Stanza::message(MessageType::Headline);
         (answer.from, answer.to) = (stanza.to.clone(), stanza.from.clone());
         answer.id = Some(self.0.to_string().into());
-        step.route(answer);
+
+        let writes = match stanza.id.as_deref() {
+            Some("erase") => vec![WAITING.clear(RECORD_OWNER)],
+            Some("flush") => vec![],
+            _ => return step.route(answer),
+        };
+        step.persist_then(writes, |_, step| step.route(answer));
     }
 
     fn apply(&mut self, more: u32) {
@@ -101,4 +110,23 @@ fn an_added_kind_survives_its_owner_and_moves_to_a_new_node() {
             assert_eq!(scene.nodes.commits().faults(), Vec::<String>::new());
         });
     }
+}
+
+#[test]
+fn a_new_owner_of_an_added_kind_does_not_repeat_a_confirmed_write() {
+    let script = Script { nodes: Some(3), more_kinds: vec![KindSpec::of::<Counter>()], ..Script::default() };
+    on_nodes(0, script, 1, async |scene, mut clients| {
+        let owner = super::bystander(&scene, &format!("u0@{}", super::DOMAIN));
+        let counter = counters().find(|counter| owner_of(&scene, counter) == owner).unwrap();
+        clients[0].send(&format!("<message to='{counter}' id='erase'/>")).await.unwrap();
+        wait_for(&mut clients[0], &counter).await;
+
+        let entry = WAITING.set(RECORD_OWNER, &counter.parse().unwrap(), &());
+        scene.store.put(Batch::unfenced(vec![entry])).await;
+        scene.nodes.kill(owner, false);
+
+        clients[0].send(&format!("<message to='{counter}' id='flush'/>")).await.unwrap();
+        assert_eq!(wait_for(&mut clients[0], &counter).await.attr("id"), Some("2"));
+        assert_eq!(scene.store.select(WAITING.count(RECORD_OWNER)).await, 1);
+    });
 }
