@@ -45,12 +45,16 @@ fn idle_accounts_end_although_their_owners_keep_dying() {
             client.send(&burst(&format!("u0@{DOMAIN}"), "chat", 1)).await.unwrap();
         }
         drop(clients);
+        let end = Instant::now() + crate::leftovers::key_retention() + Duration::from_secs(60);
+
         for round in 0..12 {
-            sleep(crate::leftovers::key_retention() / 11).await;
-            assert!(round >= 10 || count(&scene).0 > 0, "an account keeps its keys for their retention");
+            sleep(Duration::from_secs(60)).await;
+            assert!(round >= 11 || count(&scene).0 > 0, "an account keeps its keys for eleven minutes");
             scene.nodes.kill(round % 3, false);
             scene.nodes.start(round % 3);
         }
+
+        tokio::time::sleep_until(end).await;
         assert_eq!(count(&scene), (0, 0));
     });
 }
