@@ -1,6 +1,9 @@
 //! Decides by the archive whether a repeated message is a duplicate, if the tracker of the account cannot know it.
 //!
 //! That happens when the account has lost both its copies, or has removed the source of the message from its tracker.
+//!
+//! A source keeps its order. So after one message that the archive lacks, its later messages are new too, and need no search.
+//! An input that no archive keeps, such as a chat state, proves nothing. Its source stays *unverified*, although the tracker now has it.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use muster_proto::stanza::Stanza;
 use muster_proto::store::{Page, StoreError};
 
 use super::{EntityActor, EntityKind, State};
-use crate::delivery::completion::DeliveryContext;
+use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 use crate::storage::{Retry, Storage};
 
 // queue: Repeated messages that wait for a search of the archive | the mailbox; one search for each sender | FIFO for each sender | {RETRY} | Senders get errors.
@@ -26,18 +29,32 @@ const RETRY: Backoff = Backoff::millis(250, 2_000);
 
 impl<M: EntityKind> EntityActor<M> {
     /// The message that the archive may have already, with the cluster time of its first attempt in seconds.
-    /// A message without an id cannot be told from an equal one, so it counts as new.
     pub(super) fn uncertain_message<'a>(
         &self,
         input: &'a Input,
         delivery: &DeliveryContext,
     ) -> Option<(&'a Stanza, u32)> {
-        let key = delivery.key.filter(|key| M::IS_ACCOUNT && self.tracker.may_have_missed(*key))?;
-        let Input::Stanza(message) = input else { return None };
-        let is_searchable = matches!(self.state, State::Ready(_))
-            && message.id.is_some()
-            && classify(message).is_for_account_archive();
-        is_searchable.then_some((message, key.first_sent()?))
+        let key = delivery.key.filter(|key| M::IS_ACCOUNT && self.tracker.is_before_records(*key))?;
+        let is_uncertain = self.tracker.may_have_missed(key)
+            || self.duplicates.is_unverified(key.source) && !self.tracker.contains(key);
+        if !is_uncertain || !matches!(self.state, State::Ready(_)) {
+            return None;
+        }
+
+        searchable(input).zip(key.first_sent())
+    }
+
+    /// The tracker is about to record this input. Notes whether later repetitions of its source need a search.
+    pub(super) fn verify_source(&mut self, input: &Input, key: IdempotencyKey) {
+        if !M::IS_ACCOUNT || !self.tracker.is_before_records(key) {
+            return;
+        }
+
+        if searchable(input).is_some() {
+            self.duplicates.set_verified(key.source);
+        } else if self.tracker.may_have_missed(key) {
+            self.duplicates.set_unverified(key.source);
+        }
     }
 
     /// Whether the archive has the message. `None`: the store has failed, and the caller must ask again.
@@ -65,6 +82,12 @@ impl<M: EntityKind> EntityActor<M> {
             None
         }
     }
+}
+
+/// The message of an input, if a search can find it. A message without an id cannot be told from an equal one, so it counts as new.
+fn searchable(input: &Input) -> Option<&Stanza> {
+    let Input::Stanza(message) = input else { return None };
+    (message.id.is_some() && classify(message).is_for_account_archive()).then_some(message)
 }
 
 /// Reads the conversation with the sender, from the entry after that id on.

@@ -94,6 +94,8 @@ impl<M: EntityKind> EntityActor<M> {
     fn handle_routed(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         let Some(key) = delivery.key else { return self.feed(input, delivery, true, ctx) };
         self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
+        self.verify_source(&input, key);
+
         let is_new_attempt = || match (&self.state, &input) {
             (State::Ready(machine), Input::Stanza(stanza)) => machine.is_new_attempt(stanza),
             _ => false,

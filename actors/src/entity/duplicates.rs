@@ -2,7 +2,7 @@
 //!
 //! The entity does not know which work belongs to that attempt. So the repetition waits for all work that is open when it arrives.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use actix::Context;
 use muster_cluster::reached;
@@ -11,6 +11,7 @@ use muster_proto::sm_queue::is_ahead;
 
 use super::{EntityActor, EntityKind};
 use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::tracker::SOURCES_MAX;
 
 /// The repeated inputs that are not confirmed yet. Most entities never have one.
 #[derive(Default)]
@@ -20,6 +21,28 @@ pub(super) struct Duplicates(Option<Box<Waiting>>);
 struct Waiting {
     for_continuations: Vec<DeliveryContext>,
     for_effects: VecDeque<RepeatedEvent>,
+    /// The sources whose repetitions still need a [search of the archive](super::archive_lookup).
+    unverified_sources: BTreeSet<u64>,
+}
+
+impl Duplicates {
+    pub(super) fn is_unverified(&self, source: u64) -> bool {
+        self.0.as_ref().is_some_and(|waiting| waiting.unverified_sources.contains(&source))
+    }
+
+    pub(super) fn set_unverified(&mut self, source: u64) {
+        let sources = &mut self.0.get_or_insert_default().unverified_sources;
+        if sources.len() >= SOURCES_MAX {
+            sources.pop_first();
+        }
+        sources.insert(source);
+    }
+
+    pub(super) fn set_verified(&mut self, source: u64) {
+        if let Some(waiting) = &mut self.0 {
+            waiting.unverified_sources.remove(&source);
+        }
+    }
 }
 
 /// A repeated input of a client.

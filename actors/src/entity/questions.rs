@@ -209,6 +209,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn release_held(&mut self, mut held: HeldInput, ctx: &mut Context<Self>) {
         if let Call::Input(input, delivery) = &mut held.envelope.body {
+            // All inputs of a source wait in one queue, so the tracker has learned nothing about it during the search.
             if held.is_archived == Some(true) {
                 return self.confirm_duplicate(std::mem::take(delivery), ctx);
             }

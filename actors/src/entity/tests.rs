@@ -101,6 +101,24 @@ async fn an_account_without_its_tracker_finds_a_repeated_message_in_its_archive(
     }
 }
 
+#[actix::test]
+async fn only_a_message_that_the_archive_lacks_ends_the_searches_for_its_source() {
+    let context = testing::context(Features::new(muster_features::all()), Limits::default()).await;
+
+    // The second source repeats the message of the first, after one that no search can find. Then it sends two equal messages.
+    let attempts =
+        [(1, 3, "id='m'", 1), (2, 2, "", 2), (2, 3, "id='m'", 2), (2, 4, "id='n'", 3), (2, 5, "id='n'", 4)];
+    for (source, number, id, entries) in attempts {
+        let head = "xmlns='jabber:client' to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat'";
+        let message =
+            Stanza::parse(format!("<message {head} {id}><body>Hist!</body></message>").as_bytes()).unwrap();
+        let key = Some(IdempotencyKey::from_parts(source, number).repeated(0));
+        until_safe(|done| context.route(message, DeliveryContext::new(done, key))).await.unwrap();
+
+        assert_eq!(ARCHIVE.count("juliet@capulet.lit").read(&*context.storage).await, Ok(entries));
+    }
+}
+
 /// Notes the answers that arrive at accounts.
 struct AnswerRecorder(Arc<Mutex<Vec<String>>>);
 

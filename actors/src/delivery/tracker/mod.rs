@@ -28,7 +28,7 @@ const PRUNE_THRESHOLD: usize = 8;
 /// The list of sources grows by at most so many entries at once.
 const GROWTH_MAX: usize = 64;
 /// The limit of entries for sources. Beyond it the one that has been silent for longest is removed.
-const SOURCES_MAX: usize = 4_096;
+pub(crate) const SOURCES_MAX: usize = 4_096;
 /// The further sources that an entity keeps if it fans out. Each occupant of a very large room is a source.
 const FANOUT_SOURCES_MAX: usize = 65_536;
 /// The numbers of a source that is silent for longer can have wrapped around, and are void: one week, besides the retention.
@@ -471,10 +471,14 @@ impl DeliveryTracker {
         self.source(key.source).is_some_and(|source| source.numbers.is_confirmed(key.number))
     }
 
-    /// Whether the input is a repetition whose first attempt is older than the records of the tracker.
-    /// A source keeps its order, so the tracker lacks no input after the first one that it has.
+    /// Whether the input is older than the records of the tracker, and its source is unknown.
     pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
-        key.first_sent().is_some_and(|sent| sent <= self.complete_since) && self.source(key.source).is_none()
+        self.is_before_records(key) && self.source(key.source).is_none()
+    }
+
+    /// Whether the input is a repetition whose first attempt is older than the records of the tracker.
+    pub fn is_before_records(&self, key: IdempotencyKey) -> bool {
+        key.first_sent().is_some_and(|sent| sent <= self.complete_since)
     }
 
     /// Whether the input was handled before. If not, it is recorded.
