@@ -5,6 +5,7 @@ use muster_proto::machine::Input;
 use muster_proto::stanza::Condition;
 
 use super::{Call, CommitPipeline, EntityActor, EntityKind, Exit, State};
+use crate::runtime::mailbox::after_mailbox;
 use crate::state::registry::MUST_DELIVER_MAX;
 use crate::state::stops::STORE;
 
@@ -44,7 +45,7 @@ impl<M: EntityKind> EntityActor<M> {
         match call {
             // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
             Call::Leave(STORE) => {
-                self.finish_eviction(ctx);
+                self.forward_held_calls(ctx);
                 self.report_left();
             }
             // The window of a connection bounds the inputs of its client.
@@ -55,8 +56,26 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Ends an evicted entity. Its waiting inputs go to the next entity at this address.
-    pub(super) fn finish_eviction(&mut self, ctx: &mut Context<Self>) {
+    /// The replicas are revoked. Ends the entity when it has emptied its mailbox.
+    pub(super) fn finish_eviction(ctx: &Context<Self>) {
+        after_mailbox(ctx, |owner: &mut Self, ctx| {
+            if owner.start_successor() { owner.forward_held_calls(ctx) } else { Self::finish_eviction(ctx) }
+        });
+    }
+
+    /// Gives the waiting inputs to the next entity on this node. Returns `false` if the mailbox has further calls.
+    fn start_successor(&mut self) -> bool {
+        let Exit::Eviction(eviction) = &mut self.exit else { return true };
+
+        // The next owner of a leaving slot parks all inputs, and restores their order.
+        let is_leaving = eviction.calls.iter().any(|call| matches!(call, Call::Leave(_)));
+        let inputs = eviction.calls.extract_if(.., |call| matches!(call, Call::Input(..)));
+        is_leaving
+            || self.context.kinds.of::<M>().replace_if_quiet(self.slot, &self.address, &self.mailbox, inputs)
+    }
+
+    /// Ends an evicted entity, and routes its remaining inputs again.
+    fn forward_held_calls(&mut self, ctx: &mut Context<Self>) {
         let Exit::Eviction(eviction) = std::mem::replace(&mut self.exit, Exit::None) else { return };
 
         self.retire(ctx);
@@ -68,6 +87,8 @@ impl<M: EntityKind> EntityActor<M> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use jid::BareJid;
     use muster_cluster::Incarnation;
     use muster_cluster::State::{Joining, Up};
@@ -76,17 +97,34 @@ mod tests {
     use muster_proto::session::Session;
     use muster_proto::session::offline::OFFLINE;
     use muster_proto::stanza::Stanza;
+    use muster_proto::store::Page;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::delivery::completion::DeliveryContext;
+    use crate::context::NodeContext;
+    use crate::delivery::completion::{Completion, DeliveryContext};
     use crate::delivery::tracker::DeliveryTracker;
     use crate::message::body::EntitySnapshot;
     use crate::router::entity_requests::until_safe;
     use crate::testing;
 
+    /// Routes a message with this id when it is dropped.
+    struct RouteOnDrop(Arc<NodeContext>, &'static str, Completion);
+
+    impl Drop for RouteOnDrop {
+        fn drop(&mut self) {
+            route(&self.0, self.1, std::mem::take(&mut self.2));
+        }
+    }
+
+    fn route(context: &Arc<NodeContext>, id: &str, done: Completion) {
+        let head = "xmlns='jabber:client' from='romeo@capulet.lit/a' to='juliet@capulet.lit' type='chat'";
+        let xml = format!("<message {head} id='{id}'><body>Hist!</body></message>");
+        context.route(Stanza::parse(xml.as_bytes()).unwrap(), DeliveryContext::new(done, None));
+    }
+
     #[actix::test]
-    async fn an_evicted_entity_keeps_its_address_until_its_replica_is_revoked() {
+    async fn an_evicted_entity_keeps_its_inputs_in_order_until_its_replica_is_revoked() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
         context.membership.set_table(testing::table(2, &[("me", 7, Up), ("holder", 8, Joining)]).into());
         let juliet = BareJid::new("juliet@capulet.lit").unwrap();
@@ -104,13 +142,21 @@ mod tests {
         handled.await.unwrap_err();
         assert!(registry.is_running(slot, &juliet));
 
-        let xml = "<message xmlns='jabber:client' from='romeo@capulet.lit/a' to='juliet@capulet.lit' \
-                   type='chat'><body>Hist!</body></message>";
         let delivered = until_safe(|done| {
-            context.route(Stanza::parse(xml.as_bytes()).unwrap(), DeliveryContext::new(done, None));
+            route(&context, "1", done.clone());
             context.handle_revoked(Incarnation(8));
+
+            // The third message comes just after the revocation, while the second one is still in the mailbox.
+            let third = RouteOnDrop(context.clone(), "3", done.clone());
+            let inspector = move |_: &dyn std::any::Any| _ = std::hint::black_box(&third);
+            registry.call_if_running(slot, &juliet, Call::Inspect(Arc::new(inspector)));
+            route(&context, "2", done);
         });
         delivered.await.unwrap();
-        assert_eq!(OFFLINE.count(&juliet).read(&*context.storage).await, Ok(1));
+
+        let page = Page { limit: 10, ..Page::default() };
+        let stored = OFFLINE.page(&juliet, page).read(&*context.storage).await.unwrap();
+        let ids: Vec<_> = stored.iter().filter_map(|(_, message)| message.id.as_deref()).collect();
+        assert_eq!(ids, ["1", "2", "3"]);
     }
 }

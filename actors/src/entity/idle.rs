@@ -103,7 +103,7 @@ impl<M: EntityKind> EntityActor<M> {
             // The mailbox counts the present call until it is handled.
             ctx.run_later(Duration::ZERO, |owner, ctx| _ = owner.try_end(ctx));
         } else if self.exit.is_eviction() && self.replica.is_quiet() {
-            self.finish_eviction(ctx);
+            Self::finish_eviction(ctx);
         }
     }
 

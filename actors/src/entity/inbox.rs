@@ -13,7 +13,7 @@
 //! In stage 2, all connections of the account count as one sender, and most orders do not wait. A partition of another site is one sender too.
 //!
 //! A wait that lasts too long ends with an error, except for a resumption. That continues, and its client repeats the inputs that are not safe yet.
-//! An [evicted](super::eviction) entity empties all stages, and keeps these and later inputs for its successor.
+//! An [evicted](super::eviction) entity empties all stages, and keeps these and later inputs for its successor, which gets them first.
 //!
 //! In stage 4, a [request for an acknowledgement](super::ack_requests) waits among the inputs of its own session.
 //! After stage 4, a repeated input takes no step, and only [waits for its confirmation](super::duplicates).

@@ -384,6 +384,35 @@ impl EntityRegistry {
         }
     }
 
+    /// Removes an entity, and gives these inputs to a new one. The lock of the shard lets no other call overtake them.
+    ///
+    /// Returns `false`, and does nothing, while a call waits. Takes no input if the entity has lost its address, or the registry is frozen.
+    pub fn replace_if_quiet<A: actix::Actor>(
+        &self,
+        slot: Slot,
+        address: &BareJid,
+        mailbox: &Mailbox<A>,
+        inputs: impl Iterator<Item = Call>,
+    ) -> bool {
+        let mut actors = self.shard(slot).actors();
+        let own = actors.get(address).and_then(RunningEntity::mailbox).filter(|it| it.is(mailbox));
+        let Some(own) = own.filter(|_| !self.is_frozen.load(Ordering::Relaxed)) else { return true };
+        if !own.is_empty() {
+            return false;
+        }
+
+        actors.remove(address);
+        for input in inputs {
+            let successor = actors.entry(address.clone()).or_insert_with(|| self.start(slot, address, None));
+            drop(self.send(address, successor, input, usize::MAX));
+        }
+
+        if !actors.contains_key(address) {
+            self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+        true
+    }
+
     /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated under the lock of the shard.
     pub fn retire_if_quiet(
         &self,
