@@ -21,8 +21,8 @@ use muster_proto::stanza::Condition;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::account_providers::AccountProviders;
 use crate::account_providers::removal_hooks::RemovalHooks;
+use crate::account_providers::{ALL_ACCOUNTS, AccountProviders};
 use crate::delivery::completion::Completion;
 use crate::delivery::store_outage::StoreOutage;
 use crate::delivery::tracker::TrackerTime;
@@ -43,6 +43,7 @@ use crate::runtime::live_options::LiveOptions;
 use crate::runtime::membership::Membership;
 use crate::runtime::redacted::Redacted;
 use crate::runtime::sabotage;
+use crate::state::missed_notices::MissedNotices;
 use crate::state::moving_slots::Handovers;
 use crate::state::registry::Kinds;
 use crate::state::replicas::ReplicaRepair;
@@ -91,6 +92,7 @@ pub struct NodeContext {
     pub store_outage: StoreOutage,
     /// The providers of accounts.
     pub providers: Arc<AccountProviders>,
+    missed_notices: MissedNotices,
     /// The entities and the replicas of each kind.
     pub kinds: Kinds,
     /// The client connections of this node.
@@ -227,6 +229,7 @@ impl NodeContext {
                 storage: parts.storage,
                 store_outage: StoreOutage::default(),
                 providers: parts.providers,
+                missed_notices: MissedNotices::default(),
                 kinds: kinds(context, &parts.executors),
                 sockets: parts.sockets,
                 handovers: Handovers::default(),
@@ -327,9 +330,22 @@ impl NodeContext {
         self.providers.cache.on_change(move |account| {
             let Some(context) = context.upgrade() else { return };
             for node in context.membership.others() {
-                context.send_essential(node, NodeMessage::KeysChanged { account: account.to_owned() });
+                if !context.send_keys_changed(node, account) {
+                    context.missed_notices.add(node);
+                }
             }
         });
+    }
+
+    /// Informs the nodes that have missed a change of credentials. Returns those whose link is still full.
+    pub(crate) fn send_missed_notices(&self) -> Vec<Incarnation> {
+        self.missed_notices.flush(|node| self.send_keys_changed(node, ALL_ACCOUNTS))
+    }
+
+    /// Returns `false` if the link is full.
+    fn send_keys_changed(&self, to: Incarnation, account: &str) -> bool {
+        let sent = self.send(to, NodeMessage::KeysChanged { account: account.to_owned() });
+        !matches!(sent, Err((_, Condition::ResourceConstraint)))
     }
 
     /// Whether the address belongs to an account of a local domain.

@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 
 use crate::overload::eviction::EvictionOrder;
 
+/// The name that evicts all accounts.
+pub(crate) const ALL_ACCOUNTS: &str = "";
+
 /// Called with the account whose credentials have changed.
 type ChangeListener = Box<dyn Fn(&str) + Send + Sync>;
 
@@ -74,7 +77,11 @@ impl CredentialCache {
     /// A node has changed or removed these credentials.
     pub(crate) fn evict(&self, account: &str) {
         let mut entries = self.entries.lock();
-        entries.remove(account);
+        if account == ALL_ACCOUNTS {
+            *entries = CacheEntries::default();
+        } else {
+            entries.remove(account);
+        }
         self.revision.fetch_add(1, Ordering::AcqRel);
     }
 

@@ -21,6 +21,7 @@ use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::store::{FieldRange, StoreError, Write};
 
 pub use bearer::{CodeFlow, TokenVerifier};
+pub(crate) use cache::ALL_ACCOUNTS;
 pub use cache::CacheLimits;
 pub use providers::AccountProviders;
 pub use sources::AccountSource;

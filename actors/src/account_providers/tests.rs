@@ -244,3 +244,14 @@ async fn changes_of_accounts_and_revoked_tokens_are_broadcast() {
     providers.change(&jid("juliet"), Change::Remove, vec![]).await.unwrap();
     assert_eq!(*told.lock(), ["romeo@capulet.lit", "paris@x", "juliet@capulet.lit"]);
 }
+
+#[tokio::test]
+async fn a_notice_for_all_accounts_empties_the_cache() {
+    let providers = providers(false, 10, LONG).await;
+    create_and_read(&providers, "romeo").await;
+    providers.storage().close().await;
+
+    providers.cache.evict(super::ALL_ACCOUNTS);
+
+    assert!(providers.scram_keys(&jid("romeo")).await.is_err());
+}

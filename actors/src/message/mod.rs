@@ -137,7 +137,7 @@ pub enum NodeMessage {
     },
     /// The password of an account was changed, or the account was removed.
     KeysChanged {
-        /// The account.
+        /// The account. Empty: any account, because a full link has refused earlier notices.
         account: String,
     },
     /// The sender waits for these slots. The receiver sends their replicas, and answers with [`Self::SlotsMoved`].
@@ -249,7 +249,6 @@ impl Message for NodeMessage {
                 | Self::Flushed
                 | Self::SlotsMoved { .. }
                 | Self::LostState(_)
-                | Self::KeysChanged { .. }
                 | Self::RevokeReplica { .. }
                 | Self::ReplicaRevoked
                 | Self::DropReplica { .. }

@@ -129,14 +129,18 @@ impl NodeContext {
     }
 
     /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
-    /// Returns `false` if a member that is still active has not answered.
+    /// Returns `false` if a member that is still active has not answered, or lacks a notice of changed credentials.
     pub async fn await_nodes(self: &Arc<Self>) -> bool {
         let nodes = self.membership.others();
+        let uninformed = self.send_missed_notices();
         let barrier = |node| self.requests.barrier(node, CONFIRM_TIME_MAX);
         let answers = join_all(nodes.iter().copied().map(barrier)).await;
 
         let active = self.membership.active_others();
-        nodes.iter().zip(answers).all(|(node, answer)| answer.is_ok() || !active.contains(node))
+        nodes
+            .iter()
+            .zip(answers)
+            .all(|(node, answer)| answer.is_ok() && !uninformed.contains(node) || !active.contains(node))
     }
 
     /// The online users of a domain on all nodes that answer in time.

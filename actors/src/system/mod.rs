@@ -592,6 +592,7 @@ impl System {
             tick.tick().await;
             let began = Instant::now();
             self.stop_outdated_site();
+            self.context.send_missed_notices();
             self.context.handover().request_slots();
             self.context.handover().check_handover_progress(&handover_stall);
             // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
