@@ -4,13 +4,15 @@
 //! So it stores a random *token* in each other slot before the check, and each part requires its token.
 //! The next holder of the lock replaces the token before it writes to that slot. The late part then fails.
 //! A late token of the old holder can make a part of the new one fail too. That is an error, with the effect of a crash.
+//!
+//! Each part removes its tokens, and the writer removes those of a refused batch. After a crash or an outage, a token stays until it is replaced.
 
 use std::collections::BTreeSet;
 
 use muster_cluster::simulation;
-use muster_store::{Key, Write, collection};
+use muster_store::{Key, StoreError, Write, collection};
 
-use super::{Batch, slots};
+use super::{Batch, Pending, slots};
 
 /// The slot of a token, which its key names. `None`: the key belongs to another record.
 /// The table does not matter, because the replay of a batch replaces it.
@@ -47,9 +49,31 @@ pub(super) fn require_tokens(locks: &[Key], batch: &mut Batch) -> Batch {
     Batch { fence: None, writes, retry: batch.retry }
 }
 
+/// Removes the `tokens` of [`require_tokens`] if the store refuses their batch. A token of the next holder stays.
+pub(super) fn remove_if_refused(
+    written: Pending<()>,
+    tokens: Vec<Write>,
+    write: impl Fn(Batch) + Send + 'static,
+) -> Pending<()> {
+    let (answer, pending) = Pending::channel();
+    written.then(move |outcome| {
+        // A closing queue reports `Unavailable` under its lock, so `write` must not be called then.
+        if !matches!(outcome, Ok(()) | Err(StoreError::Unavailable(_))) {
+            for token in tokens {
+                let Write::Put(key, value) = token else { continue };
+                write(Batch::unfenced(vec![Write::Require(key.clone(), value), Write::Remove(key)]));
+            }
+        }
+        answer.send(outcome);
+    });
+    pending
+}
+
 #[cfg(test)]
 mod tests {
-    use muster_store::{Query, Reply, StoreError};
+    use std::sync::Arc;
+
+    use muster_store::{Query, Reply};
 
     use super::*;
     use crate::{Memory, Storage, contract};
@@ -74,6 +98,24 @@ mod tests {
                 other_server.query(Query::Document(record.clone())).await,
                 Ok(Reply::Document(Some(vec![2])))
             );
+        });
+    }
+
+    #[test]
+    fn a_refused_batch_removes_only_its_own_tokens() {
+        let store = Arc::new(Memory::default());
+        let keys = ["/1/a", "/2/a"].map(|name| Key::new(collection::LOCK, name));
+        let token = |index: usize, value| Write::Put(keys[index].clone(), vec![value]);
+        let writer = store.clone();
+        let write = move |batch| drop(writer.write(batch));
+
+        contract::run(async {
+            store.write(Batch::unfenced(vec![token(0, 1), token(1, 2)])).await.unwrap();
+            let refused = Pending::ready(Err(StoreError::Stale));
+            remove_if_refused(refused, vec![token(0, 1), token(1, 1)], write).await.unwrap_err();
+
+            let left = store.query_all(keys.iter().cloned().map(Query::Document).collect()).await;
+            assert_eq!(left, Ok(vec![Reply::Document(None), Reply::Document(Some(vec![2]))]));
         });
     }
 }

@@ -8,7 +8,7 @@ use muster_cluster::ViewRegister;
 use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{Query, QueueState, Reply, Write};
 
-use super::condition_tokens::{locks_of, require_tokens};
+use super::condition_tokens::{locks_of, remove_if_refused, require_tokens};
 use super::{Batch, Pending, Storage};
 
 /// Two stores that act as one.
@@ -25,9 +25,12 @@ impl SplitStorage {
 
     /// Writes to the archives only after the main store has checked the conditions.
     fn write_in_turn(&self, main: Batch, mut archive: Batch) -> Pending<()> {
-        let tokens = self.archive.write(require_tokens(&locks_of(&main), &mut archive));
-        let checked = write_after(tokens, self.main.clone(), main);
-        write_after(checked, self.archive.clone(), archive)
+        let tokens = require_tokens(&locks_of(&main), &mut archive);
+        let checked = write_after(self.archive.write(tokens.clone()), self.main.clone(), main);
+        let written = write_after(checked, self.archive.clone(), archive);
+
+        let store = self.archive.clone();
+        remove_if_refused(written, tokens.writes, move |removal| drop(store.write(removal)))
     }
 }
 
@@ -171,5 +174,20 @@ mod tests {
     fn two_stores_hold_the_contract_of_one() {
         let split = SplitStorage::new(Arc::new(Memory::default()), Arc::new(Memory::default()));
         contract::run(contract::holds(Arc::new(split)));
+    }
+
+    #[test]
+    fn a_refused_batch_leaves_no_token_in_the_second_store() {
+        let second = Arc::new(Memory::default());
+        let split = SplitStorage::new(Arc::new(Memory::default()), second.clone());
+        let archive = Key::new(muster_store::collection::ARCHIVE, "romeo@montague.lit");
+        let lock = |name: &str| Key::new(muster_store::collection::LOCK, name);
+        let token = lock(&format!("/{}/romeo", crate::slots::slot(&archive)));
+
+        contract::run(async {
+            let writes = vec![Write::Require(lock("romeo"), vec![1]), Write::Remove(archive)];
+            assert_eq!(split.write(Batch::unfenced(writes)).await, Err(StoreError::Stale));
+            assert_eq!(second.query(Query::Document(token)).await, Ok(Reply::Document(None)));
+        });
     }
 }

@@ -21,7 +21,7 @@ use muster_store::{Query, QueueState, Reply, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::condition_tokens::{locks_of, require_tokens};
+use super::condition_tokens::{locks_of, remove_if_refused, require_tokens};
 use super::{Backend, Batch, Pending, StartError, Storage, query_each, slots};
 use queue::{Queue, SentRequest};
 
@@ -107,6 +107,7 @@ impl Storage for RetryingStorage {
         let sent = {
             let mut queue = self.0.queue();
             let stored = tokens
+                .clone()
                 .map_or(Ok(()), |tokens| queue.push_write(tokens, Pending::channel().0, Instant::now()));
             if let Err(error) = stored.and_then(|()| queue.push_write(batch, answer, Instant::now())) {
                 return Pending::ready(Err(error));
@@ -114,7 +115,14 @@ impl Storage for RetryingStorage {
             self.0.start(&mut queue)
         };
         self.0.await_results(sent);
-        pending
+
+        let Some(tokens) = tokens else { return pending };
+        let shared = Arc::downgrade(&self.0);
+        remove_if_refused(pending, tokens.writes, move |removal| {
+            if let Some(shared) = shared.upgrade() {
+                drop(Self(shared).write(removal));
+            }
+        })
     }
 
     fn register(&self) -> Arc<dyn ViewRegister> {
