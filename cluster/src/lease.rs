@@ -35,7 +35,7 @@ pub(crate) struct Lease {
     future_voters: Vec<Incarnation>,
     /// A time at which the store had no newer view.
     view_confirmed_at: Option<Duration>,
-    /// The epoch of the last view that changed the number of voters.
+    /// The epoch of the last view that has changed the number of voters, or that can follow an unseen change.
     resized_in_epoch: Option<Epoch>,
     peers: Unordered<HashMap<Incarnation, Peer>>,
     /// When the store was last asked for the key, and when the last successful request was made.
@@ -76,7 +76,8 @@ impl Lease {
     /// The current view has changed.
     pub(crate) fn set_view(&mut self, view: &View) {
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
-        if self.epoch > Epoch::ZERO && voters.len() != self.voters.len() {
+        if self.epoch > Epoch::ZERO && voters.len() != self.voters.len() || self.may_have_missed_removal(view)
+        {
             self.resized_in_epoch = Some(view.epoch);
         }
         (self.epoch, self.voters) = (view.epoch, voters);
@@ -85,6 +86,18 @@ impl Lease {
         let future_voters =
             view.members.iter().filter(|it| !it.voter && it.can_own() && it.state != State::Down);
         self.future_voters = future_voters.map(|it| it.incarnation).collect();
+    }
+
+    /// Whether this node has skipped views, as after a restart, and one of them can have removed a voter that still runs.
+    ///
+    /// That voter and one half of the others are a majority of the old view, while the other half and the store are one of the new view.
+    /// Two remaining voters have both voted against the third, so they ignore its answers.
+    fn may_have_missed_removal(&self, view: &View) -> bool {
+        let voters = view.voters().count();
+        view.epoch > self.epoch.next()
+            && voters > 2
+            && voters.is_multiple_of(2)
+            && view.members.iter().any(|it| it.state == State::Down && it.can_own())
     }
 
     /// A call that has begun at that time has found no newer view in the store.
@@ -354,5 +367,24 @@ mod tests {
         );
         lease.set_known_epoch(Incarnation(3), Epoch(2));
         assert!(lease.should_claim(true, at(1000)));
+    }
+
+    #[test]
+    fn a_restarted_node_counts_the_key_only_when_a_majority_knows_of_a_removal() {
+        let restarted = |view: View| {
+            let mut lease = Lease::new(ME, false);
+            lease.set_view(&view);
+            lease.set_known_epoch(Incarnation(2), view.epoch);
+            lease.claimed(at(1000), true, at(1000));
+            lease
+        };
+        let without_last = |voters| view(8, voters).with_down(|member| member.0 == voters);
+
+        let mut lease = restarted(without_last(5));
+        assert!(!lease.has_key(at(1000)), "the other three can still count five voters");
+        lease.set_known_epoch(Incarnation(3), Epoch(9));
+        assert!(lease.has_key(at(1000)));
+
+        assert!(restarted(view(9, 4)).has_key(at(1000)), "no member is down");
     }
 }
