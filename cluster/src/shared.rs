@@ -121,6 +121,7 @@ impl Shared {
                     _ if member.state == State::Down => LinkStatus::Idle,
                     _ => LinkStatus::Lost,
                 },
+                is_link_stalled: remote.is_some_and(|r| r.is_stalled()),
                 rtt: remote.filter(|r| r.is_up()).and_then(|r| r.rtt()),
                 outbox_bytes: remote.map(|r| r.outbox.bytes()).unwrap_or_default(),
                 gossip: facts.get(&member.node).cloned(),

@@ -127,13 +127,11 @@ pub struct Status {
 }
 
 impl Status {
-    /// The voters to which this node has no link, if they are more than half of all voters. Otherwise the list is empty.
+    /// The voters that do not answer this node, if they are more than half of all voters. Otherwise the list is empty.
     pub fn missing_majority(&self) -> Vec<NodeId> {
         let voters = || self.members.iter().filter(|seen| seen.member.voter);
-        let missing: Vec<_> = voters()
-            .filter(|seen| seen.link == LinkStatus::Lost)
-            .map(|seen| seen.member.node.clone())
-            .collect();
+        let missing: Vec<_> =
+            voters().filter(|seen| seen.is_missing()).map(|seen| seen.member.node.clone()).collect();
         if 2 * missing.len() > voters().count() { missing } else { Vec::new() }
     }
 }
@@ -145,6 +143,9 @@ pub struct MemberStatus {
     pub member: Member,
     /// The state of the link to it.
     pub link: LinkStatus,
+    /// The member answers, but its link is closed because it passes no messages or no large packets.
+    #[serde(skip)]
+    pub is_link_stalled: bool,
     /// The last round-trip time, if the link is established.
     pub rtt: Option<Duration>,
     /// Bytes that wait for it.
@@ -157,6 +158,10 @@ impl MemberStatus {
     /// The entry in gossip, unless it belongs to another incarnation of the node.
     pub(crate) fn report(&self) -> Option<&GossipReport> {
         self.gossip.as_ref().filter(|it| it.incarnation == self.member.incarnation)
+    }
+
+    fn is_missing(&self) -> bool {
+        self.link == LinkStatus::Lost && !self.is_link_stalled
     }
 
     /// The last load that the member has reported.
@@ -217,5 +222,14 @@ mod tests {
         assert!(load(7, 0).is_replicated(Epoch(7)) && load(8, 0).is_replicated(Epoch(7)));
         assert!(!load(7, 1).is_replicated(Epoch(7)));
         assert!(!load(6, 0).is_replicated(Epoch(7)), "by the view before it lacked none");
+    }
+
+    #[test]
+    fn a_voter_behind_a_stalled_link_is_not_missing() {
+        let lost =
+            MemberStatus { link: LinkStatus::Lost, ..crate::health::tests::member((1, &Fitness::Normal)) };
+
+        assert!(lost.is_missing());
+        assert!(!MemberStatus { is_link_stalled: true, ..lost }.is_missing());
     }
 }

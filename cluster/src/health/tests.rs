@@ -37,7 +37,7 @@ pub(crate) fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
         register: None,
         fitness: *fitness,
     });
-    MemberStatus { member, link: LinkStatus::Up, rtt: None, outbox_bytes: 0, gossip }
+    MemberStatus { member, link: LinkStatus::Up, is_link_stalled: false, rtt: None, outbox_bytes: 0, gossip }
 }
 
 impl Node {

@@ -163,7 +163,7 @@ async fn serve(
         let ask = Control::Lane { key: awaiting.key };
         connection::write_control(&mut control_stream.stream, &[welcome, ask]).await?;
         let lane = (&mut awaiting.lane).await.map_err(|_| LinkError::UnexpectedLane)?;
-        connection::test_lane(lane).await
+        connection::test_lane(context, &remote, lane).await
     };
     let lane = tokio::select! {
         biased;

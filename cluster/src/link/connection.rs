@@ -21,6 +21,10 @@ use crate::{Epoch, metrics};
 const READ_BYTES: usize = 2 << 10;
 /// The padding with which a new lane is tested. It fills a jumbo frame.
 const PADDING_BYTES: usize = 9_000;
+/// So many failed tests in a row are logged. A single one can have met a busy or dying peer.
+const FAILED_TESTS_LOGGED: u32 = 2;
+/// A failed test shows for this time that the peer runs. It covers the pause until the next test.
+const FAILED_TEST_VALID_FOR: Duration = Duration::from_secs(30);
 /// How long the last bytes of an ended peer are read.
 const LAST_READ_MAX: Duration = Duration::from_millis(200);
 
@@ -41,10 +45,51 @@ pub(super) async fn read_control(begun: &mut BufferedStream, max: usize) -> Resu
     }
 }
 
-/// Ends the handshake: both nodes send padding over the lane, and confirm that of the other node.
+/// The tests of a peer's lanes since the last passed one. A timeout cancels a test, so each counts from its beginning.
+#[derive(Debug, Default)]
+pub(super) struct FailedTests {
+    count: u32,
+    valid_until: Duration,
+}
+
+impl FailedTests {
+    /// Returns whether the earlier failures must be logged.
+    fn begin(&mut self, now: Duration) -> bool {
+        self.count = self.count.saturating_add(1);
+        self.valid_until = now + FAILED_TEST_VALID_FOR;
+        self.count > FAILED_TESTS_LOGGED
+    }
+
+    pub(super) fn is_recent(&self, now: Duration) -> bool {
+        now < self.valid_until
+    }
+}
+
+/// Ends the handshake with a test of the lane.
 ///
 /// A network that drops large packets still passes pings. This test keeps such a link closed, so that one of its nodes stays without slots.
-pub(super) async fn test_lane(mut lane: BufferedStream) -> Result<BufferedStream, LinkError> {
+pub(super) async fn test_lane(
+    context: &LinkContext,
+    remote: &Remote,
+    lane: BufferedStream,
+) -> Result<BufferedStream, LinkError> {
+    let keeps_failing = remote.failed_tests.lock().begin(context.now());
+    if keeps_failing && context.log_throttle.due("lane test").is_some() {
+        tracing::error!(
+            peer = %remote.peer.node,
+            bytes = PADDING_BYTES,
+            "a node answers, but large packets do not pass its link; one of both nodes takes no slots until they do. \
+             Check the MTU of the network between them"
+        );
+    }
+
+    let lane = exchange_padding(lane).await?;
+    *remote.failed_tests.lock() = FailedTests::default();
+    Ok(lane)
+}
+
+/// Both nodes send padding over the lane, and confirm that of the other node.
+async fn exchange_padding(mut lane: BufferedStream) -> Result<BufferedStream, LinkError> {
     lane.stream.write_all(&[0; PADDING_BYTES]).await?;
     lane.stream.flush().await?;
 

@@ -164,7 +164,7 @@ async fn open_lane(
     };
     let mut lane = verify_peer(context, remote, open(context, remote).await?).await?;
     connection::write_control(&mut lane.stream, &[asked]).await?;
-    connection::test_lane(lane).await
+    connection::test_lane(context, remote, lane).await
 }
 
 async fn send_hello(

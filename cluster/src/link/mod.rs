@@ -175,6 +175,7 @@ pub(crate) struct Remote {
     gone: AtomicBool,
     /// No link is established before this time, because the last ones have carried no messages.
     closed_until: parking_lot::Mutex<Duration>,
+    failed_tests: parking_lot::Mutex<connection::FailedTests>,
     reset: Notify,
     dial_now: Notify,
     link_lock: Arc<Mutex<()>>,
@@ -201,6 +202,7 @@ impl Remote {
             withholds_promise: AtomicBool::new(false),
             gone: AtomicBool::new(false),
             closed_until: parking_lot::Mutex::default(),
+            failed_tests: parking_lot::Mutex::default(),
             reset: Notify::new(),
             dial_now: Notify::new(),
             link_lock: Arc::default(),
@@ -210,6 +212,11 @@ impl Remote {
     /// Whether the link is established.
     pub(crate) fn is_up(&self) -> bool {
         *self.up.borrow()
+    }
+
+    /// See [`crate::MemberStatus::is_link_stalled`].
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stays_closed() || self.failed_tests.lock().is_recent(clock::now())
     }
 
     fn stays_closed(&self) -> bool {
