@@ -384,6 +384,35 @@ impl EntityRegistry {
         }
     }
 
+    /// Removes an entity, and gives these inputs to a new one. The lock of the shard lets no other call overtake them.
+    ///
+    /// Returns `false`, and does nothing, while a call waits. Takes no input if the entity has lost its address, or the registry is frozen.
+    pub fn replace_if_quiet<A: actix::Actor>(
+        &self,
+        slot: Slot,
+        address: &BareJid,
+        mailbox: &Mailbox<A>,
+        inputs: impl Iterator<Item = Call>,
+    ) -> bool {
+        let mut actors = self.shard(slot).actors();
+        let own = actors.get(address).and_then(RunningEntity::mailbox).filter(|it| it.is(mailbox));
+        let Some(own) = own.filter(|_| !self.is_frozen.load(Ordering::Relaxed)) else { return true };
+        if !own.is_empty() {
+            return false;
+        }
+
+        actors.remove(address);
+        for input in inputs {
+            let successor = actors.entry(address.clone()).or_insert_with(|| self.start(slot, address, None));
+            drop(self.send(address, successor, input, usize::MAX));
+        }
+
+        if !actors.contains_key(address) {
+            self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+        true
+    }
+
     /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated under the lock of the shard.
     pub fn retire_if_quiet(
         &self,
@@ -583,11 +612,9 @@ impl KindInfo {
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
-                // The owner has an acknowledgement of this number already.
-                let is_only_tracker = changes.is_empty();
-                let is_applied =
-                    replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
-                (!is_applied || !is_only_tracker).then_some((address, is_applied))
+                let entries = replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
+                // Without new entries, the owner has an acknowledgement of this number already.
+                (entries != Some(0)).then_some((address, entries.is_some()))
             },
             decode: body::decode::<M>,
             decode_stored: |bytes| {
