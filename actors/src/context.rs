@@ -43,7 +43,6 @@ use crate::runtime::live_options::LiveOptions;
 use crate::runtime::membership::Membership;
 use crate::runtime::redacted::Redacted;
 use crate::runtime::sabotage;
-use crate::state::missed_notices::MissedNotices;
 use crate::state::moving_slots::Handovers;
 use crate::state::registry::Kinds;
 use crate::state::replicas::ReplicaRepair;
@@ -92,7 +91,6 @@ pub struct NodeContext {
     pub store_outage: StoreOutage,
     /// The providers of accounts.
     pub providers: Arc<AccountProviders>,
-    missed_notices: MissedNotices,
     /// The entities and the replicas of each kind.
     pub kinds: Kinds,
     /// The client connections of this node.
@@ -229,7 +227,6 @@ impl NodeContext {
                 storage: parts.storage,
                 store_outage: StoreOutage::default(),
                 providers: parts.providers,
-                missed_notices: MissedNotices::default(),
                 kinds: kinds(context, &parts.executors),
                 sockets: parts.sockets,
                 handovers: Handovers::default(),
@@ -331,7 +328,7 @@ impl NodeContext {
             let Some(context) = context.upgrade() else { return };
             for node in context.membership.others() {
                 if !context.send_keys_changed(node, account) {
-                    context.missed_notices.add(node);
+                    context.providers.missed_notices.add(node);
                 }
             }
         });
@@ -339,7 +336,7 @@ impl NodeContext {
 
     /// Informs the nodes that have missed a change of credentials. Returns those whose link is still full.
     pub(crate) fn send_missed_notices(&self) -> Vec<Incarnation> {
-        self.missed_notices.flush(|node| self.send_keys_changed(node, ALL_ACCOUNTS))
+        self.providers.missed_notices.flush(|node| self.send_keys_changed(node, ALL_ACCOUNTS))
     }
 
     /// Returns `false` if the link is full.

@@ -4,6 +4,7 @@ pub(crate) mod bearer;
 pub(crate) mod blocking;
 mod cache;
 pub mod key_derivation;
+mod missed_notices;
 mod providers;
 pub mod removal_hooks;
 pub(crate) mod sources;

@@ -16,6 +16,7 @@ use parking_lot::RwLock;
 
 use super::Accounts;
 use super::cache::{CacheLimits, CredentialCache};
+use super::missed_notices::MissedNotices;
 use super::stored::StoredAccounts;
 use crate::account_providers::key_derivation;
 use crate::overload::{FairPermit, FairSemaphore};
@@ -28,6 +29,7 @@ pub struct AccountProviders {
     /// See [`AccountProviders::creation_turn`].
     creations: FairSemaphore,
     pub(crate) cache: CredentialCache,
+    pub(crate) missed_notices: MissedNotices,
 }
 
 impl AccountProviders {
@@ -42,6 +44,7 @@ impl AccountProviders {
             by_domain: RwLock::new(by_domain),
             creations: FairSemaphore::new(usize::MAX, 1),
             cache: CredentialCache::new(limits),
+            missed_notices: MissedNotices::default(),
         })
     }
 

@@ -1,7 +1,6 @@
 //! The entities, replicas and messages that a node holds. [`crate::context`] shares them, and the later layers change them.
 
 pub mod lock_messages;
-pub(crate) mod missed_notices;
 pub mod moving_slots;
 pub mod registry;
 pub mod replicas;
