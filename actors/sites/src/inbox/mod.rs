@@ -472,7 +472,8 @@ impl InboxTask {
         }
         if let Some((stanza, error)) = content.stanza().zip(refusal) {
             local.router.route_error(stanza, error, &delivery);
-            content = Content::Empty;
+            // The room archives a replay, but does not send it to other sites.
+            delivery.arrival = Some(Box::new(Arrival { is_replay: true, ..arrival }));
         }
         match content {
             Content::Stanza(stanza)
