@@ -33,9 +33,9 @@ fn lacks_backup_nodes(table: &RoutingTable) -> bool {
 }
 
 impl HandoverDriver<'_> {
-    /// Whether a view removes an owner, or a node whose handover is unfinished.
+    /// Whether a view removes another node that is an owner, or whose handover is unfinished.
     pub(super) fn removes_owner(&self, diff: &TableDiff) -> bool {
-        !diff.owner_died.is_empty()
+        !diff.dead.is_empty() && !diff.owner_died.is_empty()
             || self.handovers.with(|moves| diff.dead.iter().any(|node| moves.old_owners.contains_key(node)))
     }
 
