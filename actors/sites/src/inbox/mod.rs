@@ -472,8 +472,7 @@ impl InboxTask {
         }
         if let Some((stanza, error)) = content.stanza().zip(refusal) {
             local.router.route_error(stanza, error, &delivery);
-            // The room archives a replay, but does not send it to other sites.
-            delivery.arrival = Some(Box::new(Arrival { is_replay: true, ..arrival }));
+            content = Content::Empty;
         }
         match content {
             Content::Stanza(stanza)

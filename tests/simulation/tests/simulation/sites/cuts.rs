@@ -185,8 +185,6 @@ async fn crash_with_unstored_room_messages(world: World, node: usize) -> bool {
     let is_unstored =
         |id: &str| id.starts_with("early-") && store.find(id).iter().all(|(table, _)| table == "site-log");
     let has_unstored = received.iter().filter_map(|it| it.attr("id")).any(is_unstored);
-    let sent = halls.iter().map(|hall| format!("early-{hall}"));
-    let sent = Vec::from_iter(sent.map(|id| (is_unstored(&id), id)));
 
     juliet.say(&halls[0], "backlog");
     store.heal();
@@ -195,12 +193,10 @@ async fn crash_with_unstored_room_messages(world: World, node: usize) -> bool {
     assert!(world.wait_for_empty_backlogs(seconds(30)).await);
 
     received.extend(juliet.take());
-    for (was_unstored, id) in sent {
+    for id in halls.iter().map(|hall| format!("early-{hall}")) {
         let count = |kind| received.iter().filter(|it| it.has(&id) && it.attr("type") == Some(kind)).count();
         assert!(count("groupchat") <= 1, "{id} is repeated");
-        assert!(!is_unstored(&id), "{id} is not archived");
-        assert!(!was_unstored || count("groupchat") + count("error") > 0, "{id} has no answer");
-        assert!(count("error") <= usize::from(was_unstored), "{id} is refused needlessly");
+        assert_eq!(count("error"), usize::from(is_unstored(&id)), "{id}");
     }
     has_unstored
 }
