@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
+use muster_actors::extension::DeliveryContext;
 use muster_actors::other_sites::SiteConnection;
 use muster_proto::site::{Partition, SiteId};
 use serde_json::Value;
@@ -15,8 +16,13 @@ use crate::logs::SiteNotice;
 /// See [`SiteNotice::apply`].
 pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
 
-/// Decodes a [`SiteNotice`], and returns the work that applies it.
-pub type NoticeHandler = fn(Arc<LocalSite>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>;
+/// A [`SiteNotice`] without its type.
+pub struct NoticeHandler {
+    /// Decodes a notice and returns the work that applies it.
+    pub apply: fn(Arc<LocalSite>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>,
+    /// Decodes a notice and calls [`SiteNotice::refuse`].
+    pub refuse: fn(&Arc<LocalSite>, Value, &DeliveryContext),
+}
 
 /// Registers the requests of other sites, and those that the nodes of a site send to each other.
 pub fn register_requests(local: &Arc<LocalSite>) {
@@ -89,15 +95,22 @@ impl LocalSite {
 }
 
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
-    let handler: NoticeHandler = |local, from, partition, notice| {
-        let notice = jid::untrusted(|| serde_json::from_value::<N>(notice))?;
-        Ok(Box::pin(async move {
-            match local.homes.check_sender(from, N::NAME, notice.senders()).await {
-                Ok(()) => notice.apply(local, from, partition).await,
-                // The audit log has the refusal, and later entries must not wait.
-                Err(_) => Ok(()),
-            }
-        }))
+    let handler = NoticeHandler {
+        apply: |local, from, partition, notice| {
+            let notice = jid::untrusted(|| serde_json::from_value::<N>(notice))?;
+            Ok(Box::pin(async move {
+                match local.homes.check_sender(from, N::NAME, notice.senders()).await {
+                    Ok(()) => notice.apply(local, from, partition).await,
+                    // The audit log has the refusal, and later entries must not wait.
+                    Err(_) => Ok(()),
+                }
+            }))
+        },
+        refuse: |local, notice, delivery| {
+            jid::untrusted(|| serde_json::from_value::<N>(notice))
+                .into_iter()
+                .for_each(|it| it.refuse(local, delivery));
+        },
     };
     (N::NAME, handler)
 }

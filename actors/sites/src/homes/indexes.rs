@@ -16,7 +16,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::room::MEMBERSHIPS;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{Store, Write};
+use muster_proto::store::{Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -73,7 +73,8 @@ impl SiteNotice for ForgetAccount {
         let forgotten =
             accounts::forget_removed(&local.accounts.service(), &self.account, self.removed_at, self.version)
                 .await;
-        forgotten.map_err(|error| HomeError::Busy(error.to_string()))
+        // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
+        forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
     }
 }
 

@@ -141,7 +141,7 @@ mod tests {
             let rows = json!({ "entry": entry, "rows": [], "is_last": true });
             for (name, body) in [("home", entry), ("move-rows", rows)] {
                 let (_, handler) = NOTICES.iter().find(|(known, _)| *known == name).unwrap();
-                handler(local.clone(), SiteId(1), Partition(0), body).unwrap().await.unwrap();
+                (handler.apply)(local.clone(), SiteId(1), Partition(0), body).unwrap().await.unwrap();
             }
             assert_eq!(local.options.home_record(&juliet), Some(record));
             assert!(local.providers.exists(&juliet).await.unwrap().is_some());

@@ -486,7 +486,7 @@ impl InboxTask {
             Content::Fanout { stanza, to } => local.router.fanout(stanza, to, delivery),
             Content::Order { to, order } => local.router.order(&to, order, delivery),
             Content::Notice { name, notice } => {
-                self.handle_notice(cursor.number, name, notice).await?;
+                self.handle_notice(cursor.number, name, notice, &delivery).await?;
                 delivery.completion.settle();
             }
             Content::Empty => delivery.completion.settle(),

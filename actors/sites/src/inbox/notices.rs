@@ -1,12 +1,15 @@
-//! Applies the notices of an inbox. Later entries wait for a notice that fails. Only an unreadable notice is set aside.
+//! Applies the notices of an inbox. A notice that cannot be read, or is always rejected, is set aside.
+//! A notice that waits for a node, a lock, another site or the store is repeated without a limit.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use futures_util::FutureExt;
+use muster_actors::extension::DeliveryContext;
 use muster_backoff::Backoff;
-use muster_cluster::simulation;
 use muster_proto::site::entry::Content;
+use muster_proto::store::StoreError;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -14,31 +17,64 @@ use super::InboxTask;
 use crate::handlers::{NOTICES, NoticeHandler};
 use crate::homes::HomeError;
 
-// queue: Notices of another site that fail | one for each inbox | FIFO | {RETRY} | Later entries of its partition wait.
+// queue: Notices of another site that fail | one for each inbox | FIFO | {RETRY}, without jitter | The notice is set aside after {FAILURES_MAX} rejections in a row.
 
 /// The pauses before a failed notice is repeated.
 const RETRY: Backoff = Backoff::millis(100, 10_000);
+/// A notice is set aside after this number of rejections in a row.
+const FAILURES_MAX: u32 = 20;
+
+/// The failures of one notice.
+#[derive(Default)]
+struct Failures {
+    all: u32,
+    /// The rejections since the last other failure.
+    in_a_row: u32,
+}
+
+impl Failures {
+    /// Counts a failure, and returns the pause before the next attempt. `None`: the notice must be set aside.
+    fn count(&mut self, error: &HomeError, is_node_healthy: bool) -> Option<Duration> {
+        let is_rejected = is_node_healthy
+            && matches!(error, HomeError::Store(StoreError::Failed(_) | StoreError::Damaged(_)));
+        let pause = RETRY.limit(self.all);
+        self.all = self.all.saturating_add(1);
+        self.in_a_row = if is_rejected { self.in_a_row + 1 } else { 0 };
+        (self.in_a_row < FAILURES_MAX).then_some(pause)
+    }
+}
 
 impl InboxTask {
     /// Applies the notice in the entry of that number, or sets it aside.
-    pub(super) async fn handle_notice(&self, number: u64, name: String, notice: Value) -> io::Result<()> {
-        let handler = NOTICES.iter().find(|(known, _)| *known == name).map(|(_, handler)| *handler);
+    pub(super) async fn handle_notice(
+        &self,
+        number: u64,
+        name: String,
+        notice: Value,
+        delivery: &DeliveryContext,
+    ) -> io::Result<()> {
+        let handler = NOTICES.iter().find(|(known, _)| *known == name).map(|(_, handler)| handler);
         if let Some(handler) = handler
             && self.apply_notice(handler, &name, &notice).await?
         {
             return Ok(());
         }
         // A store that rejects all writes also rejects this one. Then the next connection repeats the notice.
-        self.set_aside(number, Content::Notice { name, notice }.encode().as_bytes()).await
+        self.set_aside(number, Content::Notice { name, notice: notice.clone() }.encode().as_bytes()).await?;
+        if let Some(handler) = handler {
+            (handler.refuse)(&self.local, notice, delivery);
+        }
+        Ok(())
     }
 
-    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it.
-    async fn apply_notice(&self, handler: NoticeHandler, name: &str, notice: &Value) -> io::Result<bool> {
-        let mut failures = 0;
+    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it, or if it is always rejected.
+    async fn apply_notice(&self, handler: &NoticeHandler, name: &str, notice: &Value) -> io::Result<bool> {
+        let mut failures = Failures::default();
         let site = self.local.logs.site_label(self.site);
         let outage = muster_metrics::Outage::of("site notices", &site);
         loop {
-            let Ok(work) = handler(self.local.clone(), self.site, self.partition, notice.clone()) else {
+            let Ok(work) = (handler.apply)(self.local.clone(), self.site, self.partition, notice.clone())
+            else {
                 return Ok(false);
             };
             let error = match AssertUnwindSafe(work).catch_unwind().await {
@@ -49,14 +85,14 @@ impl InboxTask {
                     return Ok(true);
                 }
                 Ok(Err(error)) => error,
-                Err(_) => HomeError::Busy("The notice has caused a panic.".into()),
+                Err(_) => StoreError::Failed("the notice has caused a panic".into()).into(),
             };
             if !self.local.store_outage.is_ongoing() && outage.begins() {
                 tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
             }
-
-            sleep(RETRY.pause(failures, simulation::random())).await;
-            failures = failures.saturating_add(1);
+            let is_node_healthy = !self.must_pause() && !self.local.store_outage.is_recent();
+            let Some(pause) = failures.count(&error, is_node_healthy) else { return Ok(false) };
+            sleep(pause).await;
             self.check_open()?;
         }
     }
@@ -64,36 +100,22 @@ impl InboxTask {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use muster_proto::site::{Partition, SiteId};
-    use tokio::time::Instant;
-
     use super::*;
 
     #[test]
-    fn a_notice_is_repeated_until_it_succeeds() {
-        static ATTEMPTS: AtomicU32 = AtomicU32::new(0);
-        let handler: NoticeHandler = |_, _, _, _| {
-            let succeeds = ATTEMPTS.fetch_add(1, Ordering::Relaxed) == 100;
-            let outcome = succeeds.then_some(()).ok_or(HomeError::Busy(String::new()));
-            Ok(Box::pin(std::future::ready(outcome)))
+    fn only_rejections_set_a_notice_aside() {
+        let rejected = HomeError::Store(StoreError::Failed("a constraint".into()));
+        let unavailable = HomeError::Store(StoreError::Unavailable("no connection".into()));
+        let busy = HomeError::Busy("a slow node".into());
+        let pauses = |failures: &mut Failures, error, is_node_healthy| -> Vec<Duration> {
+            std::iter::from_fn(|| failures.count(error, is_node_healthy)).take(100).collect()
         };
-
-        actix_rt::System::new().block_on(async {
-            let local = crate::testing::node().await;
-            let task = InboxTask {
-                incarnation: local.membership.me(),
-                local,
-                site: SiteId(1),
-                partition: Partition(0),
-                handle: Arc::default(),
-                began: Instant::now(),
-            };
-            tokio::time::pause();
-
-            assert!(task.apply_notice(handler, "slow", &Value::Null).await.unwrap());
-        });
+        let total: Duration = pauses(&mut Failures::default(), &rejected, true).into_iter().sum();
+        assert!((120..150).contains(&total.as_secs()), "{total:?}");
+        for (error, is_node_healthy) in [(&unavailable, true), (&busy, true), (&rejected, false)] {
+            let mut failures = Failures { all: FAILURES_MAX - 1, in_a_row: FAILURES_MAX - 1 };
+            assert_eq!(pauses(&mut failures, error, is_node_healthy).len(), 100);
+            assert_eq!(pauses(&mut failures, &rejected, true).len(), FAILURES_MAX as usize - 1);
+        }
     }
 }

@@ -11,7 +11,7 @@ muster_metrics::declare! {
     pub Counter muster_site_entries_sent_total(site): "Entries sent to a site, including repeated ones.";
     pub Counter muster_site_entries_received_total(site): "Entries received from a site, including repeated ones.";
     pub Counter muster_site_entries_unreadable_total(site):
-        "Entries for or from a site that could not be read and were set aside.";
+        "Entries for or from a site that could not be read or applied and were set aside.";
     pub Counter muster_site_entries_dropped_total(site):
         "Presence and chat states for a site that were dropped while its link was down.";
     Counter muster_site_entries_refused_total(site, reason):

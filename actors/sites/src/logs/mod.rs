@@ -50,12 +50,16 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
 
     /// Applies the notice at the receiving site, after all earlier entries of its partition are safe. Later entries wait.
     /// The inbox repeats the notice after an error and after a failover, so it must be idempotent.
+    /// The inbox sets a notice aside that keeps failing. An error of an unavailable store does not count.
     fn apply(
         self,
         local: Arc<LocalSite>,
         from: SiteId,
         partition: Partition,
     ) -> impl Future<Output = Result<(), HomeError>>;
+
+    /// Informs the senders of the stanzas in a notice that is set aside.
+    fn refuse(self, _context: &Arc<LocalSite>, _delivery: &DeliveryContext) {}
 }
 
 /// The other site and the partition.

@@ -131,6 +131,16 @@ impl SiteNotice for HeldEntries {
         }
         local.homes.deliver_held(self, from, partition).await
     }
+
+    fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
+        let (options, refusal) = (&local.options.load(), Refusal::Expired);
+        for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay) {
+            let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
+            error
+                .into_iter()
+                .for_each(|error| local.router.route(error, delivery.for_effect(KeySource::Refusal(id))));
+        }
+    }
 }
 
 impl Homes {
