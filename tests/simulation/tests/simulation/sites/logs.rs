@@ -153,7 +153,13 @@ fn a_restarted_site_stores_no_message_twice() {
                 assert_eq!(stored(&world, site, name, &juliet).await, Vec::from_iter(0..40), "{name}");
             }
             // The repeated presence makes romeo an occupant again.
-            assert_eq!(stored(&world, site, HISTORY.name, &ball).await, Vec::from_iter(0..40));
+            // A message that the room was just taking is refused, because occupants can have it already.
+            await_empty(&world, site, VERONA).await;
+            let errors = romeo.take().into_iter().filter(|it| it.has("<internal-server-error"));
+            let refused = numbers(errors.map(|it| it.xml));
+            let accepted = Vec::from_iter((0..40).filter(|number| !refused.contains(number)));
+            assert_eq!(stored(&world, site, HISTORY.name, &ball).await, accepted);
+            assert!(accepted.contains(&39), "the backlog is not refused");
         });
     }
 }
