@@ -102,6 +102,7 @@ impl Protocol for ComponentConnection {
     ///
     /// Any stanza can be the reply to an unconfirmed one, and a component never repeats it. So it enters the replicated log
     /// before the confirmation does. After a failover, either the reply continues or the component gets its stanza again.
+    /// The change must not depend on the queue. Otherwise a repetition could get another idempotency key than the first attempt.
     fn admit(
         domain: &mut Component,
         sid: SessionId,
@@ -110,7 +111,7 @@ impl Protocol for ComponentConnection {
     ) -> bool {
         if stanza.is_answer() {
             domain.commit(Change::State(sid, RequestChange::answered(stanza)), step);
-        } else if domain.connection(sid).is_some_and(|it| !it.queue.queue.is_empty()) {
+        } else {
             domain.commit(Change::InputRecorded, step);
         }
 

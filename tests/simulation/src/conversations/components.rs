@@ -52,3 +52,35 @@ fn a_reply_is_not_lost_after_the_component_has_confirmed_its_cause() {
         });
     }
 }
+
+/// The component's queue is empty at the first attempt of its message, but not at the repetition.
+#[test]
+fn a_repeated_message_of_a_component_arrives_once_whatever_its_queue_holds() {
+    for seed in 0..8 {
+        on_three_nodes(seed, 4, 0, async move |scene, _| {
+            let domain = domain_of(COMPONENT);
+            let owner = owner_of(&scene, domain);
+            let place = (owner + 1 + seed as usize % 2) % 3;
+            let user = format!("u{}", seed / 2);
+            let mut client = Connection::open(&scene.network, place, &user).await.unwrap();
+            ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+            client.send("<presence/>").await.unwrap();
+            let mut component = external::connect(&scene.network, COMPONENT, place).await.unwrap();
+            let message = |body| {
+                format!(
+                    "<message type='chat' from='{domain}' to='{user}@{DOMAIN}'><body>{body}</body></message>"
+                )
+            };
+            sleep(Duration::from_secs(2)).await;
+
+            component.send(&message("first")).await.unwrap();
+            wait_for(&mut client, "<body>first").await;
+            scene.nodes.kill(owner, true);
+            client.send(&burst(domain, "chat", 1)).await.unwrap();
+            component.send(&message("second")).await.unwrap();
+
+            let next = wait_for(&mut client, "<body>").await;
+            assert!(next.has("second"), "{}", next.xml);
+        });
+    }
+}
