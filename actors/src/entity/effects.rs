@@ -43,8 +43,10 @@ struct StepWrites {
     number: Option<Rc<u32>>,
 }
 
-/// Whether the effect sends a message that its receiver may store.
-fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
+/// Whether the input of a replicated step is safe only after the receiver has handled this effect.
+///
+/// That holds for each message that the receiver may store, because both copies of the step can be lost.
+fn awaits_receiver<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
     let Effect::Route(stanza) = effect else { return false };
     match stanza.kind {
         Kind::Message(MessageType::Error) => {
@@ -52,7 +54,10 @@ fn is_message<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool 
         }
         // A request of the API waits for the decision of the receiver.
         Kind::Message(_) if M::IS_ACCOUNT && stanza.trace.is_awaited() => true,
-        kind => matches!(kind, Kind::Message(MessageType::Chat | MessageType::Normal)),
+        Kind::Message(MessageType::Chat | MessageType::Normal) => true,
+        Kind::Message(MessageType::Groupchat) if M::IS_ACCOUNT => true,
+        // A component sends for many users, so a slow receiver must slow all its stanzas.
+        _ => M::SHARES_CONNECTIONS && !stanza.is_answer(),
     }
 }
 
@@ -141,7 +146,7 @@ impl<M: EntityKind> EntityActor<M> {
         // The replica holds the pending effects. From here on this owner is responsible for them. But a message
         // is acknowledged only after its receiver has stored it. A request waits too, so that a slow receiver slows its sender.
         let own = pending.map(|number| {
-            let waits = effects.iter().any(|effect| is_message(effect, &self.context))
+            let waits = effects.iter().any(|effect| awaits_receiver(effect, &self.context))
                 || passes_set_request_on(&delivery, &effects);
             let input = waits.then(|| delivery.completion.clone());
             self.pending_delivery(number, input.unwrap_or_default())

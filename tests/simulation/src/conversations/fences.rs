@@ -100,3 +100,28 @@ fn all_nodes_stop_promptly_at_any_moment_of_their_start() {
         });
     }
 }
+
+/// A journal makes the sender's account replicate its message. Both copies of that step can be lost.
+#[test]
+fn a_room_message_with_a_journal_is_not_acknowledged_before_its_room_has_it() {
+    let script = Script { nodes: Some(3), platform: true, ..Script::default() };
+    on_nodes(0, script, 12, async |scene, mut clients| {
+        let mut rooms = (0..).map(|number| format!("r{number}@conference.{DOMAIN}"));
+        let room = rooms.find(|room| owner_of(&scene, room) == 1).unwrap();
+        for client in &mut clients {
+            client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            wait_for(client, "<enabled").await;
+        }
+
+        stall(&scene, 0, 1);
+        stall(&scene, 2, 1);
+        for client in &mut clients {
+            client.send(&(burst(&room, "groupchat", 1) + "<r xmlns='urn:xmpp:sm:3'/>")).await.unwrap();
+        }
+
+        for client in &mut clients {
+            let acknowledged = timeout(Duration::from_millis(300), wait_for(client, "h='1'")).await;
+            assert!(acknowledged.is_err());
+        }
+    });
+}
