@@ -256,11 +256,17 @@ pub(crate) fn run<F: Future + 'static>(
     })
 }
 
-/// The options of all nodes.
+/// The options of all nodes. The account `u0` administers the domain.
 pub(crate) fn options() -> Options {
+    options_with_admins(&["u0"])
+}
+
+/// The options of all nodes, with the names of the accounts that administer the domain.
+pub(crate) fn options_with_admins(names: &[&str]) -> Options {
     let conference = format!("conference.{DOMAIN}");
     let pubsub = format!("pubsub.{DOMAIN}");
-    let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
+    let admins =
+        names.iter().map(|name| BareJid::new(&format!("{name}@{DOMAIN}")).expect("an address")).collect();
     let domain = Domain { name: DOMAIN.into(), conference, pubsub, admins, ..Domain::default() };
     let mut options = Options { registries: Registries::new(vec![domain].into()), ..Options::default() };
     external::configure(&mut options);

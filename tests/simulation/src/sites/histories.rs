@@ -46,7 +46,9 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
 /// A node panics.
 pub fn play_plan(seed: u64, mut plan: Plan, loud: bool) -> Outcome {
     let Plan { clocks_ahead, two_versions, .. } = plan;
-    let mut layout = Layout { seed, nodes: NODES, clocks_ahead, two_versions, loud, ..Layout::default() };
+    let options = plan.options();
+    let mut layout =
+        Layout { seed, nodes: NODES, clocks_ahead, options, two_versions, loud, ..Layout::default() };
     if plan.small_outboxes {
         layout.configure = |_, options| shrink_outboxes(options);
     }

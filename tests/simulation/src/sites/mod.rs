@@ -18,7 +18,7 @@ pub use self::memory::{memory_growth_during_a_cut, run_alone};
 pub use self::plan::{Plan, SiteAct, SiteFault};
 pub use self::user::User;
 pub use self::world::{Layout, World, simulate};
-pub use crate::client::connection::{DOMAIN, PASSWORD};
+pub use crate::client::connection::{Connection, DOMAIN, PASSWORD};
 
 /// The primary site. It has three nodes by default.
 pub const VERONA: SiteId = SiteId(0);

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use muster_proto::options::Options;
+
 use super::world::others;
 use super::{MANTUA, PADUA, SITES, SiteId, VERONA, account, room};
 use crate::fault::{self, Fault};
 use crate::invariant::{FaultTolerance, Invariant};
 use crate::rng::Rng;
+use crate::runner;
 
 /// The number of nodes of each site.
 pub(super) const NODES: [usize; 3] = [3, 2, 1];
@@ -110,6 +113,15 @@ impl Plan {
             small_outboxes: seed % 20 == 2,
             two_versions: false,
             platform: seed % 11 == 10,
+        }
+    }
+
+    /// The options of all nodes. The traveller has no role, because the oracle demands that it resumes at each site.
+    /// A login through a branch must not resume a session that has the rights of a role (`docs/sites.md`).
+    pub fn options(&self) -> fn() -> Options {
+        match self.traveller {
+            Some(0) => || runner::options_with_admins(&[]),
+            _ => runner::options,
         }
     }
 

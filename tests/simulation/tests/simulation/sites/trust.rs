@@ -59,6 +59,74 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
     });
 }
 
+/// Starts an available session of [`ADMIN`], and drops its connection. Returns the id for its resumption.
+async fn detached_session(world: &World, site: SiteId) -> String {
+    let mut connection = Connection::open(&world.site(site).network, 0, ADMIN).await.unwrap();
+    let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>phone</resource></bind>";
+    connection.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await.unwrap();
+    connection.expect("iq").await.unwrap();
+
+    connection.send("<enable xmlns='urn:xmpp:sm:3' resume='true' max='20'/>").await.unwrap();
+    let enabled = connection.expect("enabled").await.unwrap();
+    connection.send("<presence/>").await.unwrap();
+    connection.expect("presence").await.unwrap();
+
+    enabled.attr("id").unwrap().to_owned()
+}
+
+/// Asks to resume a session of [`ADMIN`]. Returns the name of the answer.
+async fn resume(world: &World, site: SiteId, id: &str) -> String {
+    let mut connection = Connection::open(&world.site(site).network, 0, ADMIN).await.unwrap();
+    connection.send(&format!("<resume xmlns='urn:xmpp:sm:3' h='1' previd='{id}'/>")).await.unwrap();
+    connection.answer().await.unwrap().name
+}
+
+#[test]
+fn a_branch_cannot_resume_a_session_with_rights_and_its_messages_arrive_when_it_expires() {
+    simulate(Layout::default(), async |world| {
+        world.create_account(VERONA, ADMIN).await.unwrap();
+        let juliet = world.user(VERONA, "juliet").await;
+        let id = detached_session(&world, VERONA).await;
+        juliet.chat(&account(ADMIN), "first-letter");
+        assert_eq!(juliet.acknowledged().await, 2);
+
+        assert_eq!(resume(&world, MANTUA, &id).await, "failed");
+
+        let visitor = world.connect(MANTUA, 0, ADMIN, "phone").await.unwrap();
+        visitor.send("<presence/>");
+        visitor.expect("from='u0@verona.lit/phone/~visiting'").await;
+        juliet.chat(&account(ADMIN), "second-letter");
+
+        visitor.expect("second-letter").await;
+        visitor.expect_all(&["first-letter", "urn:xmpp:delay"]).await;
+        assert_eq!(visitor.within(seconds(2), &["-letter"]).await, None);
+    });
+}
+
+#[test]
+fn an_administrator_resumes_a_session_from_a_branch_at_each_site() {
+    simulate(Layout::default(), async |world| {
+        let _desk = world.user(VERONA, ADMIN).await;
+        let id = detached_session(&world, MANTUA).await;
+
+        for site in SITES {
+            assert_eq!(resume(&world, site, &id).await, "resumed");
+        }
+    });
+}
+
+#[test]
+fn the_traveller_of_a_history_resumes_a_session_from_its_home_at_a_branch() {
+    let plan = Plan { traveller: Some(0), ..Plan::default() };
+
+    simulate(Layout { options: plan.options(), ..Layout::default() }, async |world| {
+        let _desk = world.user(VERONA, ADMIN).await;
+        let id = detached_session(&world, VERONA).await;
+
+        assert_eq!(resume(&world, MANTUA, &id).await, "resumed");
+    });
+}
+
 #[test]
 fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
     simulate(Layout::default(), async |world| {
