@@ -2,9 +2,10 @@
 //!
 //! Responsibility passes with a commit. A step that changes nothing passes its completion on with its effects. A step
 //! that changes its machine settles the completion after the backup has the changes and the pending effects.
-//! Writes to the store and messages to people always keep the completion open, because all nodes can die at once.
+//! Writes to the store and messages to people and rooms always keep the completion open, because all nodes can die at once.
 //!
 //! Whether a step changes its machine must depend on its input alone: the idempotency keys of its effects differ between the two cases.
+//! A client's message is the exception, because it [keeps the key of its input](super::exactly_once::inherited_key) in both cases.
 //! A refused message is recorded as a change, too. Otherwise its repetition could reach a later session of the client.
 
 use std::collections::BTreeMap;

@@ -22,8 +22,10 @@ use super::writes::{AfterWrite, WriteCompletion};
 use super::{Call, EntityActor, EntityKind, Exit, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
-use crate::delivery::completion::{Completion, DeliveryContext};
-use crate::delivery::exactly_once::{EffectNumbering, has_continuation, passes_set_request_on};
+use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::delivery::exactly_once::{
+    EffectNumbering, has_continuation, inherited_key, passes_set_request_on,
+};
 use crate::delivery::input::is_response;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
@@ -56,7 +58,7 @@ fn awaits_receiver<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> 
         Kind::Message(_) if M::IS_ACCOUNT && stanza.trace.is_awaited() => true,
         Kind::Message(MessageType::Chat | MessageType::Normal) => true,
         Kind::Message(MessageType::Groupchat) if M::IS_ACCOUNT => true,
-        // A component sends for many users, so a slow receiver must slow all its stanzas.
+        // A component or another server sends for many users, so a slow receiver must slow all its stanzas.
         _ => M::SHARES_CONNECTIONS && !stanza.is_answer(),
     }
 }
@@ -146,10 +148,12 @@ impl<M: EntityKind> EntityActor<M> {
         // The replica holds the pending effects. From here on this owner is responsible for them. But a message
         // is acknowledged only after its receiver has stored it. A request waits too, so that a slow receiver slows its sender.
         let own = pending.map(|number| {
-            let waits = effects.iter().any(|effect| awaits_receiver(effect, &self.context))
+            let key = inherited_key(&delivery, &effects);
+            let waits = key.is_some()
+                || effects.iter().any(|effect| awaits_receiver(effect, &self.context))
                 || passes_set_request_on(&delivery, &effects);
             let input = waits.then(|| delivery.completion.clone());
-            self.pending_delivery(number, input.unwrap_or_default())
+            self.pending_delivery(number, key, input.unwrap_or_default())
         });
         let mut writes = StepWrites {
             held_bytes: pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum()),
@@ -220,19 +224,25 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The context of pending effects. `input` is settled when they are safe.
-    fn pending_delivery(&self, number: u32, input: Completion) -> DeliveryContext {
+    /// The context of pending effects. `key` replaces the key of their number. `input` is settled when they are safe.
+    fn pending_delivery(
+        &self,
+        number: u32,
+        key: Option<IdempotencyKey>,
+        input: Completion,
+    ) -> DeliveryContext {
         let mailbox = self.mailbox.clone();
         let completion = Completion::new(move || {
             drop(mailbox.send(Call::EffectsSafe(number), usize::MAX));
             input.settle();
         });
-        DeliveryContext::new(completion, Some(self.tracker.key_of(self.name_hash, number)))
+        let key = key.unwrap_or_else(|| self.tracker.key_of(self.name_hash, number));
+        DeliveryContext::new(completion, Some(key))
     }
 
     /// The context of the long fan-outs among pending effects. A new owner does not repeat them if they are safe.
     fn fanout_delivery(&self, number: u32, all: &DeliveryContext) -> DeliveryContext {
-        DeliveryContext { key: all.key, ..self.pending_delivery(fanouts_of(number), all.completion.clone()) }
+        self.pending_delivery(fanouts_of(number), all.key, all.completion.clone())
     }
 
     /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
@@ -340,12 +350,12 @@ impl<M: EntityKind> EntityActor<M> {
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
         let (context, mut requests) = (self.context.clone(), Vec::new());
-        for PendingEffects { number, at, items } in self.tracker.to_repeat() {
+        for PendingEffects { number, at, key, items } in self.tracker.to_repeat() {
             if let [Item::Request(request)] = &items[..] {
                 requests.push(((**request).clone(), number));
                 continue;
             }
-            let mut delivery = self.pending_delivery(number, Completion::default());
+            let mut delivery = self.pending_delivery(number, key, Completion::default());
             delivery.key = delivery.key.map(|key| key.repeated(at));
             let mut names = EffectNumbering::default();
             let mut fanouts = None;

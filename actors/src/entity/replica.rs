@@ -59,6 +59,9 @@ impl<M: EntityKind> EntityActor<M> {
                 true => self.tracker.add_pending_of_request(&out.effects, now),
                 false => self.tracker.add_pending(&out.effects, now),
             };
+            if let Some(pending) = &mut delta.pending {
+                self.tracker.set_key(pending, exactly_once::inherited_key(delivery, &out.effects));
+            }
         }
         if has_requests {
             self.settle_repeated();

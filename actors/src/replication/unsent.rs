@@ -128,7 +128,7 @@ mod tests {
         });
         assert_eq!(unsent.count_deferred(), 1);
         unsent.done.push(7);
-        unsent.pending.push(PendingEffects { number: 8, at: 0, items: vec![] });
+        unsent.pending.push(PendingEffects { number: 8, at: 0, key: None, items: vec![] });
         assert!(!unsent.has_batch());
         assert!(unsent.batch(&mut vec![2, 3], Some(keys[0]), 1) && unsent.has_batch());
         assert!(unsent.batch(&mut vec![4], Some(keys[1]), BATCH_BYTES_MAX - 1));

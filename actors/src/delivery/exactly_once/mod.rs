@@ -222,6 +222,26 @@ pub fn step_key<M: Machine>(
     Some(if is_settled { key.derive(KeySource::Settled) } else { key })
 }
 
+/// The key of the input, if the step routes a client's message. The effects derive their keys from it, even if the step is replicated.
+///
+/// The first attempt may have changed nothing, for example because no other device had enabled carbons yet. Its message had this key.
+/// The input must stay unsafe until the effects are safe, so that its watermark does not pass them.
+pub fn inherited_key<M: Machine>(
+    delivery: &DeliveryContext,
+    effects: &[Effect<M>],
+) -> Option<IdempotencyKey> {
+    let is_of_client = |effect: &Effect<M>| {
+        let Effect::Route(stanza) = effect else { return false };
+        matches!(stanza.kind, Kind::Message(_))
+            && stanza.from.as_ref().is_some_and(|from| from.is_full())
+            && !stanza.is_answer()
+    };
+
+    delivery
+        .key
+        .filter(|_| delivery.origin.is_some() && !delivery.is_request && effects.iter().any(is_of_client))
+}
+
 /// Whether the step of a connection's request routes a `set` request.
 pub fn passes_set_request_on<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
     delivery.is_request

@@ -164,6 +164,8 @@ pub struct PendingEffects {
     pub number: u32,
     /// The cluster time of the step, in seconds.
     pub at: u32,
+    /// The key that replaces the one of their number: see [`inherited_key`](super::exactly_once::inherited_key).
+    pub key: Option<IdempotencyKey>,
     /// Messages to others, and writes to the store.
     #[serde(serialize_with = "wire::known")]
     pub items: Vec<Item>,
@@ -341,6 +343,15 @@ impl DeliveryTracker {
         Some(pending)
     }
 
+    /// Sets [`PendingEffects::key`] of the effects that were just added, and of their copy for the backup node.
+    pub fn set_key(&mut self, added: &mut PendingEffects, key: Option<IdempotencyKey>) {
+        debug_assert_eq!(added.number, self.last);
+        added.key = key;
+        if let Some(kept) = self.all_pending.back_mut() {
+            kept.key = key;
+        }
+    }
+
     /// Records an open request.
     pub fn add_request(&mut self, request: OpenRequest, now: ClusterTime) -> PendingEffects {
         self.push(vec![Item::Request(Box::new(request))], now)
@@ -348,7 +359,7 @@ impl DeliveryTracker {
 
     fn push(&mut self, items: Vec<Item>, now: ClusterTime) -> PendingEffects {
         self.last = self.last.wrapping_add(simulation::sequence_step());
-        let pending = PendingEffects { number: self.last, at: seconds(now), items };
+        let pending = PendingEffects { number: self.last, at: seconds(now), key: None, items };
         self.all_pending.push_back(pending.clone());
         pending
     }

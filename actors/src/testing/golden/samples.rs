@@ -174,7 +174,12 @@ fn delta() -> TrackerDelta {
         pending_earlier: vec![],
         seen_earlier: key().into_iter().collect(),
         seen: key(),
-        pending: Some(PendingEffects { number: 9, at: 500, items: items() }),
+        pending: Some(PendingEffects {
+            number: 9,
+            at: 500,
+            key: Some(IdempotencyKey::single(3)),
+            items: items(),
+        }),
         done: vec![7, 8],
         copies: Some(Some(Box::new(crate::delivery::tracker::CopyHolders {
             owner: Incarnation(3),

@@ -123,5 +123,44 @@ fn a_room_message_with_a_journal_is_not_acknowledged_before_its_room_has_it() {
             let acknowledged = timeout(Duration::from_millis(300), wait_for(client, "h='1'")).await;
             assert!(acknowledged.is_err());
         }
+
+        scene.network.stall(0, 1, None);
+        scene.network.stall(2, 1, None);
+        for client in &mut clients {
+            wait_for(client, "h='1'").await;
+        }
+    });
+}
+
+/// The first attempt changes nothing in the sender's account. Its repetition writes a carbon, which is a change.
+#[test]
+fn a_message_arrives_once_if_only_its_repetition_is_replicated() {
+    around_owner(0, async |scene, [owner, backup, third]| {
+        let mut clients = Vec::new();
+        for (user, resource) in [("u0", "peer"), ("u1", "phone"), ("u1", "desk")] {
+            let place = if user == "u0" { backup } else { third };
+            let mut client = Connection::open(&scene.network, place, user).await.unwrap();
+            let bind = format!(
+                "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>"
+            );
+            ask(&mut client, "", &bind).await;
+            client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            wait_for(&mut client, "<enabled").await;
+            clients.push(client);
+        }
+        let [peer, phone, desk] = &mut clients[..] else { unreachable!() };
+        let hint = "<no-store xmlns='urn:xmpp:hints'/>";
+        let message =
+            |body| format!("<message type='chat' to='u0@{DOMAIN}/peer'><body>{body}</body>{hint}</message>");
+
+        phone.send(&message("first")).await.unwrap();
+        wait_for(peer, "<body>first").await;
+        ask(desk, "", "<enable xmlns='urn:xmpp:carbons:2'/>").await;
+        scene.nodes.kill(owner, false);
+        wait_for(desk, "<body>first").await;
+        phone.send(&message("second")).await.unwrap();
+
+        let next = wait_for(peer, "<body>").await;
+        assert!(next.has("second"), "{}", next.xml);
     });
 }
