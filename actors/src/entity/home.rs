@@ -181,7 +181,10 @@ impl<M: EntityKind> EntityActor<M> {
             self.locate(Lookup::Registrar { creates }, asked, ctx);
         } else if self.writes.is_some() {
             ctx.run_later(RELEASE_RETRY.first, |owner, ctx| owner.answer_as_missing(0, ctx));
+        } else if self.context.membership.owns(M::ROLE, self.slot) {
+            self.retire_or_reload(VecDeque::new(), ctx);
         } else {
+            // The next owner parks all inputs, and restores their order.
             self.retire(ctx);
         }
     }
@@ -210,9 +213,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this error.
     fn pass_on(&mut self, error: Option<StanzaError>, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        self.detach_writes();
-        self.retire(ctx);
-        for envelope in envelopes {
+        for envelope in self.retire_or_reload(envelopes, ctx) {
             match (&envelope.body, &error) {
                 (Call::Input(Input::Stanza(_), _), _) | (Call::Input(Input::Order(_), _), None) => {}
                 _ => {

@@ -14,6 +14,7 @@
 //!
 //! A wait that lasts too long ends with an error, except for a resumption. That continues, and its client repeats the inputs that are not safe yet.
 //! An [evicted](super::eviction) entity empties all stages, and keeps these and later inputs for its successor, which gets them first.
+//! An entity that cannot be loaded ends only with an [empty mailbox](EntityActor::retire_or_reload).
 //!
 //! In stage 4, a [request for an acknowledgement](super::ack_requests) waits among the inputs of its own session.
 //! After stage 4, a repeated input takes no step, and only [waits for its confirmation](super::duplicates).

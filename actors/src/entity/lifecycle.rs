@@ -59,6 +59,26 @@ impl<M: EntityKind> EntityActor<M> {
         ctx.run_later(Duration::ZERO, |_, ctx| ctx.stop());
     }
 
+    /// Ends an entity that was not loaded, and returns its calls for the caller to answer.
+    ///
+    /// If the mailbox has further calls, the entity keeps all calls and loads again. Otherwise newer calls could reach its successor first.
+    pub(super) fn retire_or_reload(
+        &mut self,
+        envelopes: VecDeque<Envelope<Call>>,
+        ctx: &mut Context<Self>,
+    ) -> VecDeque<Envelope<Call>> {
+        if !self.context.kinds.of::<M>().try_retire(self.slot, &self.address, &self.mailbox, envelopes.len())
+        {
+            self.state = State::Loading(envelopes);
+            self.begin_loading(ctx);
+            return VecDeque::new();
+        }
+
+        self.detach_writes();
+        self.retire(ctx);
+        envelopes
+    }
+
     /// Ends an entity that has unfinished work. Its writes continue, and its waiting inputs go to the next entity at this address.
     pub(super) fn retire_and_forward(&mut self, ctx: &mut Context<Self>) {
         self.detach_writes();

@@ -156,7 +156,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn loaded(&mut self, replies: Result<Vec<Reply>, StoreError>, ctx: &mut Context<Self>) {
         let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        match replies {
+        let condition = match replies {
             Ok(replies) => {
                 let mut machine = M::new(self.address.clone());
                 let restored = self.span("load").in_scope(|| {
@@ -181,16 +181,18 @@ impl<M: EntityKind> EntityActor<M> {
                     envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
                     return self.after_step(ctx);
                 }
-                self.refuse_all(envelopes, Condition::InternalServerError);
+                Condition::InternalServerError
             }
             Err(error) => {
                 if !crate::storage::has_outage() {
                     tracing::warn!(jid = %self.context.redacted(&self.address), %error, "{} could not be loaded from the store", M::NAME);
                 }
-                self.refuse_all(envelopes, Condition::ResourceConstraint);
+                Condition::ResourceConstraint
             }
-        }
-        self.retire(ctx);
+        };
+
+        let refused = self.retire_or_reload(envelopes, ctx);
+        self.refuse_all(refused, condition);
     }
 
     /// A span that adds the address to log lines of the machine.

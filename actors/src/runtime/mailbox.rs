@@ -178,9 +178,14 @@ impl<B: Send> Recipient<B> {
         Arc::ptr_eq(&self.waiting, &mailbox.waiting)
     }
 
+    /// The number of waiting messages, including those whose envelopes the actor keeps.
+    pub fn len(&self) -> usize {
+        self.waiting.load(Ordering::Acquire)
+    }
+
     /// Whether no message is waiting.
     pub fn is_empty(&self) -> bool {
-        self.waiting.load(Ordering::Acquire) == 0
+        self.len() == 0
     }
 
     /// Whether the actor is running.

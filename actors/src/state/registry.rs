@@ -377,11 +377,27 @@ impl EntityRegistry {
 
     /// Removes an entity, if it is still the one at its address.
     pub fn retire<A: actix::Actor>(&self, slot: Slot, address: &BareJid, mailbox: &Mailbox<A>) {
+        self.try_retire(slot, address, mailbox, usize::MAX);
+    }
+
+    /// As [`Self::retire`]. Returns `false`, and does nothing, if more than `waiting_max` calls wait.
+    pub fn try_retire<A: actix::Actor>(
+        &self,
+        slot: Slot,
+        address: &BareJid,
+        mailbox: &Mailbox<A>,
+        waiting_max: usize,
+    ) -> bool {
         let mut actors = self.shard(slot).actors();
-        if actors.get(address).and_then(RunningEntity::mailbox).is_some_and(|it| it.is(mailbox)) {
-            actors.remove(address);
-            self.count.fetch_sub(1, Ordering::Relaxed);
+        let own = actors.get(address).and_then(RunningEntity::mailbox).filter(|it| it.is(mailbox));
+        let Some(own) = own else { return true };
+        if own.len() > waiting_max {
+            return false;
         }
+
+        actors.remove(address);
+        self.count.fetch_sub(1, Ordering::Relaxed);
+        true
     }
 
     /// Removes an entity, and gives these inputs to a new one. The lock of the shard lets no other call overtake them.

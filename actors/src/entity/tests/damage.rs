@@ -3,11 +3,12 @@
 use muster_proto::hooks::FEATURES;
 use muster_proto::machine::Order;
 use muster_proto::pubsub::PubsubNode;
-use muster_proto::store::{Store, Write, catalogue};
+use muster_proto::store::{Page, Store, Write, catalogue};
 use muster_proto::{ns, room};
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::storage::Batch;
 
 const JULIET: &str = "juliet@capulet.lit";
 
@@ -91,4 +92,50 @@ fn a_node_with_a_damaged_access_model_shows_nothing() {
         says(&context, &delete.replacen(' ', " from='capulet.lit' ", 1));
         stored(&context, || FEATURES.count(&node), |count| count == 0).await;
     });
+}
+
+/// Runs a function when it is dropped.
+struct OnDrop<F: Fn()>(F);
+
+impl<F: Fn()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
+
+/// A call that runs this function when the entity handles or refuses it.
+fn callback(run: impl Fn() + Send + Sync + 'static) -> Call {
+    let guard = OnDrop(run);
+    Call::Inspect(Arc::new(move |_| _ = std::hint::black_box(&guard)))
+}
+
+#[actix::test]
+async fn no_message_overtakes_the_mailbox_of_an_entity_whose_load_has_failed() {
+    let context = refusing(vec![FEATURES.set(JULIET, "blocking", &"{".into())], &[]).await;
+    let slot = Slot::of(JULIET.as_bytes());
+    let call = move |context: &NodeContext, call| {
+        assert!(
+            context.kinds.of::<Session>().call(slot, &JULIET.parse().unwrap(), call, None, || true).is_ok()
+        );
+    };
+    let send = |context: &Arc<NodeContext>, id: &str| {
+        let head = format!("from='romeo@capulet.lit/a' to='{JULIET}' type='chat'");
+        says(context, &format!("<message {head} id='{id}'><body>Hist!</body></message>"));
+    };
+
+    // The first message comes while the load fails. The second one comes while the first one still waits.
+    let node = context.clone();
+    let on_failure = callback(move || {
+        drop(crate::storage::Storage::write(&*node.storage, Batch::unfenced(vec![FEATURES.clear(JULIET)])));
+        let sender = node.clone();
+        call(&node, callback(move || send(&sender, "2")));
+        send(&node, "1");
+    });
+    call(&context, on_failure);
+    stored(&context, || OFFLINE.count(JULIET), |count| count == 2).await;
+
+    let page = Page { limit: 10, ..Page::default() };
+    let messages = OFFLINE.page(JULIET, page).read(&*context.storage).await.unwrap();
+    let ids: Vec<_> = messages.iter().filter_map(|(_, message)| message.id.as_deref()).collect();
+    assert_eq!(ids, ["1", "2"]);
 }
