@@ -24,6 +24,25 @@ const RETRY: Backoff = Backoff::millis(100, 10_000);
 /// A notice is set aside after this number of rejections in a row.
 const FAILURES_MAX: u32 = 20;
 
+/// Why an attempt to apply a notice has failed.
+#[derive(Debug, thiserror::Error)]
+enum NoticeError {
+    #[error(transparent)]
+    Home(HomeError),
+    #[error("the notice has caused a panic")]
+    Panic,
+}
+
+impl NoticeError {
+    /// Whether the notice itself can be the cause, so that no wait helps.
+    fn is_rejection(&self) -> bool {
+        matches!(
+            self,
+            Self::Panic | Self::Home(HomeError::Store(StoreError::Failed(_) | StoreError::Damaged(_)))
+        )
+    }
+}
+
 /// The failures of one notice.
 #[derive(Default)]
 struct Failures {
@@ -34,9 +53,8 @@ struct Failures {
 
 impl Failures {
     /// Counts a failure, and returns the pause before the next attempt. `None`: the notice must be set aside.
-    fn count(&mut self, error: &HomeError, is_node_healthy: bool) -> Option<Duration> {
-        let is_rejected = is_node_healthy
-            && matches!(error, HomeError::Store(StoreError::Failed(_) | StoreError::Damaged(_)));
+    fn count(&mut self, error: &NoticeError, is_node_healthy: bool) -> Option<Duration> {
+        let is_rejected = is_node_healthy && error.is_rejection();
         let pause = RETRY.limit(self.all);
         self.all = self.all.saturating_add(1);
         self.in_a_row = if is_rejected { self.in_a_row + 1 } else { 0 };
@@ -84,8 +102,8 @@ impl InboxTask {
                     }
                     return Ok(true);
                 }
-                Ok(Err(error)) => error,
-                Err(_) => StoreError::Failed("the notice has caused a panic".into()).into(),
+                Ok(Err(error)) => NoticeError::Home(error),
+                Err(_) => NoticeError::Panic,
             };
             if !self.local.store_outage.is_ongoing() && outage.begins() {
                 tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
@@ -104,14 +122,19 @@ mod tests {
 
     #[test]
     fn only_rejections_set_a_notice_aside() {
-        let rejected = HomeError::Store(StoreError::Failed("a constraint".into()));
-        let unavailable = HomeError::Store(StoreError::Unavailable("no connection".into()));
-        let busy = HomeError::Busy("a slow node".into());
+        let rejected = NoticeError::Home(HomeError::Store(StoreError::Failed("a constraint".into())));
+        let unavailable =
+            NoticeError::Home(HomeError::Store(StoreError::Unavailable("no connection".into())));
+        let busy = NoticeError::Home(HomeError::Busy("a slow node".into()));
         let pauses = |failures: &mut Failures, error, is_node_healthy| -> Vec<Duration> {
             std::iter::from_fn(|| failures.count(error, is_node_healthy)).take(100).collect()
         };
         let total: Duration = pauses(&mut Failures::default(), &rejected, true).into_iter().sum();
         assert!((120..150).contains(&total.as_secs()), "{total:?}");
+        assert_eq!(
+            pauses(&mut Failures::default(), &NoticeError::Panic, true).len(),
+            FAILURES_MAX as usize - 1
+        );
         for (error, is_node_healthy) in [(&unavailable, true), (&busy, true), (&rejected, false)] {
             let mut failures = Failures { all: FAILURES_MAX - 1, in_a_row: FAILURES_MAX - 1 };
             assert_eq!(pauses(&mut failures, error, is_node_healthy).len(), 100);
