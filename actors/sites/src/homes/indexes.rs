@@ -123,8 +123,7 @@ impl Homes {
 
     /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
     pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
-        // The store can know a new site before this node does.
-        if !self.links.refresh_site_table().await {
+        if self.refresh_sites().await.is_err() {
             return false;
         }
 
@@ -144,6 +143,8 @@ impl Homes {
     ///
     /// Otherwise a new account of that name could get the stanzas of the old one, or lose its own rights.
     pub(crate) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), HomeError> {
+        self.refresh_sites().await?;
+
         let Some(table) = self.options.sites.table() else { return Ok(()) };
         for (site, _) in table.peers() {
             let name = table.name(site);

@@ -178,6 +178,12 @@ impl Homes {
         self.options.sites.table().map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
     }
 
+    /// Reads the table of sites. A step that must reach all sites needs this, because the store can know a new site before this node does.
+    async fn refresh_sites(&self) -> Result<(), HomeError> {
+        let is_read = self.links.refresh_site_table().await;
+        is_read.then_some(()).ok_or_else(|| HomeError::busy("The list of sites could not be read."))
+    }
+
     /// Whether the link to any other site is down.
     fn is_cut(&self) -> bool {
         self.other_sites().into_iter().any(|site| self.options.sites.is_down(site))

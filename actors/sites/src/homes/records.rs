@@ -68,7 +68,7 @@ impl Request for ListRooms {
 pub(crate) enum NodeRequest {
     /// See [`Homes::flush_routes`].
     FlushTo(SiteId),
-    /// The node acts by this record, and then flushes its routes to the home.
+    /// The node acts by this record and by the stored table of sites, and then flushes its routes to the home.
     Flush(HomeEntry),
     /// See [`Homes::pause_holding`].
     Pause(BareJid),
@@ -88,7 +88,8 @@ impl Request for NodeRequest {
             Self::Flush(entry) => {
                 homes.learn_record(&entry);
                 homes.expect_pause(&entry.address);
-                homes.flush_routes(entry.record.home).await
+                // The copy has the memberships before the flush. Later ones must go to all sites, including a new one.
+                homes.refresh_sites().await.is_ok() && homes.flush_routes(entry.record.home).await
             }
             Self::Pause(address) => homes.pause_holding(&address).await,
             Self::Evict(entry) => {
@@ -224,6 +225,8 @@ impl Homes {
 
     /// Waits until all other sites know this record, or a newer one.
     pub(super) async fn confirm_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        self.refresh_sites().await?;
+
         let ask = |site| self.sites.ask(site, NewRecord(entry.clone()));
         try_join_all(self.other_sites().into_iter().map(ask)).await?;
         Ok(())
@@ -387,8 +390,29 @@ impl Homes {
 #[cfg(test)]
 mod tests {
     use muster_cluster::State;
+    use muster_proto::site::table::SITES;
+    use muster_proto::site::{Site, SiteTable};
+    use muster_proto::store::CLUSTER;
 
     use super::*;
+
+    #[test]
+    fn a_node_that_has_missed_a_new_site_learns_of_it_before_a_move_copies_data() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let mut table = SiteTable::clone(&local.options.sites.table().unwrap());
+            table.version += 1;
+            table.sites.push(Site { name: "padua".into(), prefix: "padua-".into(), ..Site::default() });
+            local.homes.write_unfenced(vec![SITES.put(CLUSTER, &table)]).await.unwrap();
+            let address = BareJid::new("nurse@capulet.lit").unwrap();
+            let record = HomeRecord { version: 2, home: SiteId::PRIMARY, state: HomeState::Copying };
+
+            let flush = NodeRequest::Flush(HomeEntry { address, is_room: false, record });
+            assert_eq!(flush.answer(local.homes.clone(), SiteId::PRIMARY).await, Ok(true));
+
+            assert_eq!(local.homes.other_sites(), [SiteId(1), SiteId(2)]);
+        });
+    }
 
     #[test]
     fn a_record_is_not_confirmed_while_an_active_member_is_silent() {

@@ -202,6 +202,7 @@ impl Homes {
                     (None, Some(Move { position, problem: None, ..moving }))
                 } else {
                     // The last stanzas from the old home must precede the first ones from the new home.
+                    self.refresh_sites().await?;
                     let confirmed = |site| self.logs.await_confirmed(site, partition_of(address));
                     try_join_all(self.other_sites().into_iter().map(confirmed)).await?;
                     if !self.is_copy_complete(entry, moving.to).await? {
@@ -248,10 +249,7 @@ impl Homes {
 
     /// Waits until the other sites know this record, and its home has handled all earlier entries of their logs.
     pub(super) async fn drain_logs(&self, entry: &HomeEntry) -> Result<(), HomeError> {
-        // The store can know a new site before this node does.
-        if !self.links.refresh_site_table().await {
-            return Err(HomeError::busy("The list of sites could not be read."));
-        }
+        self.refresh_sites().await?;
 
         let drain = |site| self.sites.ask(site, DrainLogs(entry.clone()));
         try_join_all(self.other_sites().into_iter().map(drain)).await?;
