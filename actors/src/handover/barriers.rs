@@ -50,6 +50,11 @@ impl HandoverDriver<'_> {
             .acknowledged_by(self.membership.active_others().into_iter().chain([self.membership.me()]))
     }
 
+    /// Whether this node and all active members have applied the view of this epoch.
+    pub(crate) fn is_acknowledged(&self, epoch: Epoch) -> bool {
+        self.handovers.with(|moves| self.acknowledged_epoch(moves) >= epoch)
+    }
+
     /// That node has answered the running flush.
     pub fn handle_flushed(&self, node: Incarnation) {
         self.handovers.with(|moves| moves.barriers.answer_flush(node));

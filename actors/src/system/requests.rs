@@ -35,6 +35,8 @@ impl System {
     /// It is not known whether the message was accepted.
     pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, RequestError> {
         let context = self.context();
+        super::sites::await_current_homes(context).await?;
+
         let mut pending = context.requests.expect_response(None);
         message.trace = Trace(pending.id);
         let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));

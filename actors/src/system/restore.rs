@@ -86,7 +86,7 @@ impl System {
 
         let slots = context.handovers.awaiting_snapshots();
         if !slots.is_empty() {
-            self.read_site_changes().await;
+            super::sites::read_site_changes(context).await;
         }
         let records = read_stops(context, table.epoch()).await?;
         let stops =

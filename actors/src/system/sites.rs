@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use muster_cluster::Member;
 use muster_proto::machine::Read;
 use muster_proto::site::Sites;
 use muster_proto::site::reads::Gathered;
@@ -13,11 +15,16 @@ use muster_proto::store::StoreError;
 use super::{StartError, System};
 use crate::context::NodeContext;
 use crate::other_sites::{OtherSites, SiteData};
+use crate::requests::RequestError;
 use crate::storage::Storage;
 use crate::system::assembly::KindSpec;
 
 /// The first version of records whose nodes know sites.
 const SITES_SINCE: u8 = 10;
+/// A message waits this long for its node to join, and is then refused.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(10);
+/// The interval at which that message checks the view.
+const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The parts that the code for sites adds to a node.
 #[derive(Clone, Copy)]
@@ -34,25 +41,6 @@ impl System {
     /// Whether the home registry is up to date. A recovered site must first read the registries of the other sites.
     pub fn knows_homes(&self) -> bool {
         self.other_sites().is_none_or(OtherSites::knows_homes)
-    }
-
-    /// Reads the changes of sites and homes that this node can have missed while it was joining.
-    ///
-    /// A slot must have arrived before. All active members then know that this node is active, so each later change waits for it.
-    pub(super) async fn read_site_changes(&self) {
-        let context = &self.context;
-        let lacks_changes = &context.lifecycle.stops.lacks_site_changes;
-        if !lacks_changes.load(Ordering::Acquire) {
-            return;
-        }
-
-        let me = context.membership.me();
-        context.sites.load(SiteData::Table).await;
-        context.sites.load(SiteData::Homes).await;
-
-        if context.membership.me() == me {
-            lacks_changes.store(false, Ordering::Release);
-        }
     }
 
     /// The members, also those that are down, whose version does not know sites.
@@ -85,5 +73,72 @@ impl System {
     /// The implementation that [`SiteSupport::attach`] has returned.
     pub fn other_sites(&self) -> Option<&dyn OtherSites> {
         self.sites.as_deref()
+    }
+}
+
+/// Reads the changes of sites and homes that this node can have missed while it was joining.
+///
+/// All active members must know that this node is active, so that each later change waits for it. The arrival of a slot shows that.
+pub(super) async fn read_site_changes(context: &NodeContext) {
+    let lacks_changes = &context.lifecycle.stops.lacks_site_changes;
+    if !lacks_changes.load(Ordering::Acquire) {
+        return;
+    }
+
+    let me = context.membership.me();
+    context.sites.load(SiteData::Table).await;
+    context.sites.load(SiteData::Homes).await;
+
+    if context.membership.me() == me {
+        lacks_changes.store(false, Ordering::Release);
+    }
+}
+
+/// Waits until this node has missed no change of a home. A message that comes from no entity needs this, because it waits for no slot.
+pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<(), RequestError> {
+    let current = async {
+        while context.options.sites.is_enabled() {
+            let table = context.membership.table();
+            let is_active = table.member_of(context.membership.me()).is_some_and(Member::is_active);
+            if is_active && !context.lifecycle.stops.lacks_site_changes.load(Ordering::Acquire) {
+                return;
+            }
+
+            if is_active && context.handover().is_acknowledged(table.epoch()) {
+                read_site_changes(context).await;
+            } else {
+                tokio::time::sleep(JOIN_CHECK_INTERVAL).await;
+            }
+        }
+    };
+    tokio::time::timeout(JOIN_TIME_MAX, current).await.map_err(|_| RequestError::Unreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State::{Joining, Up};
+    use muster_cluster::{Epoch, Incarnation};
+    use muster_proto::hooks::Features;
+    use muster_proto::site::{Site, SiteId, SiteTable};
+
+    use super::*;
+    use crate::testing;
+
+    #[actix::test]
+    async fn a_node_sends_no_message_until_all_members_know_that_it_is_active() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        let sites = vec![Site::default()];
+        context.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
+        context.lifecycle.stops.lacks_site_changes.store(true, Ordering::Release);
+        tokio::time::pause();
+
+        for (epoch, state) in [(2, Joining), (3, Up)] {
+            context.membership.set_table(testing::table(epoch, &[("me", 7, state), ("other", 8, Up)]).into());
+            context.handover().handle_view_ack(Incarnation(7), Epoch(epoch));
+            assert!(await_current_homes(&context).await.is_err());
+
+            context.handover().handle_view_ack(Incarnation(8), Epoch(epoch));
+            assert_eq!(await_current_homes(&context).await.is_ok(), state == Up);
+        }
     }
 }
