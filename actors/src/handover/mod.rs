@@ -8,7 +8,7 @@ mod barriers;
 pub(crate) mod from_store;
 mod lost_state;
 pub(crate) mod old_owners;
-mod recovery;
+pub(crate) mod recovery;
 mod stalls;
 
 use std::collections::VecDeque;

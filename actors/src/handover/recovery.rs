@@ -21,7 +21,7 @@ use crate::state::registry::EntityRegistry;
 use crate::state::replicas::{EntityName, slot_of};
 
 /// Whether a node had all its entities and replicas in the view of that epoch, by this report.
-pub(super) fn is_settled(load: Load, epoch: Epoch) -> bool {
+pub(crate) fn is_settled(load: Load, epoch: Epoch) -> bool {
     load.is_replicated(epoch) && load.arriving == 0
 }
 

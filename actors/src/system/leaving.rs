@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::System;
 use super::close_queue::{CloseQueue, Peers, STEP};
 use crate::connection::registry::SocketRegistry;
+use crate::handover::recovery::is_settled;
 
 /// Interval of log lines during a drain.
 const LOG_EVERY: Duration = Duration::from_secs(2);
@@ -149,8 +150,7 @@ impl System {
         while !progress.wait_while("copies", || self.needed_replicas() + self.needed_orphans()).await {
             let membership = &self.context.membership;
             let state = membership.table().member_of(membership.me()).map(|member| member.state);
-            let is_needed =
-                !self.all_owners_report(|load| load.is_replicated(membership.epoch()) && load.arriving == 0);
+            let is_needed = !self.all_owners_report(|load| is_settled(load, membership.epoch()));
             if !is_needed || state != Some(State::Draining) || self.context.is_fenced() {
                 return false;
             }
