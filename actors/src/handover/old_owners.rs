@@ -67,9 +67,32 @@ impl HandoverDriver<'_> {
         let (requests, others) = (self.context.requests.clone(), self.membership.others());
         Some(async move {
             let end = HandoverEnd { node, epoch };
-            if requests.ask_each(others, &end).await.iter().all(Result::is_ok) {
+            if requests.unconfirmed(others, &end).await.is_empty() {
                 drop(requests.answer_here(end).await);
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State::{Down, Up};
+    use muster_proto::hooks::Features;
+
+    use super::*;
+    use crate::testing;
+
+    #[actix::test]
+    async fn an_announcement_is_repeated_for_a_silent_member_but_not_for_a_removed_one() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        context.membership.set_table(testing::table(2, &[("me", 7, Up), ("peer", 8, Up)]).into());
+        context.handovers.with(|moves| moves.old_owners.insert(Incarnation(7), Default::default()));
+
+        context.handover().announce_handover_end().unwrap().await;
+        let repetition = context.handover().announce_handover_end().expect("the peer has not answered");
+
+        context.membership.set_table(testing::table(3, &[("me", 7, Up), ("peer", 8, Down)]).into());
+        repetition.await;
+        assert!(context.handover().announce_handover_end().is_none());
     }
 }
