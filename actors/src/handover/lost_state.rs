@@ -26,7 +26,7 @@ fn hash_of(address: &BareJid) -> u64 {
 }
 
 /// Whether the owners of a role have no backup nodes. That is the same for all its slots.
-fn lacks_backup_nodes(table: &RoutingTable) -> bool {
+pub(crate) fn lacks_backup_nodes(table: &RoutingTable) -> bool {
     Role::ALL
         .into_iter()
         .any(|role| table.owner(role, Slot(0)).is_some() && table.backup(role, Slot(0)).is_none())

@@ -6,7 +6,7 @@
 mod actions;
 mod barriers;
 pub(crate) mod from_store;
-mod lost_state;
+pub(crate) mod lost_state;
 pub(crate) mod old_owners;
 pub(crate) mod recovery;
 mod stalls;

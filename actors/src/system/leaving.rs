@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::System;
 use super::close_queue::{CloseQueue, Peers, STEP};
 use crate::connection::registry::SocketRegistry;
+use crate::handover::lost_state::lacks_backup_nodes;
 use crate::handover::recovery::is_settled;
 
 /// Interval of log lines during a drain.
@@ -105,7 +106,32 @@ impl System {
         self.cluster.reduce_share();
         let percent = || usize::from(self.cluster.share_to_reduce().unwrap_or_default());
         Progress::new(stall_time_max).wait_while("the remaining percent of its slots", percent).await;
+        self.wait_for_redundancy(stall_time_max).await;
         self.cluster.share_to_reduce().is_some()
+    }
+
+    /// Waits while this node [must stay up](Self::must_stay_up). The time limit applies only without a lease or without the store.
+    async fn wait_for_redundancy(&self, stall_time_max: Duration) {
+        let count = || usize::from(self.must_stay_up() && self.cluster.share_to_reduce().is_some());
+        while !Progress::new(stall_time_max).wait_while("the repair of replicas", count).await {
+            if self.context.is_fenced() || !self.cluster.status().register {
+                return;
+            }
+
+            tracing::warn!(
+                "the drain has not begun, because this node can have the only copy of a session or room; check the links between the nodes"
+            );
+        }
+    }
+
+    /// Whether this node can have the only copy of an entity, and the view has backup nodes for a second one.
+    ///
+    /// In a cluster of over two nodes, a draining node with a broken link leaves the view in place of its peer. That would lose the copy.
+    fn must_stay_up(&self) -> bool {
+        let table = self.context.membership.table();
+        let is_up = table.member_of(self.context.membership.me()).is_some_and(|it| it.state == State::Up);
+
+        is_up && table.view().members.len() > 2 && !lacks_backup_nodes(&table) && self.may_have_last_copies()
     }
 
     /// Ends a drain: the node takes slots and connections again.

@@ -456,6 +456,18 @@ fn a_node_takes_no_slots_while_its_link_drops_large_packets() {
     assert_eq!(outcome.epoch, 9, "{}", outcome.history);
 }
 
+/// Node 2 is removed while node 0 drains, so node 1 has the only copies. Node 2 returns, and its link stalls again.
+///
+/// Regression: node 1 began to drain. So it left the view in place of node 2, and its sessions and rooms were lost.
+#[test]
+fn a_node_with_the_only_copies_drains_after_their_repair() {
+    let stall = Fault::Stall(Stall { is_persistent: true, ..Stall::new(1, 2) });
+    let faults = [(700, 80_000, stall), (1_700, 2_000, Fault::Drain(0)), (45_000, 2_000, Fault::Drain(1))];
+    for seed in 0..3 {
+        hold(seed, crowded(3, 6, 2_000, &faults));
+    }
+}
+
 /// Regression: the drained node promoted its old replicas, which undid blocks and forked journals.
 #[test]
 fn a_drained_node_brings_back_no_old_state() {
