@@ -11,6 +11,7 @@ use muster_proto::machine::{
     ClusterTime, Effect, Machine, OpenRequest, Order, SocketId, StanzaKey, ToSocket,
 };
 use muster_proto::session::unreplicated::Client;
+use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;
@@ -297,6 +298,15 @@ impl DeliveryTracker {
         let oldest = self.all_pending.iter().find(|it| !matches!(it.items[..], [Item::Request(_)]));
         let source = KeySource::PendingEffects { entity, generation: self.generation };
         IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
+    }
+
+    /// The key of a client's input, with a watermark that passes no pending effects of its source. A former owner can have left such effects.
+    pub fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
+        let oldest = self.all_pending.iter().filter_map(|it| it.key).find(|it| it.source == key.source);
+        match oldest {
+            Some(oldest) if is_ahead(key.watermark(), oldest.number) => key.with_watermark(oldest.number),
+            _ => key,
+        }
     }
 
     /// Records the effects of a step, if any of them must survive.
@@ -843,5 +853,19 @@ mod tests {
 
     fn query() -> muster_proto::store::Query {
         muster_proto::store::Query::Count(muster_proto::store::Key::new("offline", "romeo"))
+    }
+
+    #[test]
+    fn the_watermark_of_a_client_does_not_pass_its_pending_message() {
+        let key = |source, number| IdempotencyKey::from_parts(source, number).with_watermark(number);
+        let mut tracker = DeliveryTracker::new(NOW, 1);
+        let mut pending = tracker.push(vec![Item::Route(Stanza::message(MessageType::Chat))], NOW);
+        tracker.set_key(&mut pending, Some(key(7, 5)));
+
+        assert_eq!(tracker.limit_watermark(key(7, 500)).watermark(), 5);
+        assert_eq!(tracker.limit_watermark(key(8, 500)).watermark(), 500);
+
+        tracker.done(pending.number);
+        assert_eq!(tracker.limit_watermark(key(7, 500)).watermark(), 500);
     }
 }
