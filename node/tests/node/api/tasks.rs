@@ -78,10 +78,8 @@ fn every_task_runs_again_after_a_panic() {
         let is_documented = include_str!("../../../../docs/operations.md").contains(&format!("`{name}`"));
         assert!(is_documented || name.starts_with("site-"), "docs/operations.md lacks the task {name}");
         wait_for(&api, "/cluster/health", "/cluster/health", |health| {
-            // The report lacks a node that has not answered in time.
-            let all = health["nodes"][&api.config.node.id]["tasks"].as_array();
-            all.into_iter()
-                .flatten()
+            let all = health["nodes"][&api.config.node.id]["tasks"].as_array().unwrap();
+            all.iter()
                 .any(|it| it["name"] == name && it["panics"] == 1 && it["failing"] == 0 && it["running"] != 0)
         });
     }
