@@ -434,7 +434,8 @@ impl<'a> MembershipDriver<'a> {
                     let (theirs, ours) = (member.messages, me.messages);
                     tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link; stop all nodes of the older version");
                 }
-                let remote = Arc::new(Remote::new(peer, address, version, &self.context.limits));
+                let closure = self.resources.shared.closures.of(&member.node, self.context.now());
+                let remote = Arc::new(Remote::new(peer, address, version, &self.context.limits, closure));
                 fresh.push(remote.clone());
                 remote
             });

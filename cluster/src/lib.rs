@@ -46,7 +46,7 @@ pub use error::{RecoverError, SendError, StartError, TransitionError};
 pub use health::Fitness;
 pub use identity::{Conflict, Identity};
 pub use keyring::Keyring;
-pub use link::{Draft, DraftLink};
+pub use link::{Draft, DraftLink, LINK_CLOSURE};
 pub use metrics::muster_link_refused_total;
 pub use muster_ids::Incarnation;
 pub use node_id::{NodeId, NodeIdError, incarnation_now};

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::cluster_time::ClusterClock;
 use crate::gossip::NodeReports;
 use crate::health::{FitnessMeter, Health};
-use crate::link::Remotes;
+use crate::link::{Closures, Remotes};
 use crate::share_steps::ShareSteps;
 use crate::tls::Tls;
 use crate::{
@@ -35,6 +35,7 @@ pub(crate) struct Shared {
     /// The reason for [`Liveness::Refused`].
     pub(crate) conflict: OnceLock<Conflict>,
     pub(crate) remotes: Arc<Remotes>,
+    pub(crate) closures: Closures,
     pub(crate) tls: Arc<ArcSwap<Option<Tls>>>,
     pub(crate) reports: ArcSwap<NodeReports>,
     pub(crate) load: Mutex<Load>,
@@ -72,6 +73,7 @@ impl Shared {
             liveness: watch::Sender::new(Liveness::Member),
             conflict: OnceLock::new(),
             remotes: Arc::default(),
+            closures: Closures::default(),
             tls: Arc::new(ArcSwap::from_pointee(tls)),
             reports: ArcSwap::default(),
             load: Mutex::default(),

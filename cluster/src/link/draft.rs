@@ -134,7 +134,13 @@ mod tests {
     #[tokio::test]
     async fn a_waiting_lane_writes_an_urgent_or_delayed_draft_as_one_frame() {
         let peer = Peer { node: NodeId::new("peer").unwrap(), incarnation: Incarnation(1) };
-        let remote = Remote::new(peer, ([127, 0, 0, 1], 1).into(), Some(1), &Limits::default());
+        let remote = Remote::new(
+            peer,
+            ([127, 0, 0, 1], 1).into(),
+            Some(1),
+            &Limits::default(),
+            std::sync::Arc::default(),
+        );
         for is_urgent in [true, false] {
             let add = async {
                 for value in [3, 4] {

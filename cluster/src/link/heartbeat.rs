@@ -26,8 +26,6 @@ const STUCK_TIME_MAX: Duration = Duration::from_secs(10);
 const LARGE_CLUSTER_STUCK_TIME_MAX: Duration = Duration::from_secs(60);
 /// If so many lanes in a row were stuck, the link counts as broken.
 const STUCK_LANES_MAX: u32 = 3;
-/// A broken link stays closed for this time, in which a view removes one of its two nodes.
-const BROKEN_TIME: Duration = Duration::from_secs(25);
 
 /// Sends pings until the task ends, at multiples of the interval. Nodes that share a machine ping at the same moments,
 /// so each process is woken once for all of them.
@@ -56,11 +54,12 @@ fn replace_stuck_link(context: &LinkContext, remote: &Remote) {
         tracing::warn!(%peer, "a node answers pings but accepts no messages; the link is opened again");
     } else {
         reached!("stuck-link-stays-closed");
+        let seconds = remote.closure.lock().begin(context.now()).as_secs();
         tracing::error!(
             %peer,
+            seconds,
             "a node accepts no messages on new connections either; the link stays closed, so that one of both nodes leaves the cluster"
         );
-        *remote.closed_until.lock() = context.now() + BROKEN_TIME;
     }
     remote.reset();
 }

@@ -2,6 +2,7 @@
 //! Messages arrive in order and exactly once while both incarnations live.
 
 mod accept;
+mod closures;
 mod connection;
 mod dial;
 mod draft;
@@ -21,6 +22,8 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc, watch};
 
 pub(crate) use accept::{listen, listen_simulated};
+pub use closures::LINK_CLOSURE;
+pub(crate) use closures::{Closure, Closures};
 pub(crate) use dial::{HANDSHAKES_AT_ONCE, maintain};
 pub use draft::{Draft, DraftLink};
 pub(crate) use heartbeat::{LARGE_CLUSTER_PEERS, send_pings};
@@ -173,8 +176,7 @@ pub(crate) struct Remote {
     /// Answers to the peer's pings promise nothing.
     withholds_promise: AtomicBool,
     gone: AtomicBool,
-    /// No link is established before this time, because the last ones have carried no messages.
-    closed_until: parking_lot::Mutex<Duration>,
+    closure: Arc<parking_lot::Mutex<Closure>>,
     failed_tests: parking_lot::Mutex<connection::FailedTests>,
     reset: Notify,
     dial_now: Notify,
@@ -182,7 +184,13 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    pub(crate) fn new(peer: Peer, address: SocketAddr, version: Option<u8>, limits: &Limits) -> Remote {
+    pub(crate) fn new(
+        peer: Peer,
+        address: SocketAddr,
+        version: Option<u8>,
+        limits: &Limits,
+        closure: Arc<parking_lot::Mutex<Closure>>,
+    ) -> Remote {
         Remote {
             peer,
             address,
@@ -201,7 +209,7 @@ impl Remote {
             known_epoch: AtomicU64::new(0),
             withholds_promise: AtomicBool::new(false),
             gone: AtomicBool::new(false),
-            closed_until: parking_lot::Mutex::default(),
+            closure,
             failed_tests: parking_lot::Mutex::default(),
             reset: Notify::new(),
             dial_now: Notify::new(),
@@ -220,7 +228,7 @@ impl Remote {
     }
 
     fn stays_closed(&self) -> bool {
-        clock::now() < *self.closed_until.lock()
+        self.closure.lock().is_active(clock::now())
     }
 
     /// When the peer, while able to hear this node, was last heard, on the context's clock.

@@ -500,5 +500,5 @@ fn listen(environment: &NodeEnvironment, system: &System) {
 
 /// The time after a single fault in which nothing is expected of the cluster.
 pub const SETTLE: Duration = Duration::from_secs(8);
-/// The time after several faults. A link that has carried no messages can stay closed for most of it.
+/// The time after several faults.
 pub const SETTLE_LONG: Duration = Duration::from_secs(30);

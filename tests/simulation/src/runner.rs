@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use muster_actors::KindSpec;
 use muster_actors::storage::{self, Batch};
-use muster_cluster::{Limits, marks};
+use muster_cluster::{LINK_CLOSURE, Limits, marks};
 use muster_proto::BareJid;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::options::{Domain, Options};
@@ -386,6 +386,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     heal(&scene);
     oracle.set_phase(Phase::Rest);
     platform.iter().for_each(Platform::rest);
+    wait_for_closed_links(&nodes).await;
     let settle = if single { SETTLE } else { SETTLE_LONG };
     sleep(settle.min(REST)).await;
     look_under_way(&scene, &oracle).await;
@@ -465,6 +466,17 @@ pub(crate) fn heal(scene: &FaultTargets) {
         if !scene.nodes.exists(place) {
             scene.nodes.start(place);
         }
+    }
+}
+
+/// Waits while a link stays closed because it has carried only pings. A longer closure than documented fails the later checks.
+async fn wait_for_closed_links(nodes: &Nodes) {
+    let has_closed_link =
+        |place| nodes.ask(place, |system| system.members().iter().any(|it| it.is_link_stalled)) == Some(true);
+
+    let began = Instant::now();
+    while (0..nodes.count()).any(has_closed_link) && began.elapsed() < LINK_CLOSURE.max {
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

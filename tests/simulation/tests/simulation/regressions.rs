@@ -456,13 +456,23 @@ fn a_node_takes_no_slots_while_its_link_drops_large_packets() {
     assert_eq!(outcome.epoch, 9, "{}", outcome.history);
 }
 
+/// Regression: the node returned at once, so users waited for the same link nearly all the time.
+#[test]
+fn a_link_that_stalls_again_stays_closed_for_longer() {
+    let stall = Stall { is_persistent: true, ..Stall::new(1, 0) };
+    let outcome = hold(0, crowded(3, 4, 4_000, &[(700, 280_000, Fault::Stall(stall))]));
+
+    // Each round takes 30 seconds to close the link. The closures take 25, 50 and 100 seconds.
+    assert_eq!(outcome.marks["stuck-link-stays-closed"], 3, "{}", outcome.history);
+}
+
 /// Node 2 is removed while node 0 drains, so node 1 has the only copies. Node 2 returns, and its link stalls again.
 ///
 /// Regression: node 1 began to drain. So it left the view in place of node 2, and its sessions and rooms were lost.
 #[test]
 fn a_node_with_the_only_copies_drains_after_their_repair() {
     let stall = Fault::Stall(Stall { is_persistent: true, ..Stall::new(1, 2) });
-    let faults = [(700, 80_000, stall), (1_700, 2_000, Fault::Drain(0)), (45_000, 2_000, Fault::Drain(1))];
+    let faults = [(700, 105_000, stall), (1_700, 2_000, Fault::Drain(0)), (70_000, 2_000, Fault::Drain(1))];
     for seed in 0..3 {
         hold(seed, crowded(3, 6, 2_000, &faults));
     }
