@@ -207,9 +207,22 @@ impl<M: EntityKind> EntityActor<M> {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.confirm_duplicate(delivery, ctx),
         }
+
+        // An ignored stanza is safe at once. Its number would acknowledge the client's repetition, which can still be unsafe.
+        if number.is_some_and(|number| !self.has_accepted(sid, number)) {
+            reached!("stanza-is-not-accepted");
+            self.unacked.remove_last_number(sid);
+        }
+
         self.advance_session(sid, ctx);
         self.extend_window(sid, ctx);
         self.start_report_timer(ctx);
+    }
+
+    /// Whether the machine has taken the stanza of that number. It ignores those of a replaced connection, and gets no refused ones.
+    fn has_accepted(&self, sid: SessionId, number: u32) -> bool {
+        let State::Ready(machine) = &self.state else { return false };
+        machine.queue(sid).is_some_and(|queue| !queue.has_gap(Some(number)))
     }
 
     /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.

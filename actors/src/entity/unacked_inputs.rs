@@ -106,6 +106,13 @@ impl<I> UnackedInputs<I> {
         );
     }
 
+    /// The newest input of the session does not count as a stanza of its managed stream.
+    pub fn remove_last_number(&mut self, sid: SessionId) {
+        if let Some(entry) = self.last_entry(sid) {
+            entry.number = None;
+        }
+    }
+
     /// Adds an input that waits until all earlier ones are safe. Returns its index for [`UnackedInputs::release_overdue`].
     pub fn wait(&mut self, sid: SessionId, origin: (SocketId, u64), input: I) -> u64 {
         let is_due = is_due(origin.1);
@@ -157,10 +164,13 @@ impl<I> UnackedInputs<I> {
 
     /// Informs the socket as soon as the newest input of the session is safe.
     pub fn report_promptly(&mut self, sid: SessionId) {
-        let queue = self.queues.iter_mut().find(|queue| queue.sid == sid);
-        if let Some(entry) = queue.and_then(|queue| queue.entries.back_mut()) {
+        if let Some(entry) = self.last_entry(sid) {
             entry.is_due = true;
         }
+    }
+
+    fn last_entry(&mut self, sid: SessionId) -> Option<&mut Entry<I>> {
+        self.queues.iter_mut().find(|queue| queue.sid == sid)?.entries.back_mut()
     }
 
     /// Whether that input still waits.
