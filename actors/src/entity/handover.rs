@@ -12,7 +12,7 @@ use super::{Call, CommitPipeline, EntityActor, EntityKind, EntitySnapshot, Exit,
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::DeliveryTracker;
 use crate::message::NodeMessage;
-use crate::message::body::DecodedBody;
+use crate::message::body::{DecodedBody, HandedOver};
 use crate::state::stops::{self, STORE, SnapshotName};
 
 /// How long a moving entity waits for its pending effects. The wait only saves work: the next owner and the sockets repeat the rest.
@@ -137,7 +137,7 @@ impl<M: EntityKind> EntityActor<M> {
         let epoch = self.context.membership.epoch();
         let holders = self.replica.replica_holders();
         let snapshot = EntitySnapshot {
-            machine: Box::new(machine.clone()),
+            machine: Box::new(HandedOver(machine.clone())),
             tracker: tracker.clone(),
             old_holders: holders.clone(),
         };

@@ -124,7 +124,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn inherit(&mut self, EntitySnapshot { machine, tracker, old_holders }: EntitySnapshot) {
-        let machine = machine.decompressed().unwrap_or(machine);
+        let machine = machine.unpacked().unwrap_or(machine);
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
         self.keys = idle::NeededKeys::of(&tracker, self.context.now());
         (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));

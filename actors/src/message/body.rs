@@ -5,7 +5,7 @@
 use std::any::Any;
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Cluster, Incarnation, SendError, Slot};
+use muster_cluster::{Body, BodyError, Cluster, Incarnation, SendError, Slot, from_bytes, to_bytes};
 
 use crate::delivery::tracker::{DeliveryTracker, TrackerDelta};
 use crate::kinds::compressed::{self, Compressed};
@@ -63,8 +63,8 @@ pub trait AnyMachine: Any + Send {
         None
     }
 
-    /// The machine itself, if this is a [`Compressed`] one.
-    fn decompressed(&self) -> Option<Box<dyn AnyMachine>> {
+    /// The machine itself, if this is a [`Compressed`] or a [`HandedOver`] one.
+    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
         None
     }
 }
@@ -106,8 +106,38 @@ impl<M: EntityKind> AnyMachine for Compressed<M> {
         M::send_orphan(&self.decompress(), cluster, to, address, tracker)
     }
 
-    fn decompressed(&self) -> Option<Box<dyn AnyMachine>> {
+    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
         Some(self.decompress())
+    }
+}
+
+/// The machine that an old owner keeps as a replica. It has not crossed a link, so it still has its unreplicated fields.
+///
+/// These fields describe the work of an actor that has ended, such as its unsafe inputs. A promotion removes them.
+pub struct HandedOver<M>(pub M);
+
+impl<M: EntityKind> AnyMachine for HandedOver<M> {
+    fn send_orphan(
+        &self,
+        cluster: &Cluster<NodeMessage>,
+        to: Incarnation,
+        address: &BareJid,
+        tracker: &DeliveryTracker,
+    ) -> bool {
+        self.0.send_orphan(cluster, to, address, tracker)
+    }
+
+    fn is_candidate(&self) -> bool {
+        self.0.is_candidate()
+    }
+
+    fn compressed(&self) -> Option<Box<dyn AnyMachine>> {
+        self.0.compressed()
+    }
+
+    fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
+        let replica = to_bytes(&self.0).and_then(|bytes| from_bytes::<M>(&bytes));
+        Some(Box::new(replica.unwrap_or_else(|| self.0.clone())))
     }
 }
 

@@ -166,7 +166,7 @@ impl Replicas {
             return None;
         }
 
-        if let Some(machine) = replica.snapshot.machine.decompressed() {
+        if let Some(machine) = replica.snapshot.machine.unpacked() {
             replica.snapshot.machine = machine;
         }
         let machine = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>()?;
