@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::archive::{ARCHIVE, HISTORY};
-use muster_proto::store::Key;
+use muster_proto::store::{Key, Write};
 
 use crate::client::connection::DOMAIN;
 use crate::client::session::{Kind, Message};
@@ -37,6 +37,28 @@ pub async fn compare(
         let archived = read(&store_of(&key.owner), key.clone()).await;
         for (invariant, what) in differences(&archived, &acknowledged, &received) {
             oracle.fault(invariant, &format!("archive of {}: {what}", key.owner));
+        }
+    }
+}
+
+/// Reports each accepted message that an archive has got only after its acknowledgement. The store must have recorded its appends.
+///
+/// A crash in between would have lost the message. So this check finds an early acknowledgement without that further fault.
+pub fn check_commit_times(store: &Store, oracle: &Oracle) {
+    let deliveries = oracle.deliveries();
+    let mut archived = BTreeSet::new();
+
+    for (committed_at, write) in store.take_appends() {
+        let Write::Append(log, _, xml) = write else { continue };
+        let is_archive = [ARCHIVE.name, HISTORY.name].contains(&log.collection);
+        let Some((message, _)) = is_archive.then(|| written(&xml)).flatten() else { continue };
+        let Some(delivery) = deliveries.get(&message).filter(|it| it.is_accepted()) else { continue };
+
+        // A new owner repeats writes, and a client repeats messages in its next session.
+        let is_first = archived.insert((log.owner.clone(), message.clone()));
+        if is_first && delivery.acked < Some(committed_at) {
+            let what = format!("{} was acknowledged before {} had stored it", message.id(0), log.owner);
+            oracle.fault(Invariant::Stored, &what);
         }
     }
 }

@@ -26,7 +26,7 @@ pub enum Invariant {
     NoGap,
     /// No confirmed change of an account is undone.
     ChangeStays,
-    /// An acknowledged message is in the archives of its sender and its receiver, or of its room (XEP-0313).
+    /// From its acknowledgement on, a message is in the archives of its sender and its receiver, or of its room (XEP-0313).
     Stored,
     /// A message is in an archive once, in the order of delivery (XEP-0313).
     Archived,

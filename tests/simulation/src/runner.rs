@@ -352,6 +352,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     for role in &mut roles {
         (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
     }
+    store.record_appends();
     start(&scene, roles.len(), script.slow, &mut rng).await;
     let mut platform = None;
     if script.platform {
@@ -396,6 +397,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let epoch = converged(&scene, &oracle);
     oracle.judge(&roles);
     archives::compare(|_| store.clone(), &roles, &oracle.accepted(), &oracle).await;
+    archives::check_commit_times(&store, &oracle);
     if let Some(platform) = platform {
         platform.check(std::slice::from_ref(&store), &oracle).await;
     }
@@ -403,10 +405,19 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         clients.iter().for_each(JoinHandle::abort);
         leftovers::check(&scene, &oracle).await;
     }
-    nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
-    store.writers().faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
+    check_owners(&scene, &oracle);
     let demanded = |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
     verdict(&oracle, demanded, epoch, &history)
+}
+
+/// Checks that no address has had two owners, and no slot two writers.
+fn check_owners(scene: &FaultTargets, oracle: &Oracle) {
+    for fault in scene.nodes.commits().faults() {
+        oracle.fault(Invariant::OneOwner, &fault);
+    }
+    for fault in scene.store.writers().faults() {
+        oracle.fault(Invariant::OneWriter, &fault);
+    }
 }
 
 /// Plays the faults. If all are planned operations, no drain may exceed its time limit.

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use muster_actors::storage::Record;
 use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
-use muster_proto::store::{Key, Page, Query, Reply, Select, StoreError};
+use muster_proto::store::{Key, Page, Query, Reply, Select, StoreError, Write};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -45,6 +45,8 @@ struct Shared {
     losses: AtomicU64,
     /// The writers of each slot.
     writers: Commits,
+    /// The entries that nodes have appended to logs, with the times of their commits. `None`: the store does not record them.
+    appends: Mutex<Option<Vec<(Instant, Write)>>>,
     /// The number of batches that nodes have written.
     batches: AtomicUsize,
     /// The number of queries that nodes have sent.
@@ -73,6 +75,7 @@ impl Default for Store {
             views: Mutex::default(),
             losses: AtomicU64::new(0),
             writers: Commits::default(),
+            appends: Mutex::default(),
             batches: AtomicUsize::new(0),
             queries: AtomicUsize::new(0),
             jitter_max: AtomicU64::new(2),
@@ -197,6 +200,16 @@ impl Store {
         entries.into_iter().map(|(_, xml)| xml).collect()
     }
 
+    /// Records the appends of the nodes from now on.
+    pub(crate) fn record_appends(&self) {
+        *self.0.appends.lock() = Some(Vec::new());
+    }
+
+    /// Ends the recording. Returns the appends with the times of their commits, oldest first.
+    pub(crate) fn take_appends(&self) -> Vec<(Instant, Write)> {
+        self.0.appends.lock().take().unwrap_or_default()
+    }
+
     /// The number of batches that nodes have written.
     pub fn batches(&self) -> usize {
         self.0.batches.load(Ordering::Relaxed)
@@ -229,11 +242,19 @@ impl Store {
     async fn write(&self, by: HostId, batch: Batch) -> Result<(), StoreError> {
         let fence = batch.fence.filter(|_| !muster_actors::is_batch_of_stop(&batch));
         self.0.batches.fetch_add(1, Ordering::Relaxed);
-        let written = self.0.memory.write(batch).await;
-        if let (Some(fence), Ok(())) = (fence, &written) {
+        let is_recorded =
+            |write: &&Write| matches!(write, Write::Append(..)) && self.0.appends.lock().is_some();
+        let appends = Vec::from_iter(batch.writes.iter().filter(is_recorded).cloned());
+
+        self.0.memory.write(batch).await?;
+
+        if let Some(fence) = fence {
             self.0.writers.note("slot", &fence.slot.to_string(), by, fence.epoch);
         }
-        written
+        if let Some(recorded) = &mut *self.0.appends.lock() {
+            recorded.extend(appends.into_iter().map(|write| (Instant::now(), write)));
+        }
+        Ok(())
     }
 
     /// The connection of a node to the store, and the task that runs it. The task ends with the node.
