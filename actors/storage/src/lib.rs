@@ -78,6 +78,7 @@ pub trait Storage: Send + Sync + 'static {
     ///
     /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster, Citus), the slot of the fence is
     /// written first, and the others only if the fence holds. The same applies to the slot of each [`Write::Require`].
+    /// A late part never follows a part in its slot whose fence has the same slot and a higher epoch.
     /// A late part of a batch with a condition never follows a later batch with a condition on the same document.
     fn write(&self, batch: Batch) -> Pending<()>;
 
@@ -219,7 +220,7 @@ impl Batch {
 
     /// Writes of the owner of a slot.
     pub fn fenced(slot: Slot, epoch: Epoch, writes: Vec<Write>) -> Self {
-        Self { fence: Some(FencingToken { slot, epoch }), writes, retry: Retry::UntilTimeout }
+        Self { fence: Some(FencingToken { slot, epoch, source: None }), writes, retry: Retry::UntilTimeout }
     }
 
     /// Writes of an administrator.
@@ -255,6 +256,9 @@ pub struct FencingToken {
     pub slot: Slot,
     /// The epoch of the writer's view. Below 2^53.
     pub epoch: Epoch,
+    /// Only in a further part of a batch: the slot that the writer owns. `slot` is then the slot of the part,
+    /// which keeps a separate epoch for each source.
+    source: Option<Slot>,
 }
 
 /// Opens the configured store, and the store for archives if there is one. Adds retries, metrics and compression.

@@ -15,6 +15,7 @@ pub(super) async fn play(store: &Arc<dyn Backend>) {
     a_written_batch_stays_written_after_an_owner_change(store).await;
     a_batch_of_several_slots_is_known_in_each(store).await;
     a_repeated_change_of_access_has_its_first_numbers(store).await;
+    a_late_part_does_not_replace_the_write_of_the_next_owner(store).await;
 }
 
 fn subject(store: &Arc<dyn Backend>) -> StoreUnderTest {
@@ -104,4 +105,28 @@ async fn a_batch_of_several_slots_is_known_in_each(store: &Arc<dyn Backend>) {
     assert_eq!(subject(store).document(other).await.as_deref(), Some(&b"2"[..]));
     assert_eq!(once(store, 6, 2, both("3")).await, Ok(()));
     assert_eq!(subject(store).document(one).await.as_deref(), Some(&b"2"[..]));
+}
+
+/// The first attempt of a batch has only its first part. So a store on several servers writes the second part with the retry.
+async fn a_late_part_does_not_replace_the_write_of_the_next_owner(store: &Arc<dyn Backend>) {
+    let (room, other_room, index) = ("room@parts.lit", "other@parts.lit", "index@parts.lit");
+    let batch = |owner, epoch, value| {
+        Batch::fenced(slot_of(owner), Epoch(epoch), vec![put(owner, value), put(index, value)])
+    };
+    let first_part = || Batch::fenced(slot_of(room), Epoch(5), vec![put(room, "old")]);
+
+    assert_eq!(once(store, 7, 1, batch(room, 5, "older")).await, Ok(()));
+    assert_eq!(once(store, 7, 2, first_part()).await, Ok(()));
+    assert_eq!(once(store, 8, 1, batch(room, 6, "newer")).await, Ok(()));
+    assert_eq!(once(store, 8, 2, batch(room, 6, "new")).await, Ok(()));
+
+    let late = once(store, 7, 2, batch(room, 5, "old")).await;
+    assert_eq!(subject(store).document(index).await.as_deref(), Some(&b"new"[..]));
+    assert_eq!(late, if store.is_sharded() { Err(StoreError::Stale) } else { Ok(()) });
+    assert_eq!(once(store, 7, 1, batch(room, 5, "older")).await, Ok(()), "all parts were written before");
+
+    // The owners of other slots can still have an older view.
+    assert_eq!(once(store, 9, 1, batch(other_room, 4, "other")).await, Ok(()));
+    assert_eq!(once(store, 9, 2, batch(index, 3, "own")).await, Ok(()));
+    assert_eq!(subject(store).document(index).await.as_deref(), Some(&b"own"[..]));
 }

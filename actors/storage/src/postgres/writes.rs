@@ -11,7 +11,7 @@ use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
 use super::super::remote::access_log::{self, ChangeId};
-use super::super::{Batch, BatchId, compression, slots};
+use super::super::{Batch, BatchId, FencingToken, compression, slots};
 use super::citus::Placement;
 use super::function::{Call, Source, statements};
 use super::session::{PostgresSession, signed};
@@ -42,6 +42,16 @@ statements! {
             PERFORM FROM marks WHERE slot = _slot[n] AND writer = _writer[n] AND number >= _id[n];
             IF NOT FOUND THEN RETURN QUERY SELECT _slot[n], NULL::BIGINT; END IF;
         END LOOP; END IF";
+    // The same for a further part of a batch, whose source is in `_tag`. The epoch is a mark of writer 2^62 + source, and never expires.
+    PartFence = "DECLARE source BIGINT := (1::BIGINT << 62) + _tag[i]; BEGIN
+        INSERT INTO marks AS stored (slot, writer, number, at) VALUES (_slot[i], source, _epoch[i], 'infinity')
+        ON CONFLICT (slot, writer) DO UPDATE SET number = excluded.number WHERE stored.number < excluded.number;
+        PERFORM FROM marks WHERE slot = _slot[i] AND writer = source AND number > _epoch[i];
+        IF FOUND THEN
+            skipped := skipped || _slot[i];
+            PERFORM FROM marks WHERE slot = _slot[i] AND writer = _writer[i] AND number >= _id[i];
+            IF NOT FOUND THEN RETURN QUERY SELECT _slot[i], NULL::BIGINT; END IF;
+        END IF; END";
     // The row lock keeps the document unchanged until the commit.
     Require = "PERFORM FROM documents WHERE $key AND value = _value[i] FOR UPDATE;
         IF NOT FOUND THEN
@@ -167,9 +177,11 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         let (writer, id) = (batch_id.map(|id| id.writer), batch_id.map_or(0, |id| signed(id.number)));
         let check =
             |sql: Sql, slot| Call { statement: sql as usize, request, slot, writer, id, ..Call::default() };
-        calls.extend(
-            batch.fence.map(|fence| Call { epoch: signed(fence.epoch.0), ..check(Sql::Fence, fence.slot.0) }),
-        );
+        if let Some(FencingToken { slot, epoch, source }) = batch.fence {
+            let sql = if source.is_some() { Sql::PartFence } else { Sql::Fence };
+            let tag = source.map(|source| source.0.into());
+            calls.push(Call { epoch: signed(epoch.0), tag, ..check(sql, slot.0) });
+        }
         calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
         let numbered = access_log::numbered_slots(batch, *batch_id);
         let number =

@@ -13,7 +13,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::super::remote::access_log::{self, ACCESS_WRITER, ChangeId};
 use super::super::remote::{Request, RequestBody};
-use super::super::{Batch, BatchId, slots};
+use super::super::{Batch, BatchId, FencingToken, slots};
 use super::errors;
 use super::register;
 use super::script::{self, ScriptKind, ScriptReference};
@@ -135,7 +135,7 @@ fn range(page: &Page) -> (&'static str, String, String, i64) {
 pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: ScriptReference) -> Cmd {
     let mut keys = Vec::with_capacity(batch.writes.len() + 1);
     let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);
-    match batch.fence {
+    match batch.fence.filter(|fence| fence.source.is_none()) {
         Some(fence) => {
             keys.push(format!("{prefix}:{{{}}}:epoch", fence.slot));
             arguments.push(fence.epoch.to_string().into_bytes());
@@ -157,6 +157,10 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         arguments.push(parts.len().to_string().into_bytes());
         arguments.extend(parts.iter().map(|part| part.to_vec()));
     };
+    if let Some(FencingToken { slot, epoch, source: Some(source) }) = batch.fence {
+        let epochs = format!("{prefix}:{{{slot}}}:mark:epochs");
+        add(&epochs, "FENCE", &[source.to_string().as_bytes(), epoch.to_string().as_bytes()]);
+    }
     for (key, value) in batch.conditions() {
         add(&redis_key(prefix, key), "REQUIRE", &[value]);
     }

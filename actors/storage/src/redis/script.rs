@@ -7,9 +7,10 @@ use redis::{Cmd, Script, cmd};
 
 /// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest epoch seen. `ARGV[2]` is the batch
 /// number or empty. `ARGV[3]` counts the keys that record this number, which come next. Each further key belongs to one command.
-/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements four
+/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements five
 /// commands. `SWAP expected value` is a compare-and-set. `RAISE number` ends the batch unless it raises the number in its key.
-/// `REQUIRE value` returns 0 unless its key has the value. It precedes all other commands.
+/// `REQUIRE value` returns 0 unless its key has the value. `FENCE source epoch` returns 0 if its hash has a higher epoch
+/// for that source, and otherwise stores the epoch. Both precede all other commands.
 /// `NOTE` stores the result of the preceding command for an hour. The script returns these results, also for a repeated batch.
 ///
 /// The batch number is recorded last. A failing command ends the script, so the batch does not count as written.
@@ -32,6 +33,10 @@ for k = first + marks, #KEYS do
     if not repeated then redis.call('SET', KEYS[k], result, 'EX', 3600) end
     numbers[#numbers + 1] = tonumber(redis.call('GET', KEYS[k]) or '0')
   elseif repeated then
+  elseif ARGV[at] == 'FENCE' then
+    local seen = tonumber(redis.call('HGET', KEYS[k], ARGV[at + 2]) or '0')
+    if seen > tonumber(ARGV[at + 3]) then return 0 end
+    if seen < tonumber(ARGV[at + 3]) then redis.call('HSET', KEYS[k], ARGV[at + 2], ARGV[at + 3]) end
   elseif ARGV[at] == 'REQUIRE' then
     if redis.call('GET', KEYS[k]) ~= ARGV[at + 2] then return 0 end
   elseif ARGV[at] == 'RAISE' then

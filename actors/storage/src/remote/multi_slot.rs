@@ -1,19 +1,27 @@
 //! A batch that contains several slots, for a store whose slots lie on several servers. The batch is atomic within each slot.
+//!
+//! A writer can pause after the first part, until its slot has another owner. So each further part carries the fencing token too.
+//! The slot of that part keeps the highest epoch of each *source*, which is the slot of the token. It refuses a lower one.
+//! One epoch for all sources would also refuse the current owners of other slots, while they learn of a new view.
+//!
+//! A refused part has the effect of a crash between the parts: the batch is not confirmed, and the next owner repeats an accepted write.
+//! The epochs never expire. A slot has one for each source that has written to it, so at most 16,383.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use muster_cluster::Slot;
 use tokio::runtime::Handle;
 
 use super::super::budget::Permit;
 use super::super::condition_tokens::locks_of;
 use super::super::pending::AnswerSender;
-use super::super::{Batch, BatchId, Pending, slots};
+use super::super::{Batch, BatchId, FencingToken, Pending, slots};
 use super::{RequestBody, WorkerPool};
 
 type Part = (u16, Batch);
 
-/// Writes the slots with a fence or a condition one after the other. If none is stale, writes all other slots at once.
+/// Writes the slot of the fence and those with a condition one after the other. If none is stale, writes all other slots at once.
 pub(super) fn write(
     runtime: &Handle,
     workers: &WorkerPool,
@@ -41,7 +49,9 @@ pub(super) fn write(
 
 /// Takes the parts that can be written at once.
 fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
-    match parts.first().is_some_and(|(_, part)| part.fence.is_some() || !locks_of(part).is_empty()) {
+    let has_own_fence = |part: &Batch| part.fence.is_some_and(|fence| fence.source.is_none());
+
+    match parts.first().is_some_and(|(_, part)| has_own_fence(part) || !locks_of(part).is_empty()) {
         true => vec![parts.remove(0)],
         false => std::mem::take(parts),
     }
@@ -55,9 +65,18 @@ fn send(workers: &WorkerPool, batch_id: Option<BatchId>, (slot, part): Part) -> 
 
 /// Splits the batch by slots, in the order of `touched`. The slot of the fence comes first.
 fn split(batch: &Batch, touched: &[u16]) -> Vec<Part> {
-    let mut fence = batch.fence;
-    let mut parts: Vec<Part> =
-        touched.iter().map(|slot| (*slot, Batch { fence: fence.take(), ..Batch::default() })).collect();
+    let fence_in = |slot| {
+        batch.fence.map(|fence| FencingToken {
+            slot,
+            source: (slot != fence.slot).then_some(fence.slot),
+            ..fence
+        })
+    };
+    let mut parts: Vec<Part> = touched
+        .iter()
+        .map(|slot| (*slot, Batch { fence: fence_in(Slot(*slot)), ..Batch::default() }))
+        .collect();
+
     for write in &batch.writes {
         let slot = slots::slot(write.key());
         let (_, part) = parts.iter_mut().find(|(of, _)| *of == slot).expect("every slot is listed");

@@ -59,8 +59,8 @@ fn a_redis_cluster_holds_the_contract() {
     let servers = start();
     let addresses = servers.iter().map(Fixture::address).collect();
     contract::run(async {
-        contract::holds(open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await)
-            .await;
+        let config = Config { addresses, topology: Topology::Cluster, ..Config::default() };
+        contract::backend_holds(open(&config).await).await;
     });
     for server in &servers {
         let Ok(Value::Int(keys)) = server.command(&["DBSIZE"]) else { panic!("no size") };
