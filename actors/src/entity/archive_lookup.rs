@@ -69,7 +69,8 @@ impl<M: EntityKind> EntityActor<M> {
             next_id(0, Timestamp(clocks.date.0.saturating_sub(age.as_millis() as u64 + SKEW_MILLIS_MAX)));
 
         // After this write, the store refuses the late writes of the former owner.
-        let fence = self.write(Vec::new(), Retry::UntilTimeout);
+        // No entry has the id 0. The write names the archive, because a separate store for archives has its own fence.
+        let fence = self.write(vec![ARCHIVE.remove(&self.address, 0)], Retry::UntilTimeout);
         let storage = self.context.storage.clone();
         let account = self.address.clone();
         async move {

@@ -1,5 +1,6 @@
 //! Tests of entities: a panic loses only one step, and a repeated input is handled once and acknowledged only when safe.
 
+mod archive_search;
 mod damage;
 mod loading;
 
