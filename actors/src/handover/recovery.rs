@@ -4,6 +4,7 @@
 //! question until then. A live previous owner gets the same question, because it may have missed the view that moved the slot.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::handover::Transfer;
@@ -20,6 +21,9 @@ use crate::state::moving_slots::SlotKey;
 use crate::state::registry::EntityRegistry;
 use crate::state::replicas::{EntityName, slot_of};
 
+/// A replica that the view does not need stays at least for this time. No safety rests on it: see [`muster_cluster::ReplicaSet`].
+const UNCLAIMED_TIME_MAX: Duration = Duration::from_secs(120);
+
 /// Whether a node had all its entities and replicas in the view of that epoch, by this report.
 pub(crate) fn is_settled(load: Load, epoch: Epoch) -> bool {
     load.is_replicated(epoch) && load.arriving == 0
@@ -34,6 +38,19 @@ impl HandoverDriver<'_> {
         let reports = cluster.status().members.into_iter().filter_map(|member| member.gossip);
         let settled = reports.filter(|it| is_settled(it.load, epoch));
         settled.map(|it| it.incarnation).filter(|node| nodes.contains(node)).collect()
+    }
+
+    /// Drops old replicas that the view does not need. Called periodically.
+    ///
+    /// Such a replica can be the only second copy of its entity, or the only copy after a death.
+    /// So it stays while a slot moves here, and until all other active members have reported their slots and replicas.
+    pub fn drop_unclaimed_replicas(&self) {
+        let others = self.membership.active_others().into_iter().collect();
+        if self.handovers.has_moves() || self.settled_nodes(&others, self.membership.epoch()) != others {
+            return;
+        }
+
+        self.context.kinds.iter().for_each(|registry| registry.replicas.drop_stale(UNCLAIMED_TIME_MAX));
     }
 
     /// Asks each node for the slots that wait for it. Called after a death, and periodically.
@@ -163,5 +180,40 @@ impl HandoverDriver<'_> {
             self.forward_entity(registry, slot, address);
             registry.call_if_running(slot, address, Call::Resume);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_cluster::State::{Down, Up};
+    use muster_proto::hooks::Features;
+    use muster_proto::machine::Machine;
+    use muster_proto::session::Session;
+
+    use super::*;
+    use crate::delivery::tracker::DeliveryTracker;
+    use crate::testing;
+
+    #[actix::test]
+    async fn the_replica_of_a_dead_owner_stays_while_a_late_member_can_ask_for_it() {
+        let context = testing::context(Features::new(vec![]), Default::default()).await;
+        let table =
+            |epoch, late| testing::table(epoch, &[("me", 7, Up), ("dead", 8, Down), ("late", 9, late)]);
+        let replicas = &context.kinds.of::<Session>().replicas;
+        let address = BareJid::new("juliet@capulet.lit").unwrap();
+        let machine = Box::new(Session::new(address.clone()));
+        let snapshot = EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
+        replicas.insert(Incarnation(8), (Epoch(1), 1), address, snapshot);
+
+        context.membership.set_table(table(2, Up).into());
+        context.mark_stale_replicas();
+        tokio::time::pause();
+        tokio::time::advance(2 * UNCLAIMED_TIME_MAX).await;
+        context.handover().drop_unclaimed_replicas();
+        assert_eq!(replicas.count(), 1);
+
+        context.membership.set_table(table(3, Down).into());
+        context.handover().drop_unclaimed_replicas();
+        assert_eq!(replicas.count(), 0);
     }
 }

@@ -1,7 +1,5 @@
 //! The work of a node as a backup: it passes on and drops replicas.
 
-use std::time::Duration;
-
 use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Epoch, Incarnation, Role, RoutingTable, Slot, reached};
@@ -11,9 +9,6 @@ use crate::kinds::KindId;
 use crate::message::call::Call;
 use crate::message::{NodeMessage, ReplicaError};
 use crate::state::replicas::{Replica, slot_of};
-
-/// A replica that the view does not need is freed after this time. No safety rests on it: see [`muster_cluster::ReplicaSet`].
-const UNCLAIMED_TIME_MAX: Duration = Duration::from_secs(120);
 
 impl NodeContext {
     /// Sends the replicas of a dead owner in these slots to its successor. Returns the slots for which the link had no room.
@@ -82,17 +77,6 @@ impl NodeContext {
                 let backup = table.backup(registry.kind.role, slot).map(|member| member.incarnation);
                 backup != Some(me) || owner != Some(of)
             });
-        }
-    }
-
-    /// Drops replicas that no node has requested.
-    pub fn drop_unclaimed_replicas(&self) {
-        // A slot that moves here can need its replicas for any time.
-        if self.handovers.has_moves() {
-            return;
-        }
-        for registry in self.kinds.iter() {
-            registry.replicas.drop_stale(UNCLAIMED_TIME_MAX);
         }
     }
 

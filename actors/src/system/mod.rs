@@ -605,7 +605,7 @@ impl System {
                 announcing = announcement
                     .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }
-            self.context.drop_unclaimed_replicas();
+            self.context.handover().drop_unclaimed_replicas();
             self.update_key_retention();
             let time = self.context.tracker_time();
             for registry in self.context.kinds.iter() {
