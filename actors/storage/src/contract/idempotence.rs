@@ -5,7 +5,8 @@ use std::sync::Arc;
 use muster_cluster::{Epoch, Slot};
 use muster_store::{StoreError, Write};
 
-use super::super::{Backend, Batch, BatchId, slots};
+use super::super::condition_tokens::{locks_of, require_tokens};
+use super::super::{Backend, Batch, BatchId, Config, RetryingStorage, slots};
 use super::{StoreUnderTest, all, document, log, map};
 
 pub(super) async fn play(store: &Arc<dyn Backend>) {
@@ -16,6 +17,7 @@ pub(super) async fn play(store: &Arc<dyn Backend>) {
     a_batch_of_several_slots_is_known_in_each(store).await;
     a_repeated_change_of_access_has_its_first_numbers(store).await;
     a_late_part_does_not_replace_the_write_of_the_next_owner(store).await;
+    a_late_part_does_not_replace_the_write_of_the_next_lock_holder(store).await;
 }
 
 fn subject(store: &Arc<dyn Backend>) -> StoreUnderTest {
@@ -129,4 +131,25 @@ async fn a_late_part_does_not_replace_the_write_of_the_next_owner(store: &Arc<dy
     assert_eq!(once(store, 9, 1, batch(other_room, 4, "other")).await, Ok(()));
     assert_eq!(once(store, 9, 2, batch(index, 3, "own")).await, Ok(()));
     assert_eq!(subject(store).document(index).await.as_deref(), Some(&b"own"[..]));
+}
+
+/// As above, the first attempt of the old holder has only its first part, which checks the lock.
+async fn a_late_part_does_not_replace_the_write_of_the_next_lock_holder(store: &Arc<dyn Backend>) {
+    let (lock, record) = ("lock@parts.lit", "record@parts.lit");
+    let holds = |holder: &str| Write::Require(document(lock), holder.into());
+    let mut late = Batch::unfenced(vec![holds("old"), put(record, "old")]);
+    let tokens = require_tokens(&locks_of(&late), &mut late);
+
+    subject(store).write([put(lock, "old")]).await;
+    subject(store).write(tokens.writes).await;
+    assert_eq!(once(store, 10, 1, Batch::unfenced(vec![holds("old")])).await, Ok(()));
+
+    let next_holder = RetryingStorage::new(store.clone(), 1 << 20, Config::QUEUE_TIME_MAX).unwrap();
+    let next_holder = StoreUnderTest(Arc::new(next_holder));
+    next_holder.write([put(lock, "new")]).await;
+    next_holder.write([holds("new"), put(record, "new")]).await;
+
+    let outcome = once(store, 10, 1, late).await;
+    assert_eq!(subject(store).document(record).await.as_deref(), Some(&b"new"[..]));
+    assert_eq!(outcome, if store.is_sharded() { Err(StoreError::Stale) } else { Ok(()) });
 }
