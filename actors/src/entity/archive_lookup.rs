@@ -3,6 +3,7 @@
 //! That happens when the account has lost both its copies, or has removed the source of the message from its tracker.
 //!
 //! A source keeps its order. So after one message that the archive lacks, its later messages are new too, and need no search.
+//! The tracker does not record a message that the archive has. So each further repetition of that message needs a search too.
 //! An input that no archive keeps, such as a chat state, proves nothing. Its source stays *unverified*, although the tracker now has it.
 
 use std::time::Duration;

@@ -62,6 +62,11 @@ impl HandledNumbers {
         }
     }
 
+    /// Whether the set lacks this number, and has a later one.
+    pub fn has_skipped(&self, number: u32) -> bool {
+        precedes(number, self.highest) && !self.contains(number)
+    }
+
     /// Whether the set has no record of this number, because the sender has confirmed it.
     pub fn is_confirmed(&self, number: u32) -> bool {
         precedes(number, self.backlog.as_ref().map_or(self.highest.wrapping_sub(WINDOW), |it| it.watermark))

@@ -492,9 +492,10 @@ impl DeliveryTracker {
         self.source(key.source).is_some_and(|source| source.numbers.is_confirmed(key.number))
     }
 
-    /// Whether the input is older than the records of the tracker, and its source is unknown.
+    /// Whether the input is older than the records of the tracker, and these have nothing of its source or only later inputs.
     pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
-        self.is_before_records(key) && self.source(key.source).is_none()
+        self.is_before_records(key)
+            && self.source(key.source).is_none_or(|it| it.numbers.has_skipped(key.number))
     }
 
     /// Whether the input is a repetition whose first attempt is older than the records of the tracker.

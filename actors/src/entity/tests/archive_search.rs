@@ -7,7 +7,7 @@ use muster_proto::archive::ARCHIVE;
 use muster_proto::hooks::Features;
 use muster_proto::options::Limits;
 use muster_proto::stanza::Stanza;
-use muster_proto::store::StoreError;
+use muster_proto::store::{Page, StoreError};
 
 use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 use crate::router::entity_requests::until_safe;
@@ -35,4 +35,26 @@ async fn a_separate_store_for_archives_refuses_the_former_owner_after_a_search()
     until_safe(|done| context.route(message.clone(), DeliveryContext::new(done, key))).await.unwrap();
 
     assert_eq!(archive_as_former_owner(1).await, Err(StoreError::Stale));
+}
+
+/// Regression: the next message made the source known, so the second repetition counted as new.
+#[actix::test]
+async fn an_archived_message_is_dropped_again_after_a_later_message_of_its_source() {
+    let store = Arc::new(Memory::default());
+    let context = testing::context_with_store(store.clone(), Features::new(vec![]), Limits::default()).await;
+    let archived = Stanza::parse(MESSAGE).unwrap();
+    let later = archived.clone().with_id("m2");
+    store.write(Batch::unfenced(vec![ARCHIVE.append(JULIET, 1 << 52, &archived)])).await.unwrap();
+
+    let key = |number| IdempotencyKey::from_parts(7, number).with_watermark(10);
+    for (message, key) in
+        [(&archived, key(10).repeated(0)), (&later, key(11)), (&archived, key(10).repeated(0))]
+    {
+        until_safe(|done| context.route(message.clone(), DeliveryContext::new(done, Some(key))))
+            .await
+            .unwrap();
+    }
+
+    let entries = ARCHIVE.page(JULIET, Page { limit: 10, ..Page::default() }).read(&*store).await.unwrap();
+    assert_eq!(entries.len(), 2);
 }
