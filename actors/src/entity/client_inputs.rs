@@ -191,7 +191,7 @@ impl<M: EntityKind> EntityActor<M> {
             && let Some(key) =
                 exactly_once::event_key(self.name_hash, ClientInput::of(&input), origin.1, oldest)
         {
-            let key = self.tracker.limit_watermark(key);
+            let key = self.limit_watermark(key);
             delivery.key = Some(key);
             delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
             delivery.is_query = input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));

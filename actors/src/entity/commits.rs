@@ -19,7 +19,7 @@ use muster_cluster::{Lsn, reached, simulation};
 use muster_proto::machine::Effect;
 
 use super::{EntityActor, EntityKind};
-use crate::delivery::completion::DeliveryContext;
+use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 use crate::overload::backpressure::ByteReservation;
 
 // queue: Effects and handovers that wait for a lease or a link | {BLOCKED_STEPS_MAX} steps for each entity | FIFO | {RELEASE_RETRY} | Inputs get `resource-constraint`.
@@ -29,14 +29,22 @@ pub(super) const RELEASE_RETRY: Backoff = Backoff::millis(50, 400);
 /// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with `resource-constraint`.
 pub(super) const BLOCKED_STEPS_MAX: usize = 1_024;
 
+/// Names the [pending effects](crate::delivery::tracker::PendingEffects) of a step.
+#[derive(Clone, Copy)]
+pub(super) struct PendingStep {
+    pub(super) number: u32,
+    /// See [`inherited_key`](crate::delivery::exactly_once::inherited_key).
+    pub(super) key: Option<IdempotencyKey>,
+}
+
 /// Effects that wait for their changes to be committed.
 pub(super) struct UncommittedEffects<M: EntityKind> {
     pub(super) lsn: Lsn,
     pub(super) effects: Vec<Effect<M>>,
     /// The context of the input that caused them.
     pub(super) delivery: DeliveryContext,
-    /// Their number in the tracker.
-    pub(super) pending: Option<u32>,
+    /// Their entry in the tracker.
+    pub(super) pending: Option<PendingStep>,
     /// Whether the step changed the machine.
     pub(super) commits: bool,
     pub(super) _reserved: Option<ByteReservation>,

@@ -10,7 +10,7 @@ use muster_proto::machine::SessionId;
 use muster_proto::sm_queue::is_ahead;
 
 use super::{EntityActor, EntityKind};
-use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::tracker::SOURCES_MAX;
 
 /// The repeated inputs that are not confirmed yet. Most entities never have one.
@@ -23,9 +23,15 @@ struct Waiting {
     for_effects: VecDeque<RepeatedEvent>,
     /// The sources whose repetitions still need a [search of the archive](super::archive_lookup).
     unverified_sources: BTreeSet<u64>,
+    /// The number of the last pending effects that a former owner has left with the key of their input.
+    last_inherited: Option<u32>,
 }
 
 impl Duplicates {
+    pub(super) fn set_last_inherited(&mut self, number: u32) {
+        self.0.get_or_insert_default().last_inherited = Some(number);
+    }
+
     pub(super) fn is_unverified(&self, source: u64) -> bool {
         self.0.as_ref().is_some_and(|waiting| waiting.unverified_sources.contains(&source))
     }
@@ -54,6 +60,13 @@ struct RepeatedEvent {
 }
 
 impl<M: EntityKind> EntityActor<M> {
+    /// The key of an input, with a watermark that passes no pending effects of its source.
+    /// Only the effects of a former owner matter, because this owner keeps their inputs unsafe.
+    pub(super) fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
+        let last_inherited = self.duplicates.0.as_ref().and_then(|waiting| waiting.last_inherited);
+        last_inherited.map_or(key, |last| self.tracker.limit_watermark(key, last))
+    }
+
     /// Keeps a repeated input of a client unsafe until all effects that are pending now are safe.
     pub(super) fn await_first_attempt(&mut self, sid: SessionId, completion: &Completion) {
         let Some(last_effects) = self.tracker.all_pending().next_back().map(|it| it.number) else { return };

@@ -13,19 +13,17 @@ use muster_proto::accounts::references::is_local;
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::machine::{Answer, Ask, Effect, Input, ReplyTo, SocketId, StanzaKey, ToSocket};
 use muster_proto::push::PushFailure;
-use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, Write};
 use tokio::time::Instant;
 
+use super::commits::PendingStep;
 use super::socket_copies::REQUEST_RETRY;
 use super::writes::{AfterWrite, WriteCompletion};
 use super::{Call, EntityActor, EntityKind, Exit, RELEASE_RETRY, State, UncommittedEffects};
 use crate::account_providers::key_derivation;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
-use crate::delivery::exactly_once::{
-    EffectNumbering, has_continuation, inherited_key, passes_set_request_on,
-};
+use crate::delivery::exactly_once::{self, EffectNumbering, Sender, has_continuation};
 use crate::delivery::input::is_response;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
@@ -43,24 +41,6 @@ struct StepWrites {
     held_bytes: usize,
     /// See [`WriteCompletion::step`].
     number: Option<Rc<u32>>,
-}
-
-/// Whether the input of a replicated step is safe only after the receiver has handled this effect.
-///
-/// That holds for each message that the receiver may store, because both copies of the step can be lost.
-fn awaits_receiver<M: EntityKind>(effect: &Effect<M>, context: &NodeContext) -> bool {
-    let Effect::Route(stanza) = effect else { return false };
-    match stanza.kind {
-        Kind::Message(MessageType::Error) => {
-            stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare(), &context.options))
-        }
-        // A request of the API waits for the decision of the receiver.
-        Kind::Message(_) if M::IS_ACCOUNT && stanza.trace.is_awaited() => true,
-        Kind::Message(MessageType::Chat | MessageType::Normal) => true,
-        Kind::Message(MessageType::Groupchat) if M::IS_ACCOUNT => true,
-        // A component or another server sends for many users, so a slow receiver must slow all its stanzas.
-        _ => M::SHARES_CONNECTIONS && !stanza.is_answer(),
-    }
 }
 
 /// Whether a repetition of the effect could undo a later write. A new entry of an archive replaces nothing.
@@ -145,16 +125,8 @@ impl<M: EntityKind> EntityActor<M> {
             let (slot, epoch) = (self.slot.0, self.context.membership.epoch().0);
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
-        // The replica holds the pending effects. From here on this owner is responsible for them. But a message
-        // is acknowledged only after its receiver has stored it. A request waits too, so that a slow receiver slows its sender.
-        let own = pending.map(|number| {
-            let key = inherited_key(&delivery, &effects);
-            let waits = key.is_some()
-                || effects.iter().any(|effect| awaits_receiver(effect, &self.context))
-                || passes_set_request_on(&delivery, &effects);
-            let input = waits.then(|| delivery.completion.clone());
-            self.pending_delivery(number, key, input.unwrap_or_default())
-        });
+        let own = pending.map(|step| self.first_pending_delivery(step, &delivery, &effects));
+        let pending = pending.map(|step| step.number);
         let mut writes = StepWrites {
             held_bytes: pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum()),
             number: pending.filter(|_| effects.iter().any(overwrites)).map(Rc::new),
@@ -222,6 +194,21 @@ impl<M: EntityKind> EntityActor<M> {
             }
             message => self.context.send_to_socket(socket, message),
         }
+    }
+
+    /// The context of the pending effects of a step that this owner has run.
+    fn first_pending_delivery(
+        &self,
+        step: PendingStep,
+        delivery: &DeliveryContext,
+        effects: &[Effect<M>],
+    ) -> DeliveryContext {
+        let sender = Sender { is_account: M::IS_ACCOUNT, shares_connections: M::SHARES_CONNECTIONS };
+        let is_local = |to: &BareJid| is_local(to, &self.context.options);
+        let waits = exactly_once::awaits_effects(sender, delivery, (step.key, effects), is_local);
+
+        let input = waits.then(|| delivery.completion.clone());
+        self.pending_delivery(step.number, step.key, input.unwrap_or_default())
     }
 
     /// The context of pending effects. `key` replaces the key of their number. `input` is settled when they are safe.
@@ -354,6 +341,9 @@ impl<M: EntityKind> EntityActor<M> {
             if let [Item::Request(request)] = &items[..] {
                 requests.push(((**request).clone(), number));
                 continue;
+            }
+            if key.is_some() {
+                self.duplicates.set_last_inherited(number);
             }
             let mut delivery = self.pending_delivery(number, key, Completion::default());
             delivery.key = delivery.key.map(|key| key.repeated(at));

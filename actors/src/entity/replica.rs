@@ -6,6 +6,7 @@ use actix::Context;
 use muster_cluster::Lsn;
 use muster_proto::machine::{ClusterTime, Out};
 
+use super::commits::PendingStep;
 use super::requests::RequestUpdates;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
@@ -34,7 +35,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Records a step in the tracker, and replicates or defers its changes. Returns the number that its effects wait for,
-    /// and their number in the tracker.
+    /// and their entry in the tracker.
     pub(super) fn record_step(
         &mut self,
         out: &mut Out<M>,
@@ -42,7 +43,7 @@ impl<M: EntityKind> EntityActor<M> {
         updates: RequestUpdates,
         (now, random): (ClusterTime, u64),
         ctx: &mut Context<Self>,
-    ) -> (Lsn, Option<u32>) {
+    ) -> (Lsn, Option<PendingStep>) {
         let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
         let (has_requests, is_only_request) = (!updates.all.is_empty(), updates.is_only_change);
         delta.pending_earlier = self.record_requests(updates, now);
@@ -55,13 +56,11 @@ impl<M: EntityKind> EntityActor<M> {
                 self.tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
                 self.keys.add();
             }
+            let key = exactly_once::inherited_key(delivery, &out.effects);
             delta.pending = match is_only_request {
-                true => self.tracker.add_pending_of_request(&out.effects, now),
-                false => self.tracker.add_pending(&out.effects, now),
+                true => self.tracker.add_pending_of_request(&out.effects, key, now),
+                false => self.tracker.add_pending(&out.effects, key, now),
             };
-            if let Some(pending) = &mut delta.pending {
-                self.tracker.set_key(pending, exactly_once::inherited_key(delivery, &out.effects));
-            }
         }
         if has_requests {
             self.settle_repeated();
@@ -76,7 +75,7 @@ impl<M: EntityKind> EntityActor<M> {
             return (appended, None);
         }
         delta.copies = self.update_copy_holders();
-        let pending = delta.pending.as_ref().map(|pending| pending.number);
+        let pending = delta.pending.as_ref().map(|it| PendingStep { number: it.number, key: it.key });
         (self.append(std::mem::take(&mut out.changes), delta, ctx), pending)
     }
 

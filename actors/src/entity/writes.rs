@@ -185,7 +185,11 @@ impl<M: EntityKind> EntityActor<M> {
         if let Some(accepted) = &mut self.writes {
             reached!("entity-leaves-with-unconfirmed-writes");
             let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
-            tracker.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), self.context.now());
+            tracker.add_pending(
+                &accepted.queue.iter().map(effect).collect::<Vec<_>>(),
+                None,
+                self.context.now(),
+            );
 
             let key = IdempotencyKey::single(simulation::random());
             tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));

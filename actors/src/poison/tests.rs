@@ -300,7 +300,7 @@ fn a_pending_effect_is_repeated_after_many_deaths() {
     actix::System::new().block_on(async {
         let (context, mut client) = node_with_romeo(false).await;
         let mut tracker = DeliveryTracker::default();
-        tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], Default::default());
+        tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], None, Default::default());
         (1..DEATHS).for_each(|_| tracker.count_death());
         inherit(&context, tracker);
         exchange(&mut client, "", "effect!").await;
@@ -316,7 +316,7 @@ fn a_new_owner_drops_only_the_pending_effect_that_is_in_quarantine() {
             Effect::<Session>::Order(romeo(), Order::EndResource("orchard".into())),
             Effect::Route(message(ROMEO, "effect")),
         ];
-        let number = tracker.add_pending(&effects, Default::default()).unwrap().number;
+        let number = tracker.add_pending(&effects, None, Default::default()).unwrap().number;
         quarantine(&context, Some(Fingerprint::of_event(&juliet(), &(number, 0)))).await;
         inherit(&context, tracker);
         exchange(&mut client, "", "effect!").await;

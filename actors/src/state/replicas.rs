@@ -364,7 +364,8 @@ mod tests {
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let now = muster_proto::machine::ClusterTime::from_millis(1);
         let mut tracker = DeliveryTracker::default();
-        let step = tracker.add_pending(&[Effect::<Session>::Persist(vec![], None)], now).unwrap().number;
+        let step =
+            tracker.add_pending(&[Effect::<Session>::Persist(vec![], None)], None, now).unwrap().number;
         let machine = Box::new(Session::new(address.clone()));
         let snapshot = EntitySnapshot { machine, tracker, old_holders: vec![] };
         replicas.insert(Incarnation(1), (Epoch(1), 5), address.clone(), snapshot);

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use jid::BareJid;
 use muster_cluster::{Incarnation, hash64};
 use muster_proto::machine::{Effect, Input, Machine, SessionId, SocketId, StanzaKey, ToSocket};
 use muster_proto::session::SmEvent;
@@ -242,8 +243,44 @@ pub fn inherited_key<M: Machine>(
         .filter(|_| delivery.origin.is_some() && !delivery.is_request && effects.iter().any(is_of_client))
 }
 
+/// The kind of the entity that has run a step.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender {
+    /// The entity is an account.
+    pub is_account: bool,
+    /// The entity is a component or another server.
+    pub shares_connections: bool,
+}
+
+/// Whether the input of a replicated step stays unsafe until the pending effects are safe. Otherwise the replica alone protects them.
+/// `key` is the [`inherited_key`] of the effects. `is_local` tells whether this server has an address.
+///
+/// The input waits for each message that the receiver may store, because both copies of the step can be lost.
+/// A request waits too, so that a slow receiver slows its sender.
+pub fn awaits_effects<M: Machine>(
+    sender: Sender,
+    delivery: &DeliveryContext,
+    (key, effects): (Option<IdempotencyKey>, &[Effect<M>]),
+    is_local: impl Fn(&BareJid) -> bool,
+) -> bool {
+    let awaits_receiver = |effect: &Effect<M>| {
+        let Effect::Route(stanza) = effect else { return false };
+        match stanza.kind {
+            Kind::Message(MessageType::Error) => stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare())),
+            // A request of the API waits for the decision of the receiver.
+            Kind::Message(_) if sender.is_account && stanza.trace.is_awaited() => true,
+            Kind::Message(MessageType::Chat | MessageType::Normal) => true,
+            Kind::Message(MessageType::Groupchat) if sender.is_account => true,
+            // A component or another server sends for many users, so a slow receiver must slow all its stanzas.
+            _ => sender.shares_connections && !stanza.is_answer(),
+        }
+    };
+
+    key.is_some() || effects.iter().any(awaits_receiver) || passes_set_request_on(delivery, effects)
+}
+
 /// Whether the step of a connection's request routes a `set` request.
-pub fn passes_set_request_on<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
+fn passes_set_request_on<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
     delivery.is_request
         && effects
             .iter()

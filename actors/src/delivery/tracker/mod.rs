@@ -300,22 +300,24 @@ impl DeliveryTracker {
         IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
     }
 
-    /// The key of a client's input, with a watermark that passes no pending effects of its source. A former owner can have left such effects.
-    pub fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
-        let oldest = self.all_pending.iter().filter_map(|it| it.key).find(|it| it.source == key.source);
+    /// The key of an input, with a watermark that passes no pending effects of its source, up to the number `last_inherited`.
+    pub fn limit_watermark(&self, key: IdempotencyKey, last_inherited: u32) -> IdempotencyKey {
+        let inherited = self.all_pending.iter().take_while(|it| !is_ahead(it.number, last_inherited));
+        let oldest = inherited.filter_map(|it| it.key).find(|it| it.source == key.source);
         match oldest {
             Some(oldest) if is_ahead(key.watermark(), oldest.number) => key.with_watermark(oldest.number),
             _ => key,
         }
     }
 
-    /// Records the effects of a step, if any of them must survive.
+    /// Records the effects of a step, if any of them must survive. `key` becomes [`PendingEffects::key`].
     pub fn add_pending<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
+        key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
-        self.add_items(effects.iter().filter_map(Item::of).collect(), effects, now)
+        self.add_items(effects.iter().filter_map(Item::of).collect(), effects, key, now)
     }
 
     /// As [`Self::add_pending`], for a step that has changed only the record of an open request. It omits the data of the request's writes.
@@ -324,25 +326,27 @@ impl DeliveryTracker {
     pub fn add_pending_of_request<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
+        key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
         let item = |effect: &Effect<M>| match effect {
             Effect::Store(..) => Some(Item::Store(Vec::new())),
             other => Item::of(other),
         };
-        self.add_items(effects.iter().filter_map(item).collect(), effects, now)
+        self.add_items(effects.iter().filter_map(item).collect(), effects, key, now)
     }
 
     fn add_items<M: Machine>(
         &mut self,
         items: Vec<Item>,
         effects: &[Effect<M>],
+        key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
         }
-        let mut pending = self.push(items, now);
+        let mut pending = self.push(items, key, now);
         let lists = effects.iter().filter_map(|effect| match effect {
             Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
             _ => None,
@@ -353,23 +357,14 @@ impl DeliveryTracker {
         Some(pending)
     }
 
-    /// Sets [`PendingEffects::key`] of the effects that were just added, and of their copy for the backup node.
-    pub fn set_key(&mut self, added: &mut PendingEffects, key: Option<IdempotencyKey>) {
-        debug_assert_eq!(added.number, self.last);
-        added.key = key;
-        if let Some(kept) = self.all_pending.back_mut() {
-            kept.key = key;
-        }
-    }
-
     /// Records an open request.
     pub fn add_request(&mut self, request: OpenRequest, now: ClusterTime) -> PendingEffects {
-        self.push(vec![Item::Request(Box::new(request))], now)
+        self.push(vec![Item::Request(Box::new(request))], None, now)
     }
 
-    fn push(&mut self, items: Vec<Item>, now: ClusterTime) -> PendingEffects {
+    fn push(&mut self, items: Vec<Item>, key: Option<IdempotencyKey>, now: ClusterTime) -> PendingEffects {
         self.last = self.last.wrapping_add(simulation::sequence_step());
-        let pending = PendingEffects { number: self.last, at: seconds(now), key: None, items };
+        let pending = PendingEffects { number: self.last, at: seconds(now), key, items };
         self.all_pending.push_back(pending.clone());
         pending
     }
@@ -754,9 +749,9 @@ mod tests {
     fn a_pending_step_is_new_after_any_number_of_later_ones() {
         let mut sender = DeliveryTracker::new(NOW, 1);
         let mut receiver = DeliveryTracker::default();
-        let late = sender.push(vec![], NOW).number;
+        let late = sender.push(vec![], None, NOW).number;
         for _ in 0..1_000 {
-            let number = sender.push(vec![], NOW).number;
+            let number = sender.push(vec![], None, NOW).number;
             assert!(!receiver.record(sender.key_of(7, number), NOW));
             sender.done(number);
         }
@@ -783,7 +778,7 @@ mod tests {
         let message = Item::Route(Stanza::message(MessageType::Chat));
         let write = Item::Store(vec![Write::Remove(query().key().clone())]);
         let mut tracker = DeliveryTracker::default();
-        let number = tracker.push(vec![write, message.clone()], NOW).number;
+        let number = tracker.push(vec![write, message.clone()], None, NOW).number;
 
         tracker.done(writes_of(number));
 
@@ -833,7 +828,7 @@ mod tests {
         for number in 1..=3 {
             let seen = Some(key(1, number));
             owner.record(key(1, number), NOW);
-            let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
+            let pending = owner.add_pending(&[route("romeo"), route("juliet")], None, NOW);
             copy.apply(
                 TrackerDelta { seen, pending, done: std::mem::take(&mut done), ..TrackerDelta::default() },
                 NOW,
@@ -846,7 +841,7 @@ mod tests {
         assert!(owner.is_settled() && !copy.is_settled());
         assert!(
             owner
-                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], NOW)
+                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], None, NOW)
                 .is_none()
         );
     }
@@ -856,16 +851,16 @@ mod tests {
     }
 
     #[test]
-    fn the_watermark_of_a_client_does_not_pass_its_pending_message() {
+    fn a_watermark_does_not_pass_the_pending_effects_of_a_former_owner() {
         let key = |source, number| IdempotencyKey::from_parts(source, number).with_watermark(number);
         let mut tracker = DeliveryTracker::new(NOW, 1);
-        let mut pending = tracker.push(vec![Item::Route(Stanza::message(MessageType::Chat))], NOW);
-        tracker.set_key(&mut pending, Some(key(7, 5)));
+        let inherited = tracker.push(vec![], Some(key(7, 5)), NOW).number;
+        tracker.push(vec![], Some(key(8, 5)), NOW);
 
-        assert_eq!(tracker.limit_watermark(key(7, 500)).watermark(), 5);
-        assert_eq!(tracker.limit_watermark(key(8, 500)).watermark(), 500);
+        assert_eq!(tracker.limit_watermark(key(7, 500), inherited).watermark(), 5);
+        assert_eq!(tracker.limit_watermark(key(8, 500), inherited).watermark(), 500);
 
-        tracker.done(pending.number);
-        assert_eq!(tracker.limit_watermark(key(7, 500)).watermark(), 500);
+        tracker.done(inherited);
+        assert_eq!(tracker.limit_watermark(key(7, 500), inherited).watermark(), 500);
     }
 }

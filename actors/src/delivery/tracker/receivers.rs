@@ -149,7 +149,7 @@ mod tests {
                 to.insert(999 - step * 31, jid(1_000 + step));
             }
             let effect = Effect::<Room>::Fanout { stanza: stanza.clone(), to: to.clone() };
-            let pending = owner.add_pending(&[effect], now);
+            let pending = owner.add_pending(&[effect], None, now);
             assert!(step == 0 || encoded_len(&pending) < 100);
             let number = pending.as_ref().unwrap().number;
             replica.apply(TrackerDelta { pending, ..TrackerDelta::default() }, now);
