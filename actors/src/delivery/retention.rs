@@ -1,10 +1,12 @@
 //! The time for which a receiver remembers a silent source of inputs.
 //!
 //! A client can repeat its stanzas for as long as it can resume. A fault delays repetitions, so its duration is added.
+//! The sender can be on any node, so the fault of any member counts.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use muster_cluster::{GossipReport, LinkStatus, MemberStatus};
 use parking_lot::Mutex;
 
 /// The shortest retention, in seconds. A node repeats an unconfirmed message at least twice in this time.
@@ -18,6 +20,20 @@ const UPDATE_SECONDS_MAX: u32 = 2;
 pub fn key_retention_seconds(resume_seconds_max: u64) -> u32 {
     let for_clients = resume_seconds_max.saturating_add(RESUMPTION_SECONDS);
     u32::try_from(for_clients).unwrap_or(u32::MAX).max(RETENTION_SECONDS_MIN)
+}
+
+/// Whether this member can have messages that it or its successor will repeat after a fault.
+///
+/// That holds while it is silent, lacks a link, or waits for slots. A silent member stays in the view for as long as the store fails.
+pub fn delays_repetitions(status: &MemberStatus) -> bool {
+    let has_fault = |report: &GossipReport| {
+        report.alive
+            && report.incarnation == status.member.incarnation
+            && (report.missing > 0 || report.load.arriving > 0)
+    };
+
+    status.member.is_active()
+        && (status.link == LinkStatus::Lost || status.gossip.as_ref().is_some_and(has_fault))
 }
 
 /// The retention of idempotency keys on one node.
@@ -43,7 +59,7 @@ impl KeyRetention {
         self.seconds.load(Ordering::Relaxed).max(RETENTION_SECONDS_MIN)
     }
 
-    /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease or a handover.
+    /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease, a handover or a member.
     pub fn update(&self, now: u32, resume_seconds_max: u64, has_fault: bool) {
         let mut history = self.history.lock();
         history.resume_seconds_max = history.resume_seconds_max.max(resume_seconds_max);

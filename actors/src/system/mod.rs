@@ -55,6 +55,7 @@ use crate::connection::registry::SocketRegistry;
 use crate::connection::relay::ScramHashes;
 use crate::connection::{AcceptedStream, Connection};
 use crate::context::{ContextParts, NodeContext};
+use crate::delivery::retention::delays_repetitions;
 use crate::delivery::tracker::seconds;
 use crate::dispatcher::Dispatcher;
 use crate::message::NodeMessage;
@@ -581,8 +582,10 @@ impl System {
             .member_of(self.cluster.incarnation())
             .is_some_and(|member| member.is_active())
         {
-            let has_fault =
-                context.store_outage.is_ongoing() || context.is_fenced() || context.handovers.has_moves();
+            let has_fault = context.store_outage.is_ongoing()
+                || context.is_fenced()
+                || context.handovers.has_moves()
+                || self.cluster.status().members.iter().any(delays_repetitions);
             let resume_seconds_max = context.options.load().limits.resume_seconds_max;
             context.deliveries.retention.update(seconds(context.now()), resume_seconds_max, has_fault);
         }

@@ -322,11 +322,15 @@ impl Restore<'_> {
         decoded.await.unwrap_or_default()
     }
 
-    fn start_entity(&self, SnapshotName { kind, address }: &SnapshotName, snapshot: EntitySnapshot) {
+    fn start_entity(&self, SnapshotName { kind, address }: &SnapshotName, mut snapshot: EntitySnapshot) {
         // If this node was removed meanwhile, the next owner has found no snapshot and has started without it.
         let registry = self.context.kinds.get(*kind).filter(|_| self.context.membership.me() == self.me);
         let (Some(registry), slot) = (registry, slot_of(address)) else { return };
         reached!("entity-is-restored-from-store");
+        if let Some(stopped_at) = self.stops.values().map(|stop| stop.time).max() {
+            snapshot.tracker.exclude_downtime(self.context.now().since(stopped_at));
+        }
+
         let nodes = BTreeSet::from_iter(snapshot.machine.socket_nodes());
         registry.adopt(slot, address, snapshot);
         registry.call_if_running(slot, address, Call::Resume);

@@ -434,6 +434,15 @@ impl DeliveryTracker {
         }
     }
 
+    /// Excludes the time in which no node ran from the silence of each source. The restored entities still repeat their effects.
+    pub fn exclude_downtime(&mut self, downtime: Duration) {
+        let seconds = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
+        let further = self.large.iter_mut().flat_map(|large| large.sources.values_mut());
+        for source in self.sources.iter_mut().chain(further) {
+            source.at = source.at.saturating_add(seconds);
+        }
+    }
+
     /// The time of the last recorded input, in seconds.
     pub fn last_input_at(&self) -> Option<u32> {
         let all = self.sources.iter().chain(self.large.iter().flat_map(|large| large.sources.values()));
@@ -674,6 +683,20 @@ mod tests {
         );
         assert_eq!(tracker.shrink(after(SILENT_SECONDS + 1)), None);
         assert!(tracker.contains(key(19, 1)) && tracker.sources.capacity() == 1);
+    }
+
+    #[test]
+    fn a_source_is_not_silent_while_no_node_runs() {
+        let after = |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        let mut tracker = DeliveryTracker::default();
+        assert!((0..20).all(|source| !tracker.record(key(source, 1), NOW)));
+
+        tracker.exclude_downtime(Duration::from_secs(3_600));
+
+        tracker.shrink(after(3_600 + SILENT_SECONDS));
+        assert!(tracker.contains(key(0, 1)));
+        tracker.shrink(after(3_601 + SILENT_SECONDS));
+        assert!(!tracker.contains(key(0, 1)));
     }
 
     #[test]
