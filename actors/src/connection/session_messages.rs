@@ -76,7 +76,7 @@ impl Socket {
 
     pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         let message = match message {
-            ToSocket::KeyedStanza(key, stanza) if self.record_written(key, &stanza) => {
+            ToSocket::KeyedStanza(key, _) if self.record_written(key) => {
                 return crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
             }
             ToSocket::KeyedStanza(_, stanza) => ToSocket::Stanza(stanza),

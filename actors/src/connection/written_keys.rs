@@ -4,11 +4,9 @@
 //! stanza again. Only the socket knows of the first copy, so it drops the second.
 
 use muster_proto::machine::StanzaKey;
-use muster_proto::stanza::Stanza;
 
 use super::Socket;
 use crate::delivery::completion::IdempotencyKey;
-use crate::delivery::input::is_response;
 use crate::delivery::tracker::{DeliveryTracker, TrackerTime, seconds};
 
 /// Two sets of keys, each with the limits of a tracker.
@@ -25,7 +23,7 @@ pub(super) struct WrittenKeys {
 
 impl WrittenKeys {
     /// Records a key. Returns whether another owner, or an earlier run of a request, has sent its stanza.
-    fn record(&mut self, key: StanzaKey, is_response: bool, time: TrackerTime) -> bool {
+    fn record(&mut self, key: StanzaKey, time: TrackerTime) -> bool {
         let failovers = key.failovers;
         let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.watermark);
         let is_repeated = failovers == StanzaKey::REPEATED;
@@ -35,8 +33,7 @@ impl WrittenKeys {
         // The last stanzas of a dead owner can arrive after the first ones of its successor.
         let is_late = is_repeated || failovers < self.failovers;
         let others = if is_late { &self.all } else { &self.before_failover };
-        // Many responses can overtake a slow one.
-        let is_duplicate = others.contains(key) && !(is_response && others.is_confirmed(key));
+        let is_duplicate = others.contains(key);
         if is_late {
             self.before_failover.record(key, time);
         }
@@ -47,11 +44,11 @@ impl WrittenKeys {
 
 impl Socket {
     /// Records a stanza for the client. Returns whether the client has got it before.
-    pub(super) fn record_written(&mut self, key: StanzaKey, stanza: &Stanza) -> bool {
+    pub(super) fn record_written(&mut self, key: StanzaKey) -> bool {
         let time = self.context.tracker_time();
         let written = self.written.get_or_insert_default();
         written.last_write = seconds(time.now);
-        written.record(key, is_response(stanza), time)
+        written.record(key, time)
     }
 
     /// Frees the keys when no sender can repeat their inputs any more.
@@ -71,13 +68,26 @@ mod tests {
             TrackerTime { now: Default::default(), retention_seconds: 660, fans_out: false },
         );
         let key = |failovers, number| StanzaKey { source: 1, number, watermark: number, failovers };
-        let mut record = |(failovers, number)| keys.record(key(failovers, number), false, time);
+        let mut record = |(failovers, number)| keys.record(key(failovers, number), time);
         assert_eq!([(0, 1), (0, 100), (0, 100), (0, 2)].map(&mut record), [false; 4], "one owner");
         assert_eq!([(1, 1), (1, 100), (1, 101), (1, 101)].map(&mut record), [true, true, false, false]);
         assert_eq!([(0, 101), (0, 102), (1, 102)].map(&mut record), [true, false, true], "late stanzas");
         assert_eq!([(2, 101), (2, 103)].map(&mut record), [true, false], "a second failover");
         let repeated = [(StanzaKey::REPEATED, 103), (StanzaKey::REPEATED, 104), (2, 104)];
         assert_eq!(repeated.map(&mut record), [true, false, true], "a repetition without a failover");
-        assert!(!keys.record(key(2, 3), true, time), "a slow response");
+    }
+
+    #[test]
+    fn the_watermark_tells_a_slow_response_from_a_repeated_one() {
+        let time = TrackerTime::from(muster_proto::machine::ClusterTime::default());
+        let key =
+            |number, watermark| StanzaKey { source: 1, number, watermark, failovers: StanzaKey::REPEATED };
+        let mut keys = WrittenKeys::default();
+
+        assert!(!keys.record(key(500, 1), time));
+        assert!(!keys.record(key(1, 1), time), "many responses have overtaken this one");
+
+        assert!(!keys.record(key(501, 501), time));
+        assert!(keys.record(key(1, 1), time), "a replica has not learned of the confirmation");
     }
 }
