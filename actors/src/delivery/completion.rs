@@ -4,9 +4,11 @@
 //! that changes its machine settles the completion after the backup has the changes and the pending effects.
 //! Writes to the store and messages to people and rooms always keep the completion open, because all nodes can die at once.
 //!
-//! Whether a step changes its machine must depend on its input alone: the idempotency keys of its effects differ between the two cases.
-//! A client's message is the exception, because it [keeps the key of its input](super::exactly_once::inherited_key) in both cases.
-//! A refused message is recorded as a change, too. Otherwise its repetition could reach a later session of the client.
+//! The effects of a step without changes derive their idempotency keys from the input. Those of a replicated step get keys of the tracker.
+//! A repetition can meet other state, and change the machine although its first attempt did not. Two rules keep the keys equal:
+//!
+//! 1. A step that passes its input on or answers a query [keeps the key of the input](super::exactly_once::inherited_key) in both cases.
+//! 2. A step that refuses a message or a change is [always replicated](super::exactly_once::must_replicate). So no repetition runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,6 +115,18 @@ fn mix(one: u64, other: u64) -> u64 {
     hash64([one, other].map(u64::to_be_bytes).as_flattened())
 }
 
+/// The purpose of a routed input, as far as the keys of its effects depend on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RoutedInput {
+    /// The entity answers the stanza or passes it on, usually without a change.
+    Passing,
+    /// A `set` request to the entity.
+    Change,
+    /// Any other input.
+    #[default]
+    Other,
+}
+
 /// The context that accompanies an input.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryContext {
@@ -135,6 +149,8 @@ pub struct DeliveryContext {
     pub is_request: bool,
     /// That request only reads, so it can run again if its response is lost.
     pub is_query: bool,
+    /// The purpose of an input from another entity, node or site. The effects of the input do not inherit this.
+    pub routed: RoutedInput,
     /// An earlier step of the input has routed a response.
     pub has_responded: bool,
     /// A former owner has begun that request.

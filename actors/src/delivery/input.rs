@@ -114,6 +114,12 @@ pub fn is_response(stanza: &Stanza) -> bool {
     matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
 }
 
+/// Whether the stanza is a private message or a request of one client or occupant.
+pub fn is_direct(stanza: &Stanza) -> bool {
+    (matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal)) || stanza.is_request())
+        && stanza.from.as_ref().is_some_and(|from| from.is_full())
+}
+
 /// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,
 /// an answer, a notification, a result from an archive, or a copy that a room sends.
 pub fn must_be_delivered(stanza: &Stanza) -> bool {

@@ -91,7 +91,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Handles an input that no socket has numbered.
-    fn handle_routed(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+    fn handle_routed(&mut self, input: Input, mut delivery: DeliveryContext, ctx: &mut Context<Self>) {
         let Some(key) = delivery.key else { return self.feed(input, delivery, true, ctx) };
         self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
         self.verify_source(&input, key);
@@ -101,13 +101,16 @@ impl<M: EntityKind> EntityActor<M> {
             _ => false,
         };
         let time = tracker_time::<M>(&self.context);
-        let owner = input::stanza(&input)
-            .is_some_and(|it| self.may_pass_on(it))
-            .then(|| self.context.membership.me());
+        let passing = input::stanza(&input).filter(|it| self.may_pass_on(it));
+        let owner = passing.map(|_| self.context.membership.me());
         let (treatment, record) =
             exactly_once::treat_routed(key, owner, (&self.tracker, time), is_new_attempt);
         record.into_iter().for_each(|key| _ = self.tracker.record(key, time));
         if treatment != Treatment::Skip {
+            if let Some(stanza) = passing {
+                delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
+                delivery.key = Some(self.limit_watermark(key));
+            }
             return self.feed(input, delivery, true, ctx);
         }
         crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);

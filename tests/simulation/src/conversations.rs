@@ -18,6 +18,7 @@ mod overload;
 mod partitions;
 mod passes;
 mod pubsub;
+mod repetitions;
 mod replication;
 mod requests;
 mod restarts;

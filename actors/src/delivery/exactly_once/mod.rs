@@ -12,10 +12,10 @@ use muster_proto::machine::{Effect, Input, Machine, SessionId, SocketId, StanzaK
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 
-use super::completion::{DeliveryContext, IdempotencyKey};
+use super::completion::{DeliveryContext, IdempotencyKey, RoutedInput};
 use super::input::{self, ClientInput, is_response};
 use super::key_source::KeySource;
-use super::tracker::{DeliveryTracker, Item, TrackerTime};
+use super::tracker::{DeliveryTracker, Item, Sequence, TrackerTime};
 
 /// The number of names that [`EffectNumbering`] searches linearly.
 const LINEAR_NAMES_MAX: usize = 256;
@@ -125,6 +125,18 @@ pub fn treat_routed(
     (treatment(record.is_none_or(|key| tracker.contains_at(key, now)), is_new_attempt), record)
 }
 
+/// Classifies a routed stanza whose step can have effects without a change.
+pub fn routed_input(stanza: &Stanza, is_account: bool) -> RoutedInput {
+    let is_for_resource = stanza.to.as_ref().is_some_and(|to| to.is_full());
+    match stanza.kind {
+        Kind::Iq(IqType::Set) if !is_for_resource => RoutedInput::Change,
+        // An account passes these to a socket, for which they always have the key of the input.
+        Kind::Iq(_) if is_account && is_for_resource => RoutedInput::Other,
+        Kind::Iq(_) | Kind::Message(_) => RoutedInput::Passing,
+        Kind::Presence(_) => RoutedInput::Other,
+    }
+}
+
 fn treatment(is_known: bool, runs_again: impl FnOnce() -> bool) -> Treatment {
     match is_known {
         false => Treatment::Run,
@@ -223,10 +235,10 @@ pub fn step_key<M: Machine>(
     Some(if is_settled { key.derive(KeySource::Settled) } else { key })
 }
 
-/// The key of the input, if the step routes a client's message. The effects derive their keys from it, even if the step is replicated.
+/// The key of the input, if the step passes that input on or answers it. The effects derive their keys from it, even if the step is replicated.
 ///
-/// The first attempt may have changed nothing, for example because no other device had enabled carbons yet. Its message had this key.
-/// The input must stay unsafe until the effects are safe, so that its watermark does not pass them.
+/// The first attempt may have changed nothing, for example before another device enabled carbons, or before a rule removed an occupant.
+/// Its effects had this key. The input must stay unsafe until the effects are safe, so that its watermark does not pass them.
 pub fn inherited_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -237,10 +249,20 @@ pub fn inherited_key<M: Machine>(
             && stanza.from.as_ref().is_some_and(|from| from.is_full())
             && !stanza.is_answer()
     };
+    let is_passed_on_or_response = |effect: &Effect<M>| match effect {
+        Effect::Route(stanza) | Effect::Fanout { stanza, .. } => {
+            input::is_direct(stanza) || is_response(stanza)
+        }
+        _ => false,
+    };
 
-    delivery
-        .key
-        .filter(|_| delivery.origin.is_some() && !delivery.is_request && effects.iter().any(is_of_client))
+    delivery.key.filter(|_| match delivery.routed {
+        RoutedInput::Passing => delivery.replies == 0 && effects.iter().any(is_passed_on_or_response),
+        RoutedInput::Change => false,
+        RoutedInput::Other => {
+            delivery.origin.is_some() && !delivery.is_request && effects.iter().any(is_of_client)
+        }
+    })
 }
 
 /// The kind of the entity that has run a step.
@@ -290,7 +312,7 @@ fn passes_set_request_on<M: Machine>(delivery: &DeliveryContext, effects: &[Effe
 /// Whether a step without changes must be replicated. `exists`: the address exists. Others get no replica for a refusal.
 ///
 /// A socket does not repeat an answered request, so only the replica can repeat the effects beside the response.
-/// The next owner could deliver a refused message after all, for example when its sender is no longer blocked.
+/// The next owner could accept a refused message or change after all, for example when its sender is no longer blocked.
 /// Its flow control could defer a repeated `set` request to another address. That request would get a new key, and run twice.
 pub fn must_replicate<M: Machine>(
     delivery: &DeliveryContext,
@@ -301,6 +323,7 @@ pub fn must_replicate<M: Machine>(
         Item::receiver_of(effect).is_some() || matches!(effect, Effect::Store(..) | Effect::Persist(..))
     };
     let is_refusal = |effect: &Effect<M>| match effect {
+        Effect::Route(it) if it.kind == Kind::Iq(IqType::Error) => delivery.routed == RoutedInput::Change,
         Effect::Route(it) | Effect::Socket(_, ToSocket::Stanza(it)) => {
             it.kind == Kind::Message(MessageType::Error)
         }
@@ -349,9 +372,14 @@ pub struct EffectNumbering {
 
 impl EffectNumbering {
     /// The source of the next effect of an entity for this receiver.
-    pub fn next(&mut self, entity: u64, delivery: &DeliveryContext, receiver: Option<&str>) -> KeySource {
+    pub fn next(
+        &mut self,
+        entity: u64,
+        delivery: &DeliveryContext,
+        receiver: Option<Sequence<'_>>,
+    ) -> KeySource {
         let receiver = receiver.filter(|_| delivery.key.is_some());
-        let name = receiver.map_or(0, |receiver| self.count(hash64(receiver.as_bytes())));
+        let name = receiver.map_or(0, |receiver| self.count(receiver.name()));
         KeySource::Effect { actor: entity, name }
     }
 

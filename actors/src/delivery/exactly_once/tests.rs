@@ -17,6 +17,7 @@ const GET: &str = "<iq type='get' id='1'><ping xmlns='urn:xmpp:ping'/></iq>";
 const SET: &str = "<iq type='set' id='1'><query xmlns='jabber:iq:roster'/></iq>";
 const RESULT: &str = "<iq type='result' id='1' to='juliet@capulet.lit/balcony'/>";
 const CHAT: &str = "<message type='chat' to='romeo@capulet.lit'/>";
+const PRIVATE: &str = "<message type='chat' from='hall@conference.capulet.lit/J' to='romeo@capulet.lit/r'/>";
 const GROUPCHAT: &str = "<message type='groupchat' to='hall@conference.capulet.lit'/>";
 
 fn stanza(xml: &str) -> Stanza {
@@ -37,6 +38,10 @@ fn routed(replies: u32) -> DeliveryContext {
     DeliveryContext { replies, ..DeliveryContext::new(Completion::default(), Some(KEY)) }
 }
 
+fn routed_as(input: RoutedInput, replies: u32) -> DeliveryContext {
+    DeliveryContext { routed: input, ..routed(replies) }
+}
+
 fn request(replies: u32) -> DeliveryContext {
     DeliveryContext { is_request: true, ..routed(replies) }
 }
@@ -48,6 +53,10 @@ fn effects(names: &str) -> Vec<Effect<Session>> {
         "response" => Effect::Socket(SOCKET, ToSocket::Stanza(stanza(RESULT))),
         "message" => Effect::Route(stanza(CHAT)),
         "refusal" => Effect::Route(stanza("<message type='error' to='romeo@capulet.lit'/>")),
+        "private" => Effect::Route(stanza(PRIVATE)),
+        "presence" => Effect::Route(stanza("<presence to='romeo@capulet.lit/r'/>")),
+        "routed-response" => Effect::Route(stanza(RESULT)),
+        "error" => Effect::Route(stanza("<iq type='error' id='1' to='romeo@capulet.lit/r'/>")),
         "store" => Effect::Store(vec![], Box::new(|_, _, _| {})),
         "persist" => Effect::Persist(vec![], None),
         other => panic!("{other} is no effect"),
@@ -257,9 +266,38 @@ fn a_step_without_changes_is_replicated_if_no_repetition_has_its_effects() {
         (routed(0), "message refusal", true, true),
         (routed(0), "refusal", false, false),
         (DeliveryContext::default(), "refusal", true, false),
+        (routed_as(RoutedInput::Change, 1), "error", true, true),
+        (routed_as(RoutedInput::Change, 0), "routed-response", true, false),
+        (routed_as(RoutedInput::Passing, 0), "error", true, false),
     ] {
         assert_eq!(must_replicate(&delivery, &effects(names), || exists), expected, "{names} {delivery:?}");
     }
+}
+
+#[test]
+fn a_replicated_step_keeps_the_key_of_an_input_that_it_passes_on_or_answers() {
+    use RoutedInput::{Change, Other, Passing};
+    for (delivery, names, expected) in [
+        (DeliveryContext { origin: Some((SOCKET, 1)), ..routed(0) }, "private", Some(KEY)),
+        (routed_as(Passing, 0), "presence private", Some(KEY)),
+        (routed_as(Passing, 0), "routed-response", Some(KEY)),
+        (routed_as(Passing, 0), "presence", None),
+        (routed_as(Passing, 1), "private", None),
+        (routed_as(Change, 0), "routed-response", None),
+        (routed_as(Other, 0), "private", None),
+    ] {
+        assert_eq!(inherited_key(&delivery, &effects(names)), expected, "{names} {delivery:?}");
+    }
+}
+
+#[test]
+fn a_further_presence_does_not_take_the_key_of_a_private_message() {
+    let sources = |names| {
+        let mut numbering = EffectNumbering::default();
+        Vec::from_iter(effects(names).iter().map(|it| numbering.next(7, &routed(0), Item::receiver_of(it))))
+    };
+
+    assert_eq!(sources("presence private")[1], sources("private")[0]);
 }
 
 #[test]
@@ -314,9 +352,12 @@ fn an_effect_is_numbered_among_those_for_its_receiver() {
         ] {
             let mut names = EffectNumbering::default();
             let earlier = (0..others).map(|it| it.to_string()).chain(["a".into()]);
-            earlier.clone().chain(earlier).for_each(|it| _ = names.next(7, &delivery, Some(&it)));
+            earlier
+                .clone()
+                .chain(earlier)
+                .for_each(|it| _ = names.next(7, &delivery, Some(Sequence::to(&it))));
             assert_eq!(
-                names.next(7, &delivery, receiver),
+                names.next(7, &delivery, receiver.map(Sequence::to)),
                 KeySource::Effect { actor: 7, name },
                 "{others} {receiver:?}"
             );

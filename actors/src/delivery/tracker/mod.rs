@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{HandledNumbers, Incarnation, simulation};
+use muster_cluster::{HandledNumbers, Incarnation, hash64, simulation};
 use muster_proto::machine::{
     ClusterTime, Effect, Machine, OpenRequest, Order, SocketId, StanzaKey, ToSocket,
 };
 use muster_proto::session::unreplicated::Client;
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
+use muster_proto::stanza::{Facts, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use self::receivers::ReceiverLog;
 pub use self::receivers::{Difference, is_long};
 use crate::delivery::completion::{ADJACENT_SOURCES, IdempotencyKey};
+use crate::delivery::input::{is_direct, is_response};
 use crate::delivery::key_source::KeySource;
 use crate::delivery::retention::RETENTION_SECONDS_MIN;
 use crate::runtime::sabotage;
@@ -205,11 +206,34 @@ pub struct TrackerDelta {
     pub copies: Option<Option<Box<CopyHolders>>>,
 }
 
-/// The name under which a routed stanza is numbered. A response keeps its number if a repeated query finds more results.
-fn sequence_of(stanza: &Stanza) -> Option<&str> {
-    match stanza.kind {
-        Kind::Iq(IqType::Result | IqType::Error) => Some("/response"),
-        _ => stanza.to.as_ref().map(|to| to.as_str()),
+/// The effects of a step that are numbered together, because they have the same receiver.
+#[derive(Clone, Copy)]
+pub struct Sequence<'a> {
+    receiver: &'a str,
+    /// Direct stanzas have their own numbers. A further effect of a repeated step, such as a presence, must not take their keys.
+    is_direct: bool,
+}
+
+impl<'a> Sequence<'a> {
+    /// The sequence for this receiver.
+    pub fn to(receiver: &'a str) -> Self {
+        Self { receiver, is_direct: false }
+    }
+
+    /// The sequence of a routed stanza. A response keeps its number if a repeated query finds more results.
+    fn of(stanza: &'a Stanza) -> Option<Self> {
+        let receiver = if is_response(stanza) { "/response" } else { stanza.to.as_ref()?.as_str() };
+        Some(Self { receiver, is_direct: is_direct(stanza) })
+    }
+
+    fn of_fanout(stanza: &Stanza) -> Self {
+        Self { receiver: "", is_direct: is_direct(stanza) }
+    }
+
+    /// The name of the first effect.
+    pub fn name(self) -> u64 {
+        let name = hash64(self.receiver.as_bytes());
+        if self.is_direct { !name } else { name }
     }
 }
 
@@ -232,11 +256,11 @@ impl Item {
     }
 
     /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
-    pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<&str> {
+    pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<Sequence<'_>> {
         match effect {
-            Effect::Route(stanza) => sequence_of(stanza),
-            Effect::Order(account, _) => Some(account.as_str()),
-            Effect::Fanout { .. } => Some(""),
+            Effect::Route(stanza) => Sequence::of(stanza),
+            Effect::Order(account, _) => Some(Sequence::to(account.as_str())),
+            Effect::Fanout { stanza, .. } => Some(Sequence::of_fanout(stanza)),
             Effect::Socket(..)
             | Effect::Query(..)
             | Effect::Store(..)
@@ -247,11 +271,11 @@ impl Item {
     }
 
     /// The receiver, as [`Item::receiver_of`].
-    pub fn receiver(&self) -> Option<&str> {
+    pub fn receiver(&self) -> Option<Sequence<'_>> {
         match self {
-            Self::Route(stanza) => sequence_of(stanza),
-            Self::Order(account, _) => Some(account.as_str()),
-            Self::Fanout(..) | Self::LongFanout(..) => Some(""),
+            Self::Route(stanza) => Sequence::of(stanza),
+            Self::Order(account, _) => Some(Sequence::to(account.as_str())),
+            Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => Some(Sequence::of_fanout(stanza)),
             Self::Store(_) | Self::Request(_) | Self::Response(..) => None,
         }
     }
@@ -716,7 +740,7 @@ mod tests {
         for round in 0..100_u8 {
             let (mut shared, mut separate) = (DeliveryTracker::default(), DeliveryTracker::default());
             for step in 0..100 {
-                let [source, number, action, ..] = muster_cluster::hash64(&[round, step]).to_be_bytes();
+                let [source, number, action, ..] = hash64(&[round, step]).to_be_bytes();
                 let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
                 let apply = |tracker: &mut DeliveryTracker, key| {
                     if action < 64 {
