@@ -360,18 +360,31 @@ impl Membership {
         self.is_register_up = true;
         self.load_at = now + POLL_EVERY;
         let view = view.unwrap_or_default();
-        if view.epoch >= self.view.epoch {
-            self.loaded = true;
-            self.lease.confirm_view(self.register_called_at);
-            if view != self.view {
-                self.adopt(view, false, now, out);
-            }
-        } else {
-            // The store has lost recent writes. This node writes the newest known view again.
-            let next = self.view.clone();
+        if let Some(next) = self.repair_of(&view) {
             out.push(Effect::Propose { expected: view.epoch, view: next.clone() });
-            self.call(Some(next), now);
+            return self.call(Some(next), now);
         }
+
+        self.loaded = true;
+        self.lease.confirm_view(self.register_called_at);
+        if view != self.view {
+            self.adopt(view, false, now, out);
+        }
+    }
+
+    /// The view that must replace the stored one, if the store has lost recent writes. It has the newest known members.
+    ///
+    /// A starting node can have continued the outdated view, and joins again afterwards. Only a node that is in both views
+    /// replaces the other one, so two nodes that do not know each other never overwrite their views in turn.
+    fn repair_of(&self, stored: &View) -> Option<View> {
+        if stored.epoch < self.view.epoch {
+            return Some(self.view.clone());
+        }
+
+        let is_fork = stored.members != self.view.members
+            && stored.member_of(self.me.incarnation).is_some()
+            && self.view.is_forked_by_new_nodes(stored);
+        is_fork.then(|| self.view.continued_beyond(stored.epoch))
     }
 
     fn proposed(&mut self, agreed: bool, now: Duration, out: &mut Vec<Effect>) {

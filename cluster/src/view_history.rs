@@ -44,6 +44,30 @@ impl View {
             identity: self.identity.clone(),
         })
     }
+
+    /// Whether `other` continues an older view than this one, and has changed only nodes that this view does not know.
+    /// Such nodes have started just after the store lost the views in between.
+    pub(crate) fn is_forked_by_new_nodes(&self, other: &View) -> bool {
+        let history = |view: &View| std::iter::successors(Some(view.clone()), View::before);
+        let theirs = history(other).skip_while(|view| view.epoch > self.epoch);
+        let mut pairs = history(self).zip(theirs).take_while(|(ours, theirs)| ours.epoch == theirs.epoch);
+        let Some((common, _)) = pairs.find(|(ours, theirs)| ours.members == theirs.members) else {
+            return false;
+        };
+
+        let is_new_or_unchanged =
+            |m: &Member| self.member_of(m.incarnation).is_none() || common.members.contains(m);
+        common.epoch < self.epoch && other.members.iter().all(is_new_or_unchanged)
+    }
+
+    /// Continues this view without changes, until its epoch is above `epoch`.
+    pub(crate) fn continued_beyond(&self, epoch: Epoch) -> View {
+        let mut view = self.clone();
+        while view.epoch <= epoch {
+            view = view.next(view.members.clone());
+        }
+        view
+    }
 }
 
 #[cfg(test)]
@@ -80,6 +104,20 @@ mod tests {
         let known: Vec<View> = std::iter::successors(Some(last), View::before).collect();
         assert_eq!(known.len(), views.len() + 1, "and the one before all, which is empty");
         assert!(known.iter().zip(views.iter().rev()).all(|(known, view)| known == view));
+    }
+
+    #[test]
+    fn only_the_members_replace_a_fork_of_a_new_node() {
+        let up = |view: &View, incarnation| view.with_state(Incarnation(incarnation), State::Up).unwrap();
+        let stored = View::default().with(member("a", 1));
+        let lost = up(&stored, 1);
+        let fork = up(&stored.with(member("b", 2)), 2);
+        let repaired = lost.continued_beyond(fork.epoch);
+
+        assert!(lost.is_forked_by_new_nodes(&fork));
+        assert!(!fork.is_forked_by_new_nodes(&repaired), "the new node accepts the repair");
+        assert!(!stored.is_forked_by_new_nodes(&fork), "a later view is no fork");
+        assert_eq!((repaired.epoch, repaired.members), (fork.epoch.next(), lost.members));
     }
 
     #[test]

@@ -51,6 +51,12 @@ fn reach_after(seeds_min: u64, mark: &str, script: &Script) {
     assert_eq!(count, REACHING_HISTORIES, "too few of {SEEDS_MAX} histories reach {mark}");
 }
 
+/// The new node continues the outdated view before the members read the store again.
+#[test]
+fn a_node_that_joins_after_the_store_has_lost_a_view_ends_no_session() {
+    scenes_of(0..4, 2, &[(1_000, 1_000, Fault::RollBack(2)), (1_000, 1_000, Fault::Join)]);
+}
+
 /// An orderly stop loses nothing.
 #[test]
 fn a_drained_node_loses_no_session() {
