@@ -19,6 +19,7 @@ mod overload;
 mod partitions;
 mod passes;
 mod pubsub;
+mod repetitions;
 mod replication;
 mod requests;
 mod restarts;

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{HandledNumbers, Incarnation, simulation};
+use muster_cluster::{HandledNumbers, Incarnation, hash64, simulation};
 use muster_proto::machine::{
     ClusterTime, Effect, Machine, OpenRequest, Order, SocketId, StanzaKey, ToSocket,
 };
 use muster_proto::session::unreplicated::Client;
 use muster_proto::sm_queue::is_ahead;
-use muster_proto::stanza::{Facts, IqType, Kind, Stanza};
+use muster_proto::stanza::{Facts, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use self::receivers::ReceiverLog;
 pub use self::receivers::{Difference, is_long};
 use crate::delivery::completion::{ADJACENT_SOURCES, IdempotencyKey};
+use crate::delivery::input::{is_direct, is_response};
 use crate::delivery::key_source::KeySource;
 use crate::delivery::retention::RETENTION_SECONDS_MIN;
 use crate::runtime::sabotage;
@@ -205,11 +206,34 @@ pub struct TrackerDelta {
     pub copies: Option<Option<Box<CopyHolders>>>,
 }
 
-/// The name under which a routed stanza is numbered. A response keeps its number if a repeated query finds more results.
-fn sequence_of(stanza: &Stanza) -> Option<&str> {
-    match stanza.kind {
-        Kind::Iq(IqType::Result | IqType::Error) => Some("/response"),
-        _ => stanza.to.as_ref().map(|to| to.as_str()),
+/// The effects of a step that are numbered together, because they have the same receiver.
+#[derive(Clone, Copy)]
+pub struct Sequence<'a> {
+    receiver: &'a str,
+    /// Direct stanzas have their own numbers. A further effect of a repeated step, such as a presence, must not take their keys.
+    is_direct: bool,
+}
+
+impl<'a> Sequence<'a> {
+    /// The sequence for this receiver.
+    pub fn to(receiver: &'a str) -> Self {
+        Self { receiver, is_direct: false }
+    }
+
+    /// The sequence of a routed stanza. A response keeps its number if a repeated query finds more results.
+    fn of(stanza: &'a Stanza) -> Option<Self> {
+        let receiver = if is_response(stanza) { "/response" } else { stanza.to.as_ref()?.as_str() };
+        Some(Self { receiver, is_direct: is_direct(stanza) })
+    }
+
+    fn of_fanout(stanza: &Stanza) -> Self {
+        Self { receiver: "", is_direct: is_direct(stanza) }
+    }
+
+    /// The name of the first effect.
+    pub fn name(self) -> u64 {
+        let name = hash64(self.receiver.as_bytes());
+        if self.is_direct { !name } else { name }
     }
 }
 
@@ -232,11 +256,11 @@ impl Item {
     }
 
     /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
-    pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<&str> {
+    pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<Sequence<'_>> {
         match effect {
-            Effect::Route(stanza) => sequence_of(stanza),
-            Effect::Order(account, _) => Some(account.as_str()),
-            Effect::Fanout { .. } => Some(""),
+            Effect::Route(stanza) => Sequence::of(stanza),
+            Effect::Order(account, _) => Some(Sequence::to(account.as_str())),
+            Effect::Fanout { stanza, .. } => Some(Sequence::of_fanout(stanza)),
             Effect::Socket(..)
             | Effect::Query(..)
             | Effect::Store(..)
@@ -247,11 +271,11 @@ impl Item {
     }
 
     /// The receiver, as [`Item::receiver_of`].
-    pub fn receiver(&self) -> Option<&str> {
+    pub fn receiver(&self) -> Option<Sequence<'_>> {
         match self {
-            Self::Route(stanza) => sequence_of(stanza),
-            Self::Order(account, _) => Some(account.as_str()),
-            Self::Fanout(..) | Self::LongFanout(..) => Some(""),
+            Self::Route(stanza) => Sequence::of(stanza),
+            Self::Order(account, _) => Some(Sequence::to(account.as_str())),
+            Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => Some(Sequence::of_fanout(stanza)),
             Self::Store(_) | Self::Request(_) | Self::Response(..) => None,
         }
     }
@@ -300,22 +324,24 @@ impl DeliveryTracker {
         IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
     }
 
-    /// The key of a client's input, with a watermark that passes no pending effects of its source. A former owner can have left such effects.
-    pub fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
-        let oldest = self.all_pending.iter().filter_map(|it| it.key).find(|it| it.source == key.source);
+    /// The key of an input, with a watermark that passes no pending effects of its source, up to the number `last_inherited`.
+    pub fn limit_watermark(&self, key: IdempotencyKey, last_inherited: u32) -> IdempotencyKey {
+        let inherited = self.all_pending.iter().take_while(|it| !is_ahead(it.number, last_inherited));
+        let oldest = inherited.filter_map(|it| it.key).find(|it| it.source == key.source);
         match oldest {
             Some(oldest) if is_ahead(key.watermark(), oldest.number) => key.with_watermark(oldest.number),
             _ => key,
         }
     }
 
-    /// Records the effects of a step, if any of them must survive.
+    /// Records the effects of a step, if any of them must survive. `key` becomes [`PendingEffects::key`].
     pub fn add_pending<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
+        key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
-        self.add_items(effects.iter().filter_map(Item::of).collect(), effects, now)
+        self.add_items(effects.iter().filter_map(Item::of).collect(), effects, key, now)
     }
 
     /// As [`Self::add_pending`], for a step that has changed only the record of an open request. It omits the data of the request's writes.
@@ -324,25 +350,27 @@ impl DeliveryTracker {
     pub fn add_pending_of_request<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
+        key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
         let item = |effect: &Effect<M>| match effect {
             Effect::Store(..) => Some(Item::Store(Vec::new())),
             other => Item::of(other),
         };
-        self.add_items(effects.iter().filter_map(item).collect(), effects, now)
+        self.add_items(effects.iter().filter_map(item).collect(), effects, key, now)
     }
 
     fn add_items<M: Machine>(
         &mut self,
         items: Vec<Item>,
         effects: &[Effect<M>],
+        key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
         }
-        let mut pending = self.push(items, now);
+        let mut pending = self.push(items, key, now);
         let lists = effects.iter().filter_map(|effect| match effect {
             Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
             _ => None,
@@ -353,23 +381,14 @@ impl DeliveryTracker {
         Some(pending)
     }
 
-    /// Sets [`PendingEffects::key`] of the effects that were just added, and of their copy for the backup node.
-    pub fn set_key(&mut self, added: &mut PendingEffects, key: Option<IdempotencyKey>) {
-        debug_assert_eq!(added.number, self.last);
-        added.key = key;
-        if let Some(kept) = self.all_pending.back_mut() {
-            kept.key = key;
-        }
-    }
-
     /// Records an open request.
     pub fn add_request(&mut self, request: OpenRequest, now: ClusterTime) -> PendingEffects {
-        self.push(vec![Item::Request(Box::new(request))], now)
+        self.push(vec![Item::Request(Box::new(request))], None, now)
     }
 
-    fn push(&mut self, items: Vec<Item>, now: ClusterTime) -> PendingEffects {
+    fn push(&mut self, items: Vec<Item>, key: Option<IdempotencyKey>, now: ClusterTime) -> PendingEffects {
         self.last = self.last.wrapping_add(simulation::sequence_step());
-        let pending = PendingEffects { number: self.last, at: seconds(now), key: None, items };
+        let pending = PendingEffects { number: self.last, at: seconds(now), key, items };
         self.all_pending.push_back(pending.clone());
         pending
     }
@@ -436,6 +455,15 @@ impl DeliveryTracker {
     fn remove_silent(&mut self, time: TrackerTime) {
         for source in self.sources.extract_if(.., |source| source.at < time.horizon()) {
             self.complete_since = self.complete_since.max(source.at);
+        }
+    }
+
+    /// Excludes the time in which no node ran from the silence of each source. The restored entities still repeat their effects.
+    pub fn exclude_downtime(&mut self, downtime: Duration) {
+        let seconds = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
+        let further = self.large.iter_mut().flat_map(|large| large.sources.values_mut());
+        for source in self.sources.iter_mut().chain(further) {
+            source.at = source.at.saturating_add(seconds);
         }
     }
 
@@ -683,6 +711,20 @@ mod tests {
     }
 
     #[test]
+    fn a_source_is_not_silent_while_no_node_runs() {
+        let after = |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        let mut tracker = DeliveryTracker::default();
+        assert!((0..20).all(|source| !tracker.record(key(source, 1), NOW)));
+
+        tracker.exclude_downtime(Duration::from_secs(3_600));
+
+        tracker.shrink(after(3_600 + SILENT_SECONDS));
+        assert!(tracker.contains(key(0, 1)));
+        tracker.shrink(after(3_601 + SILENT_SECONDS));
+        assert!(!tracker.contains(key(0, 1)));
+    }
+
+    #[test]
     fn the_stanzas_of_one_step_share_an_entry() {
         let mut tracker = DeliveryTracker::default();
         let keys = || {
@@ -699,7 +741,7 @@ mod tests {
         for round in 0..100_u8 {
             let (mut shared, mut separate) = (DeliveryTracker::default(), DeliveryTracker::default());
             for step in 0..100 {
-                let [source, number, action, ..] = muster_cluster::hash64(&[round, step]).to_be_bytes();
+                let [source, number, action, ..] = hash64(&[round, step]).to_be_bytes();
                 let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
                 let apply = |tracker: &mut DeliveryTracker, key| {
                     if action < 64 {
@@ -755,9 +797,9 @@ mod tests {
     fn a_pending_step_is_new_after_any_number_of_later_ones() {
         let mut sender = DeliveryTracker::new(NOW, 1);
         let mut receiver = DeliveryTracker::default();
-        let late = sender.push(vec![], NOW).number;
+        let late = sender.push(vec![], None, NOW).number;
         for _ in 0..1_000 {
-            let number = sender.push(vec![], NOW).number;
+            let number = sender.push(vec![], None, NOW).number;
             assert!(!receiver.record(sender.key_of(7, number), NOW));
             sender.done(number);
         }
@@ -784,7 +826,7 @@ mod tests {
         let message = Item::Route(Stanza::message(MessageType::Chat));
         let write = Item::Store(vec![Write::Remove(query().key().clone())]);
         let mut tracker = DeliveryTracker::default();
-        let number = tracker.push(vec![write, message.clone()], NOW).number;
+        let number = tracker.push(vec![write, message.clone()], None, NOW).number;
 
         tracker.done(writes_of(number));
 
@@ -834,7 +876,7 @@ mod tests {
         for number in 1..=3 {
             let seen = Some(key(1, number));
             owner.record(key(1, number), NOW);
-            let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
+            let pending = owner.add_pending(&[route("romeo"), route("juliet")], None, NOW);
             copy.apply(
                 TrackerDelta { seen, pending, done: std::mem::take(&mut done), ..TrackerDelta::default() },
                 NOW,
@@ -847,7 +889,7 @@ mod tests {
         assert!(owner.is_settled() && !copy.is_settled());
         assert!(
             owner
-                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], NOW)
+                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], None, NOW)
                 .is_none()
         );
     }
@@ -857,16 +899,16 @@ mod tests {
     }
 
     #[test]
-    fn the_watermark_of_a_client_does_not_pass_its_pending_message() {
+    fn a_watermark_does_not_pass_the_pending_effects_of_a_former_owner() {
         let key = |source, number| IdempotencyKey::from_parts(source, number).with_watermark(number);
         let mut tracker = DeliveryTracker::new(NOW, 1);
-        let mut pending = tracker.push(vec![Item::Route(Stanza::message(MessageType::Chat))], NOW);
-        tracker.set_key(&mut pending, Some(key(7, 5)));
+        let inherited = tracker.push(vec![], Some(key(7, 5)), NOW).number;
+        tracker.push(vec![], Some(key(8, 5)), NOW);
 
-        assert_eq!(tracker.limit_watermark(key(7, 500)).watermark(), 5);
-        assert_eq!(tracker.limit_watermark(key(8, 500)).watermark(), 500);
+        assert_eq!(tracker.limit_watermark(key(7, 500), inherited).watermark(), 5);
+        assert_eq!(tracker.limit_watermark(key(8, 500), inherited).watermark(), 500);
 
-        tracker.done(pending.number);
-        assert_eq!(tracker.limit_watermark(key(7, 500)).watermark(), 500);
+        tracker.done(inherited);
+        assert_eq!(tracker.limit_watermark(key(7, 500), inherited).watermark(), 500);
     }
 }
