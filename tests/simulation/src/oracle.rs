@@ -65,6 +65,8 @@ pub struct Delivery {
     pub acked: Option<Instant>,
     /// Whether it came back as an error.
     pub refused: bool,
+    /// Whether the sender was told to leave the room before it got this message back.
+    pub is_sender_put_out: bool,
     /// The clients that have received it, each with the first time.
     pub received: BTreeMap<usize, Instant>,
 }
@@ -231,6 +233,12 @@ impl Oracle {
     /// A client was told that it is not in a room any more.
     pub fn put_out(&self, client: usize, room: usize, why: &str) {
         self.known.borrow_mut().entered.retain(|((who, _), of), _| (*who, *of) != (client, room));
+        for (message, delivery) in &mut self.known.borrow_mut().sent {
+            if message.kind == Kind::Room && (message.from, message.to) == (client, room) {
+                delivery.is_sender_put_out |= !delivery.received.contains_key(&client);
+            }
+        }
+
         self.fault(Invariant::RoomSurvives, &format!("u{client} is put out of r{room}: {why}"));
     }
 

@@ -146,6 +146,7 @@ impl Checks {
                 Kind::Chat => delivery.received.get(&message.to),
                 // The sender gets its own message back, unless it has left the room.
                 Kind::Room if self.roles[message.from].ends => continue,
+                Kind::Room if self.is_lost_to_full_outbox(&message, &delivery) => continue,
                 Kind::Room => delivery.received.get(&message.from),
             };
             if self.plan.is_connected(from, to) && is_late(arrival.copied()) {
@@ -153,6 +154,15 @@ impl Checks {
                 self.oracle.fault(invariant, &format!("{} arrives late", message.id(0)));
             }
         }
+    }
+
+    /// Whether the sender of a room message has left the room in place of getting it back.
+    /// The backlog of one site passes the room at once, so it can fill the small outbox for another site.
+    fn is_lost_to_full_outbox(&self, message: &Message, delivery: &Delivery) -> bool {
+        self.plan.small_outboxes
+            && self.receiving_site(message) != Some(HOMES[message.from])
+            && delivery.is_sender_put_out
+            && !delivery.received.contains_key(&message.from)
     }
 
     /// Whether an accepted message may be missing in the archives.
