@@ -1,5 +1,7 @@
 //! Presence and rooms during and after a cut, and after a site has lost its live state.
 
+use muster_proto::options::Options;
+
 use super::*;
 
 const UNAVAILABLE: &str = "type='unavailable'";
@@ -164,6 +166,62 @@ fn a_client_that_enters_a_lost_room_before_the_repair_learns_of_the_loss() {
     });
 }
 
+#[test]
+fn a_client_keeps_no_occupant_from_late_presence_for_its_previous_session() {
+    simulate(Layout { nodes: [1, 1, 1], ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let nurse = world.user(VERONA, "nurse").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
+        romeo.enter(&hall, "R").await;
+        settle(&[]).await;
+        juliet.enter(&hall, "J").await;
+
+        world.cut_one_way(VERONA, PADUA);
+        nurse.enter(&hall, "N").await;
+        for (user, nick) in [(juliet, "J"), (nurse, "N")] {
+            drop(user);
+            romeo.expect_all(&[UNAVAILABLE, &from(&format!("{hall}/{nick}"))]).await;
+        }
+        let juliet = world.connect(PADUA, 0, "padua-juliet", "r").await.unwrap();
+        juliet
+            .send(&format!("<presence to='{hall}/J'><x xmlns='http://jabber.org/protocol/muc'/></presence>"));
+        juliet.acknowledged().await;
+        world.heal();
+        sleep(seconds(60)).await;
+
+        let presences = Vec::from_iter(juliet.take().into_iter().filter(|it| it.name == "presence"));
+        let after_removal = presences.rsplit(|it| it.has(UNAVAILABLE) && it.has("code='110'")).next();
+        let shown = Vec::from_iter(after_removal.unwrap().iter().filter_map(|it| it.attr("from")));
+        assert_eq!(shown, [format!("{hall}/R"), format!("{hall}/J")]);
+    });
+}
+
+#[test]
+fn a_repair_is_repeated_however_late_a_view_removes_a_dead_node() {
+    simulate(Layout { nodes: [3, 1, 1], ..Layout::default() }, async |world| {
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let mut contacts = vec![];
+        for number in 0..8 {
+            contacts.push(world.user(VERONA, &format!("guest{number}")).await);
+            contacts[number].befriend(&juliet).await;
+        }
+        settle(&Vec::from_iter(&contacts)).await;
+
+        // Without the store, the site gets no new view.
+        let verona = world.site(VERONA);
+        verona.store.set_unavailable(true);
+        verona.nodes.kill(2, false);
+        world.cut_off(PADUA);
+        sleep(seconds(40)).await;
+        verona.store.set_unavailable(false);
+
+        for contact in &contacts {
+            contact.expect_all(&[UNAVAILABLE, &from(&juliet.address)]).await;
+        }
+    });
+}
+
 /// One node lacks the store before its site crashes. Returns whether a room has sent a message that it has not stored.
 async fn crash_with_unstored_room_messages(world: World, node: usize) -> bool {
     let romeo = world.user(VERONA, "romeo").await;
@@ -305,6 +363,34 @@ fn occupants_enter_again_after_stanzas_of_their_room_have_expired() {
         juliet.enter(&hall, "J").await;
         assert_eq!(presence_of(&romeo, &format!("{hall}/J")).await, [false, true]);
         assert!(juliet.take().iter().all(|it| !it.has(UNAVAILABLE)));
+    });
+}
+
+#[test]
+fn occupants_leave_if_the_backlog_of_a_third_site_fills_their_link() {
+    let configure = |site, options: &mut Options| {
+        if site == VERONA {
+            options.links.sender_bytes_max = 4_096;
+        }
+    };
+    simulate(Layout { nodes: [1, 1, 1], configure, ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let nurse = world.user(MANTUA, "mantua-nurse").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
+        for (user, nick) in [(&romeo, "R"), (&nurse, "N"), (&juliet, "J")] {
+            user.enter(&hall, nick).await;
+            settle(&[user]).await;
+        }
+
+        world.cut_off(PADUA);
+        (0..30).for_each(|number| juliet.say(&hall, &format!("n{number}")));
+        sleep(seconds(20)).await;
+        world.heal();
+
+        romeo.expect("<body>n29").await;
+        nurse.expect_all(&[UNAVAILABLE, &from(&format!("{hall}/N")), "code='333'"]).await;
+        assert!(nurse.take().iter().all(|it| !it.has("<body>n29")));
     });
 }
 

@@ -2,6 +2,8 @@
 
 use muster_actors::storage::Batch;
 use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::events::{EVENTS, Receiver};
+use muster_proto::options::Options;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::site::entry::SITE_UNREADABLE;
 use muster_proto::site::outbox::SITE_LOG;
@@ -164,6 +166,66 @@ fn a_restarted_site_stores_no_message_twice() {
     }
 }
 
+#[test]
+fn a_restarted_site_records_no_room_message_twice_in_a_journal() {
+    let configure = |_, options: &mut Options| options.receivers = vec![Receiver::journal("vault", &["*"])];
+    simulate(Layout { nodes: [1, 1, 1], configure, ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
+        romeo.enter(&hall, "R").await;
+        assert!(world.wait_home(&hall, VERONA, seconds(10)).await);
+        juliet.enter(&hall, "J").await;
+        sleep(seconds(30)).await;
+
+        for number in 0..12 {
+            romeo.say(&hall, &format!("n{number}"));
+            sleep(millis(10)).await;
+        }
+        world.cut_off(PADUA);
+        world.restart(PADUA).await;
+        let _juliet = world.connect(PADUA, 0, "padua-juliet", "r").await.unwrap();
+        world.heal();
+        await_empty(&world, VERONA, PADUA).await;
+
+        let records = |number| {
+            let found = world.site(PADUA).store.find(&format!("<body>n{number}<"));
+            found.iter().filter(|(table, _)| table == EVENTS.name).count()
+        };
+        assert_eq!(Vec::from_iter((0..12).map(records)), [1; 12]);
+    });
+}
+
+/// A receiver can forget the keys of its inputs during a long cut. The restart has the same effect.
+#[test]
+fn an_inbox_without_a_connection_stores_the_cursor_of_all_routed_entries() {
+    simulate(Layout { nodes: [1, 1, 1], ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "mantua-juliet").await;
+        let to = juliet.bare().to_owned();
+        sleep(seconds(30)).await;
+
+        for number in 0..12 {
+            romeo.send(&format!("<message type='headline' to='{to}'><body>n{number}</body></message>"));
+            sleep(millis(10)).await;
+        }
+        world.links.reset(VERONA, MANTUA);
+        world.cut_off(MANTUA);
+        sleep(seconds(5)).await;
+        let mut numbers = received(&juliet);
+
+        world.restart(MANTUA).await;
+        let juliet = world.connect(MANTUA, 0, "mantua-juliet", "r").await.unwrap();
+        juliet.send("<presence/>");
+        juliet.expect("<presence").await;
+        world.heal();
+        await_empty(&world, VERONA, MANTUA).await;
+
+        numbers.extend(received(&juliet));
+        assert_eq!(numbers, Vec::from_iter(0..12));
+    });
+}
+
 /// Nothing stores a headline, so only the cursor can prevent its repetition after the restart.
 #[test]
 fn a_site_that_stops_in_order_stores_the_cursor_of_all_routed_entries() {
@@ -221,7 +283,7 @@ fn a_backlog_survives_restarts_and_handovers_and_needs_no_new_input() {
 
 #[test]
 fn requests_fail_during_a_cut_and_messages_are_refused_or_expire() {
-    let configure = |_, options: &mut muster_proto::options::Options| options.links.sender_bytes_max = 4_096;
+    let configure = |_, options: &mut Options| options.links.sender_bytes_max = 4_096;
     simulate(Layout { configure, ..Layout::default() }, async |world| {
         let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "mantua-juliet").await);
         world.cut_off(MANTUA);
@@ -338,7 +400,7 @@ fn a_site_with_an_older_store_gets_the_confirmed_messages_again() {
 
 #[test]
 fn a_backlog_larger_than_the_queue_of_a_client_does_not_end_its_session() {
-    let configure = |_, options: &mut muster_proto::options::Options| {
+    let configure = |_, options: &mut Options| {
         (options.limits.resume_queue_bytes_max, options.limits.offline_messages_max) = (1_500_000, 400);
     };
     simulate(Layout { nodes: [1, 1, 1], configure, ..Layout::default() }, async |world| {
