@@ -142,6 +142,18 @@ pub(crate) fn surviving(states: &States) -> States {
     kept
 }
 
+/// Whether the write queues an event of the kind [`EventKind::Message`].
+pub(crate) fn records_received_message(write: &Write) -> bool {
+    #[derive(Deserialize)]
+    struct Event {
+        event: EventKind,
+    }
+
+    let Write::SetField(key, _, json) = write else { return false };
+    key.collection == EVENTS.name
+        && serde_json::from_slice::<Event>(json).is_ok_and(|it| it.event == EventKind::Message)
+}
+
 /// The owner of one queue of a receiver in [`EVENTS`].
 pub fn queue(receiver: &str, number: u8) -> String {
     format!("{receiver}/{number}")

@@ -10,6 +10,7 @@ use super::link::{Batch, Cursor, TransitTime};
 use super::{Partition, Site, SiteId, SiteTable, receipts};
 use crate::accounts::files::UPLOADS;
 use crate::archive::ARCHIVE;
+use crate::events::EVENTS;
 use crate::machine::{Arrival, Effect, Timestamp};
 use crate::options::Options;
 use crate::session::Session;
@@ -265,6 +266,32 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     store.persist(first);
     let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| store.select(it));
     assert_eq!((read(partition), read(Partition(3))), ([Some(cursor), None], [None, None]));
+}
+
+#[test]
+fn the_events_of_a_step_share_the_batch_of_the_id() {
+    let juliet = "juliet@capulet.lit";
+    let arrival = Arrival {
+        site: TOKYO,
+        partition: Partition(2),
+        cursor: at(1, 5),
+        written_at: Timestamp(0),
+        is_backlog: false,
+        is_replay: false,
+    };
+    let event = |kind| EVENTS.set("vault/0", kind, &json!({ "event": kind }).to_string().into_bytes());
+    let archived = Write::Append(ARCHIVE.key(juliet), 1, vec![]);
+    let first_batch = |writes: Vec<Write>| {
+        let mut effects =
+            Vec::from_iter(writes.into_iter().map(|it| Effect::<Session>::Persist(vec![it], None)));
+        receipts::record(&mut effects, juliet, &arrival);
+        let Effect::Persist(first, _) = &effects[0] else { panic!() };
+        Vec::from_iter(first.iter().map(|write| write.key().collection))
+    };
+
+    assert_eq!(first_batch(vec![event("joined"), event("left")]), ["events"]);
+    assert_eq!(first_batch(vec![event("joined"), event("message")]), ["events", "events", "site-received"]);
+    assert_eq!(first_batch(vec![event("message"), archived]), ["events", "archive", "site-archived"]);
 }
 
 #[test]

@@ -2,17 +2,20 @@
 //!
 //! A delivery tracker is in memory, so it recognises no repeated entry after a restart of the whole site. Therefore an account or a room
 //! stores the id of the entry in the batch that stores its message. It keeps one id for each site and partition.
+//!
+//! That batch also has the events of the step. For a message of a room, a journal's record is the only copy that an account stores.
 
 use super::link::Cursor;
 use super::{Partition, SiteId};
 use crate::archive::{ARCHIVE, HISTORY};
+use crate::events::{self, EVENTS};
 use crate::machine::{Arrival, Effect, Machine};
 use crate::session::offline::OFFLINE;
 use crate::site::homes::held::MOVE_HELD;
 use crate::store::{Map, Select, Write, table};
 
 table! {
-    /// The last entry that an account has stored only among its waiting messages, for each site and partition.
+    /// The last entry that an account has stored only among its waiting messages or its events, for each site and partition.
     pub SITE_RECEIVED: Map<str, Cursor> = "site-received", Codec::JSON,
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip;
     /// The same for the archive of an account or a room. It is in the store of the archives.
@@ -24,27 +27,29 @@ fn field(site: SiteId, partition: Partition) -> String {
     format!("{}-{}", site.0, partition.0)
 }
 
-/// The table for the id of the message that these writes store. It is in the same store as the message.
-fn table_for(writes: &[Write]) -> Option<Map<str, Cursor>> {
-    writes.iter().find_map(|write| match write {
-        Write::Append(key, ..) if [ARCHIVE.name, HISTORY.name].contains(&key.collection) => {
-            Some(SITE_ARCHIVED)
-        }
-        Write::Append(key, ..) if [OFFLINE.name, MOVE_HELD.name].contains(&key.collection) => {
-            Some(SITE_RECEIVED)
-        }
-        _ => None,
-    })
+/// The table for the id of the message that this write adds to a log. It is in the same store as the message.
+fn table_for(write: &Write) -> Option<Map<str, Cursor>> {
+    let Write::Append(log, ..) = write else { return None };
+    if [ARCHIVE.name, HISTORY.name].contains(&log.collection) {
+        return Some(SITE_ARCHIVED);
+    }
+    [OFFLINE.name, MOVE_HELD.name].contains(&log.collection).then_some(SITE_RECEIVED)
 }
 
-/// Joins the writes of a step that store the message into one batch, and adds its id. Returns whether the step stores it.
+/// Joins the writes of a step that store the message or events into one batch, and adds its id. Returns whether the step stores the message.
 pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &Arrival) -> bool {
-    let mut batches = effects.iter_mut().filter_map(|effect| match effect {
-        Effect::Persist(writes, _) => Some((table_for(writes)?, writes)),
+    let is_joined = |write: &Write| table_for(write).is_some() || write.key().collection == EVENTS.name;
+    let mut batches = Vec::from_iter(effects.iter_mut().filter_map(|effect| match effect {
+        Effect::Persist(writes, _) if writes.iter().any(is_joined) => Some(writes),
         _ => None,
-    });
-    let Some((table, first)) = batches.next() else { return false };
-    batches.for_each(|(_, later)| first.append(later));
+    }));
+
+    let writes = || batches.iter().flat_map(|batch| batch.iter());
+    let of_event = || writes().any(events::records_received_message).then_some(SITE_RECEIVED);
+    let Some(table) = writes().find_map(table_for).or_else(of_event) else { return false };
+    let Some((first, others)) = batches.split_first_mut() else { return false };
+
+    others.iter_mut().for_each(|later| first.append(later));
     first.push(table.set(receiver, &field(arrival.site, arrival.partition), &arrival.cursor));
     true
 }

@@ -6,7 +6,7 @@ mod attempts;
 mod decode;
 mod notices;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ const OPEN_TIME_MAX: Duration = Duration::from_secs(45);
 /// The time for which a draining node waits until the routed entries are safe and the cursor is stored.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of receivers whose stored ids an inbox keeps in memory.
-const RECEIPTS_MAX: usize = 4_096;
+const RECEIPTS_MAX: usize = 16_384;
 /// The entries of a backlog for one request to the pacer.
 const PACED_ENTRIES: usize = 16;
 /// For the pacer, each part of this size counts as a further entry. Large entries would otherwise fill the links between nodes.
@@ -412,9 +412,12 @@ impl InboxTask {
     async fn remove_stored(&self, entry: &mut Received, receipts: &mut Receipts) -> io::Result<()> {
         let may_be_stored = match &entry.content {
             Content::Stanza(stanza) => matches!(stanza.kind, Kind::Message(_)),
-            Content::Fanout { stanza, .. } => {
-                matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal))
-            }
+            Content::Fanout { stanza, .. } => match stanza.kind {
+                Kind::Message(MessageType::Chat | MessageType::Normal) => true,
+                // An account stores these messages only in events.
+                Kind::Message(_) => !self.local.options.load().receivers.is_empty(),
+                Kind::Presence(_) | Kind::Iq(_) => false,
+            },
             Content::Order { .. } | Content::Notice { .. } | Content::Empty => false,
         };
         if !may_be_stored {
@@ -432,13 +435,17 @@ impl InboxTask {
                 receipts.insert(receiver.as_str().to_owned(), cursors);
             }
         }
+
+        let stored = |to: &Jid| receipts.get(to.as_bare_str()).into_iter().flatten();
         let cursor = entry.cursor;
-        let has_stored = |to: &Jid| {
-            receipts
-                .get(to.to_bare().as_str())
-                .is_some_and(|stored| stored.iter().any(|last| last.covers(cursor)))
-        };
+        let has_stored = |to: &Jid| stored(to).any(|last| last.covers(cursor));
         match &mut entry.content {
+            Content::Fanout { stanza, to } if stanza.kind == Kind::Message(MessageType::Groupchat) => {
+                // Each client gets its copy in a step of its own. The id of this very entry proves only the first of these steps.
+                let mut accounts = BTreeSet::new();
+                let has_later = |to: &Jid| stored(to).any(|last| last.covers(cursor) && *last != cursor);
+                to.retain(|to| !(has_later(to) || has_stored(to) && accounts.insert(to.to_bare())));
+            }
             Content::Fanout { to, .. } => to.retain(|to| !has_stored(to)),
             content if content.receivers().iter().any(has_stored) => *content = Content::Empty,
             _ => {}
