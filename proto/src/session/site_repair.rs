@@ -21,7 +21,7 @@ use crate::{ns, room};
 /// The size of the directed presence that a client keeps for one receiver, in bytes. A larger one is repeated without content.
 const DIRECTED_BYTES_MAX: usize = 1_024;
 
-/// The hosted rooms that have confirmed to a client that it is an occupant.
+/// The hosted rooms that have shown a client any occupant, so that the client must learn of the end of that occupancy.
 ///
 /// The record begins with the client's first presence to or from a room at a site. Until then, all its rooms count as confirmed,
 /// because the client has entered them before the cluster became a site.
@@ -178,9 +178,9 @@ impl Session {
         }
     }
 
-    /// Whether the sender is a room that has confirmed the receiver as an occupant. Always false without sites.
+    /// Whether the sender is a room that treats the receiver as an occupant. Always false without sites.
     ///
-    /// After a cut, a client can get the confirmation for an earlier session. It must then also learn that this session has left.
+    /// After a cut, a client can get the presence for an earlier session. It must then also learn that this session has left.
     pub(super) fn is_for_occupant(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
         env.options.sites.is_enabled()
@@ -233,10 +233,15 @@ impl Session {
             self.track_client(from, is_available, step);
             return true;
         }
-        let client = sids.first().and_then(|sid| self.resource(*sid));
-        let Some(client) = client.filter(|_| classify(presence).is_self_presence()) else { return true };
+        let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else { return true };
         let (sid, room) = (client.sid, from.to_bare());
         let was_joined = client.has_joined(&room);
+        // The presence can belong to an earlier occupancy, in which case no confirmation follows it.
+        let shows_first_occupant = is_available && from.is_full() && !was_joined;
+        if !shows_first_occupant && !classify(presence).is_self_presence() {
+            return true;
+        }
+
         let is_joined = is_available && client.sends_presence_to(&room);
         // Until this probe, the room can accept messages of the client as a backlog.
         if was_joined
