@@ -9,15 +9,15 @@ use std::time::Duration;
 use super::entry::Content;
 use super::link::{Cursor, WINDOW_BYTES};
 use super::{Partition, SiteId};
-use crate::store::{Select, Write, table};
+use crate::store::{Select, Store, StoreError, table};
 
 table! {
     /// The last handled entry of each producer of an inbox.
-    SITE_INBOX: Document<Vec<Cursor>> = "site-inbox", Codec::JSON,
+    pub(super) SITE_INBOX: Document<Vec<Cursor>> = "site-inbox", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// The number of open entries, and the distance of their numbers. A delivery tracker recognises late entries within this distance.
+/// The number of open entries, and the distance of their numbers. It limits the numbers that a delivery tracker keeps.
 const OPEN_MAX: u64 = 64;
 /// No further entry is routed while the open ones have this size.
 const OPEN_BYTES_MAX: usize = 256 * 1024;
@@ -182,20 +182,35 @@ impl Inbox {
         self.open.is_empty() && self.unstored().is_none()
     }
 
-    /// The write that stores a cursor from [`Inbox::unstored`].
-    pub fn write(&self, site: SiteId, partition: Partition, cursor: Cursor) -> Write {
-        SITE_INBOX.put(owner(site, partition), &self.cursors_with(cursor))
-    }
-
     /// The store has this cursor, so it can be confirmed.
     pub fn stored(&mut self, cursor: Cursor) {
-        self.cursors = self.cursors_with(cursor);
+        if let Some(cursors) = advanced(&self.cursors, cursor) {
+            self.cursors = cursors;
+        }
+    }
+}
+
+/// Stores a cursor from [`Inbox::unstored`] by compare-and-set. So the late write of an earlier connection moves no cursor back.
+///
+/// # Errors
+/// The store has failed.
+pub async fn store_cursor(
+    store: &(impl Store + ?Sized),
+    owner: &str,
+    cursor: Cursor,
+) -> Result<(), StoreError> {
+    let advance = |stored: Option<&Vec<Cursor>>| Ok(advanced(stored.map_or(&[], Vec::as_slice), cursor));
+    SITE_INBOX.update(store, owner, advance).await.map(drop)
+}
+
+/// The cursors with this one. `None`: they cover it already.
+fn advanced(cursors: &[Cursor], cursor: Cursor) -> Option<Vec<Cursor>> {
+    if cursors.iter().any(|known| known.covers(cursor)) {
+        return None;
     }
 
-    fn cursors_with(&self, cursor: Cursor) -> Vec<Cursor> {
-        let others = self.cursors.iter().copied().filter(|other| other.producer != cursor.producer);
-        let mut cursors: Vec<_> = others.chain([cursor]).collect();
-        cursors.drain(..cursors.len().saturating_sub(PRODUCERS_MAX));
-        cursors
-    }
+    let others = cursors.iter().copied().filter(|other| other.producer != cursor.producer);
+    let mut cursors: Vec<_> = others.chain([cursor]).collect();
+    cursors.drain(..cursors.len().saturating_sub(PRODUCERS_MAX));
+    Some(cursors)
 }

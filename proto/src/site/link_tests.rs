@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::entry::{Class, Content, Header};
-use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
+use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received, SITE_INBOX, owner};
 use super::link::{Batch, Cursor, TransitTime};
 use super::{Partition, Site, SiteId, SiteTable, receipts};
 use crate::accounts::files::UPLOADS;
@@ -232,7 +232,8 @@ fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_curso
     assert_eq!(route(&mut inbox, START), [9]);
     inbox.settle(9);
     let mut store = MemoryStore::default();
-    store.persist(&[inbox.write(TOKYO, Partition(0), at(2, 9))]);
+    inbox.stored(at(2, 9));
+    store.persist(&[SITE_INBOX.put(owner(TOKYO, Partition(0)), &inbox.cursors().to_vec())]);
     let select = || Inbox::select(TOKYO, Partition(0));
     let mut next = store.select(select());
     [at(1, 3), at(2, 9), at(2, 10), at(2, 10)]

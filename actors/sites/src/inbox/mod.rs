@@ -168,6 +168,7 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
             let site = task.local.logs.site_label(site);
             tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
         }
+        task.store_last_cursors().await;
         task.local.inboxes.lock().retain(|_, other| !Arc::ptr_eq(other, &task.handle));
         drop(guard);
     });
@@ -297,6 +298,32 @@ impl InboxTask {
         Ok(())
     }
 
+    async fn store_cursor(&self, cursor: Cursor) -> io::Result<()> {
+        let owner = inbox::owner(self.site, self.partition);
+        inbox::store_cursor(&*self.local.storage, &owner, cursor).await.map_err(io::Error::other)?;
+        self.handle.inbox.lock().stored(cursor);
+        Ok(())
+    }
+
+    /// Follows the routed entries after the end of the connection, until the stored cursor covers them or another inbox begins.
+    ///
+    /// The next connection can come days later. Receivers have forgotten the keys of these entries by then.
+    async fn store_last_cursors(&self) {
+        loop {
+            let unstored = self.handle.inbox.lock().unstored();
+            if let Some(cursor) = unstored {
+                // The next round repeats a failed write.
+                _ = self.store_cursor(cursor).await;
+            }
+
+            let is_settled = self.handle.inbox.lock().is_settled();
+            if is_settled || is_draining(&self.local) || self.check_open().is_err() {
+                return;
+            }
+            _ = timeout(HEARTBEAT_INTERVAL, self.handle.confirmable.notified()).await;
+        }
+    }
+
     /// Stores the cursor when it has advanced, and then confirms it.
     async fn confirm_entries(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
         let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
@@ -316,18 +343,17 @@ impl InboxTask {
                     );
                     return Err(io::Error::other("an entry has not become safe in time"));
                 }
-                inbox.unstored().map(|cursor| (cursor, inbox.write(self.site, self.partition, cursor)))
+                inbox.unstored()
             };
             if next.is_none() && Instant::now() < heartbeat_at {
                 continue;
             }
             let mut confirmation = Confirmation::default();
-            if let Some((cursor, write)) = next {
-                let mut written = std::pin::pin!(self.write(write));
+            if let Some(cursor) = next {
+                let mut written = std::pin::pin!(self.store_cursor(cursor));
                 while timeout(HEARTBEAT_INTERVAL, &mut written).await.ok().transpose()?.is_none() {
                     write_json(&mut writer, &confirmation).await?;
                 }
-                self.handle.inbox.lock().stored(cursor);
                 self.handle.routable.notify_one();
                 confirmation.cursors.push(cursor);
             }
@@ -518,6 +544,22 @@ mod tests {
         assert!(!handle.is_closed.load(Ordering::Acquire), "a part of the entry is still in progress");
         completion.settle();
         assert!(handle.is_closed.load(Ordering::Acquire));
+    }
+
+    #[test]
+    fn a_late_write_moves_no_cursor_back() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let owner = inbox::owner(SiteId(1), Partition(0));
+            let cursor = |producer, number| Cursor { producer, number };
+
+            for written in [cursor(1, 5), cursor(2, 9), cursor(1, 3), cursor(2, 8)] {
+                inbox::store_cursor(&*local.storage, &owner, written).await.unwrap();
+            }
+
+            let stored = Inbox::select(SiteId(1), Partition(0)).read(&*local.storage).await.unwrap();
+            assert_eq!(stored.cursors(), [cursor(1, 5), cursor(2, 9)]);
+        });
     }
 
     #[test]
