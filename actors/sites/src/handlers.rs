@@ -56,6 +56,7 @@ pub fn register_requests(local: &Arc<LocalSite>) {
     requests.register::<crate::inbox::CloseInbox>(local);
     requests.register::<crate::copy::RunPass>(copy);
     requests.register::<crate::repair::BeginRepair>(repairs);
+    requests.register::<crate::repair::IsRepaired>(repairs);
 }
 
 /// The notices that this site applies, by name.

@@ -37,7 +37,8 @@ const DOUBTS_PER_TICK: usize = 500;
 const REFRESHES_PER_TICK: usize = 300;
 /// The accounts of a whole site that repeat their probes in one tick. Each causes as many answers as a login.
 const PROBES_PER_TICK: usize = 20;
-/// A new view within this time after a repair repeats the repair. A node may have died before it had done its part.
+/// A new view repeats a repair, because a node may have died before it had done its part.
+/// That ends after this time without work, and when all other members have confirmed their parts.
 const REPEAT_TIME: Duration = Duration::from_secs(15);
 /// Other nodes may have dropped probes this long before this node regarded the link as down, in milliseconds.
 const DETECTION_MILLIS: u64 = 45_000;
@@ -94,6 +95,23 @@ impl Request for BeginRepair {
     }
 }
 
+/// Asks a node of this site whether it has done its part of all repairs with another site.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct IsRepaired(SiteId);
+
+impl Request for IsRepaired {
+    const NAME: &'static str = "is-repaired";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = Repairs;
+    type Response = bool;
+
+    async fn answer(self, repairs: Arc<Repairs>, _: SiteId) -> Result<bool, String> {
+        let state = repairs.state.lock();
+        let is_requested = state.requested.get(&self.0).is_some_and(|work| *work != NodeWork::default());
+        Ok(!is_requested && !state.visiting.contains(&self.0))
+    }
+}
+
 /// The work of one node with one site.
 #[derive(Clone, Default, PartialEq)]
 struct NodeWork {
@@ -143,6 +161,8 @@ struct RepairState {
     started: Option<Instant>,
     /// The work that has not begun. A site has an entry while its task runs.
     requested: BTreeMap<SiteId, NodeWork>,
+    /// The sites whose work has begun, and is not finished.
+    visiting: BTreeSet<SiteId>,
     /// For each link that is down: the time since which probes may have been dropped.
     dropping_since: BTreeMap<SiteId, ClusterTime>,
     /// The other sites in the previous table, with their generations.
@@ -257,6 +277,11 @@ impl Repairs {
         confirmed.map_err(|error| HomeError::Busy(error.to_string()))
     }
 
+    async fn have_others_repaired(&self, site: SiteId) -> bool {
+        let answers = self.requests.ask_each(self.membership.active_others(), &IsRepaired(site)).await;
+        answers.into_iter().all(|answer| answer == Ok(true))
+    }
+
     /// Begins the part of this node.
     pub(crate) fn request_repair(self: &Arc<Self>, site: SiteId, asked: RepairWork) {
         self.add_repair(site, NodeWork { asked, ..NodeWork::default() });
@@ -335,6 +360,8 @@ impl RepairTask {
         for tick in (0..COLLECTING_TICKS).rev().cycle() {
             sleep(TICK).await;
             let Some(repairs) = repairs.upgrade() else { return };
+            let may_end =
+                tick == 0 && busy_at.elapsed() > REPEAT_TIME && repairs.have_others_repaired(self.site).await;
             // An entity that is moving would miss its visit.
             let is_settled = repairs.membership.epoch() > Epoch::ZERO
                 && !repairs.cluster.is_fenced()
@@ -348,16 +375,19 @@ impl RepairTask {
                     work.merge(self.begun.0.clone());
                 }
                 if work != NodeWork::default() {
+                    state.visiting.insert(self.site);
                     drop(state);
                     self.begin(&repairs, work);
                     busy_at = Instant::now();
-                } else if busy_at.elapsed() > REPEAT_TIME {
+                } else if may_end {
                     state.requested.remove(&self.site);
                     return;
                 }
             }
             if self.visit(&repairs) {
                 busy_at = Instant::now();
+            } else if self.doubts.is_empty() {
+                repairs.state.lock().visiting.remove(&self.site);
             }
         }
     }
