@@ -63,7 +63,7 @@ crate::parts::part! {
         /// The addresses with a running task for their move, and whether the task must look at the store again.
         moves: Mutex<BTreeMap<BareJid, bool>>,
         gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
-        unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedRoom>>,
+        unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedAddress>>,
     }
 }
 
