@@ -5,11 +5,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::entry::{Class, Content, Header};
-use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
+use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received, SITE_INBOX, owner};
 use super::link::{Batch, Cursor, TransitTime};
 use super::{Partition, Site, SiteId, SiteTable, receipts};
 use crate::accounts::files::UPLOADS;
 use crate::archive::ARCHIVE;
+use crate::events::EVENTS;
 use crate::machine::{Arrival, Effect, Timestamp};
 use crate::options::Options;
 use crate::session::Session;
@@ -231,7 +232,8 @@ fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_curso
     assert_eq!(route(&mut inbox, START), [9]);
     inbox.settle(9);
     let mut store = MemoryStore::default();
-    store.persist(&[inbox.write(TOKYO, Partition(0), at(2, 9))]);
+    inbox.stored(at(2, 9));
+    store.persist(&[SITE_INBOX.put(owner(TOKYO, Partition(0)), &inbox.cursors().to_vec())]);
     let select = || Inbox::select(TOKYO, Partition(0));
     let mut next = store.select(select());
     [at(1, 3), at(2, 9), at(2, 10), at(2, 10)]
@@ -265,6 +267,32 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     store.persist(first);
     let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| store.select(it));
     assert_eq!((read(partition), read(Partition(3))), ([Some(cursor), None], [None, None]));
+}
+
+#[test]
+fn the_events_of_a_step_share_the_batch_of_the_id() {
+    let juliet = "juliet@capulet.lit";
+    let arrival = Arrival {
+        site: TOKYO,
+        partition: Partition(2),
+        cursor: at(1, 5),
+        written_at: Timestamp(0),
+        is_backlog: false,
+        is_replay: false,
+    };
+    let event = |kind| EVENTS.set("vault/0", kind, &json!({ "event": kind }).to_string().into_bytes());
+    let archived = Write::Append(ARCHIVE.key(juliet), 1, vec![]);
+    let first_batch = |writes: Vec<Write>| {
+        let mut effects =
+            Vec::from_iter(writes.into_iter().map(|it| Effect::<Session>::Persist(vec![it], None)));
+        receipts::record(&mut effects, juliet, &arrival);
+        let Effect::Persist(first, _) = &effects[0] else { panic!() };
+        Vec::from_iter(first.iter().map(|write| write.key().collection))
+    };
+
+    assert_eq!(first_batch(vec![event("joined"), event("left")]), ["events"]);
+    assert_eq!(first_batch(vec![event("joined"), event("message")]), ["events", "events", "site-received"]);
+    assert_eq!(first_batch(vec![event("message"), archived]), ["events", "archive", "site-archived"]);
 }
 
 #[test]
