@@ -31,7 +31,10 @@ pub(super) fn finish_step<M: EntityKind>(
     let has_own_changes = step.out.changed;
     // Anybody can write to many addresses that do not exist.
     let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
-    if !has_own_changes && exactly_once::must_replicate(delivery, &step.out.effects, exists) {
+    let is_ignored =
+        || exactly_once::ignores_site_entry(delivery, &step.out.effects) && machine.sessions() > 0;
+    if !has_own_changes && (exactly_once::must_replicate(delivery, &step.out.effects, exists) || is_ignored())
+    {
         machine.record_input(step);
     }
     let (requests, mut updates) = (std::mem::take(&mut step.out.requests), Vec::new());

@@ -336,6 +336,13 @@ pub fn must_replicate<M: Machine>(
             || effects.iter().any(is_refusal) && exists())
 }
 
+/// Whether a step ignores the entry of another site. An account with sessions must replicate that step.
+///
+/// That site repeats all entries after the stored cursor. The next owner would drop the later ones, and could accept this one in their state.
+pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
+    delivery.arrival.is_some() && delivery.key.is_some() && delivery.replies == 0 && effects.is_empty()
+}
+
 /// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the backup node.
 pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
     let is_for_socket =

@@ -197,6 +197,38 @@ fn a_client_keeps_no_occupant_from_late_presence_for_its_previous_session() {
     });
 }
 
+/// Regression: the account had ignored the room's first presence, which ends earlier occupancies. Its repetition ended the new one.
+#[test]
+fn a_new_occupant_stays_if_a_node_dies_before_the_cursor_is_stored() {
+    for dead in 0..2 {
+        simulate(Layout { nodes: [1, 2, 1], ..Layout::default() }, async move |world| {
+            let romeo = world.user(VERONA, "romeo").await;
+            let hall = room("hall");
+            romeo.enter(&hall, "R").await;
+            let mut guests = vec![];
+            for number in 0..6 {
+                let name = format!("mantua-guest{number}");
+                drop(world.user(MANTUA, &name).await);
+                guests.push(world.connect(MANTUA, 1 - dead, &name, "r").await.unwrap());
+            }
+            sleep(seconds(30)).await;
+
+            for (number, guest) in guests.iter().enumerate() {
+                guest.send(&format!(
+                    "<presence to='{hall}/{number}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
+                ));
+            }
+            for guest in &guests {
+                guest.expect("<subject").await;
+            }
+            world.site(MANTUA).nodes.kill(dead, true);
+            sleep(seconds(30)).await;
+
+            assert!(guests.iter().flat_map(|guest| guest.take()).all(|it| !it.has(UNAVAILABLE)));
+        });
+    }
+}
+
 #[test]
 fn a_repair_is_repeated_however_late_a_view_removes_a_dead_node() {
     simulate(Layout { nodes: [3, 1, 1], ..Layout::default() }, async |world| {
