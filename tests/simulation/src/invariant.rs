@@ -22,6 +22,8 @@ pub enum Invariant {
     OncePerConnection,
     /// Stanzas from one sender to one receiver arrive in order (RFC 6120 §10.1).
     PairOrder,
+    /// The same for chat states, which no archive keeps. An account that has lost both copies cannot recognise their repetition.
+    ChatStateOrder,
     /// A session that has received two messages of a sender has also received the acknowledged ones between them.
     NoGap,
     /// No confirmed change of an account is undone.
@@ -90,7 +92,7 @@ impl Invariant {
             Self::NotDoubled | Self::NoGap | Self::Archived => FaultTolerance::Always,
             Self::PairOrder | Self::RoomOrder => FaultTolerance::Always,
             Self::OncePerConnection | Self::OneOwner => FaultTolerance::SingleFault,
-            Self::Kept | Self::NotRefused => FaultTolerance::SingleFault,
+            Self::Kept | Self::NotRefused | Self::ChatStateOrder => FaultTolerance::SingleFault,
             Self::SessionSurvives | Self::RoomSurvives => FaultTolerance::SingleFault,
             Self::ExactCount => FaultTolerance::Always,
             Self::Membership | Self::ViewConverges | Self::ServiceReturns => FaultTolerance::Always,

@@ -218,6 +218,17 @@ impl Oracle {
         }
     }
 
+    /// A client has received the chat state that precedes this message.
+    pub fn received_chat_state(&self, client: usize, session: u32, message: &Message, of: u32) {
+        let conversation = ((client, session), Kind::Chat, message.from, message.to, of);
+        let last = self.known.borrow().last.get(&conversation).copied();
+
+        if last.is_some_and(|last| last >= message.number) {
+            let what = format!("u{client} receives the chat state of {} after that message", message.id(of));
+            self.fault(Invariant::ChatStateOrder, &what);
+        }
+    }
+
     /// A client has entered a room.
     pub fn entered(&self, client: usize, session: u32, room: usize) {
         let mut known = self.known.borrow_mut();

@@ -100,6 +100,8 @@ pub struct Script {
     pub pace: Option<u64>,
     /// Each client ends its session after about a second, and starts a new one.
     pub short_sessions: bool,
+    /// A chat state precedes each direct message.
+    pub has_chat_states: bool,
     /// The limits between nodes.
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
@@ -146,17 +148,21 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
     if seed % 16 == 9 {
         return play_script(seed, Script { nodes: Some(1), ..Script::default() }, loud);
     }
-    let probes = if seed % 5 == 1 { 4 } else { 0 };
-    let (paired, platform) = (seed % 4 == 3, seed % 11 == 10);
+
+    let common = Script {
+        probes: if seed % 5 == 1 { 4 } else { 0 },
+        platform: seed % 11 == 10,
+        has_chat_states: seed % 3 == 1,
+        ..Script::default()
+    };
     if seed % 8 == 5 {
         let nodes = Some([3, 2, 3, 4, 3, 2, 5][(seed / 8 % 7) as usize]);
         let has_short_limits = seed % 32 == 29;
-        let script =
-            Script { nodes, attacks_time: true, has_short_limits, probes, platform, ..Script::default() };
-        return play_script(seed, script, loud);
+        return play_script(seed, Script { nodes, attacks_time: true, has_short_limits, ..common }, loud);
     }
-    let ends_empty = seed % 25 == 4 && !platform;
-    play_script(seed, Script { paired, probes, platform, ends_empty, ..Script::default() }, loud)
+
+    let ends_empty = seed % 25 == 4 && !common.platform;
+    play_script(seed, Script { paired: seed % 4 == 3, ends_empty, ..common }, loud)
 }
 
 /// Runs the history of a seed with given parameters.
@@ -352,13 +358,12 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     for role in &mut roles {
         (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
     }
-    store.record_appends();
     start(&scene, roles.len(), script.slow, &mut rng).await;
+    store.record_appends();
     let mut platform = None;
     if script.platform {
-        store
-            .put(Batch::unfenced(platform::users().map(|it| account(&format!("{it}@{DOMAIN}"))).into()))
-            .await;
+        let accounts = platform::users().map(|it| account(&format!("{it}@{DOMAIN}")));
+        store.put(Batch::unfenced(accounts.into())).await;
         let started = Platform::start(std::slice::from_ref(&scene), script.defect, &mut rng).await;
         platform = Some(started.with_tasks(script.tasks));
     }
@@ -375,7 +380,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     }
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
-        tokio::task::spawn_local(client.with_short_sessions(script.short_sessions).run())
+        let client =
+            client.with_short_sessions(script.short_sessions).with_chat_states(script.has_chat_states);
+        tokio::task::spawn_local(client.run())
     };
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
     let mut clients = Vec::from_iter(awake.iter().map(|role| begin(role, &mut rng)));

@@ -27,6 +27,9 @@ const ACK_TIME_MAX: Duration = Duration::from_secs(5);
 /// The interval at which an idle client requests an acknowledgement.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
+/// The id of a chat state is this prefix and the id of the message that follows it.
+const CHAT_STATE_PREFIX: &str = "before-";
+
 /// This room has an archive in the store. All others are temporary.
 pub const PERSISTENT_ROOM: usize = 0;
 
@@ -72,6 +75,8 @@ pub struct Client {
     roams: Option<Instant>,
     /// Whether the client ends each session after about a second.
     has_short_sessions: bool,
+    /// Whether a chat state (XEP-0085) precedes each direct message.
+    sends_chat_states: bool,
     /// Chooses the site for each connection.
     locate: Option<Box<dyn FnMut() -> FaultTargets>>,
     /// Composes the stanzas of the client, in place of its role.
@@ -94,9 +99,15 @@ impl Client {
             said_last: false,
             roams: None,
             has_short_sessions: false,
+            sends_chat_states: false,
             locate: None,
             probe: None,
         }
+    }
+
+    /// Sets whether a chat state precedes each direct message. Its step changes nothing, unlike that of the message.
+    pub fn with_chat_states(self, sends_chat_states: bool) -> Self {
+        Self { sends_chat_states, ..self }
     }
 
     /// The client chooses a site with this function before each connection.
@@ -263,6 +274,15 @@ impl Client {
             Kind::Chat => (format!("u{}@{}", message.to, domain_of(message.to)), "chat"),
             Kind::Room => (format!("r{}@conference.{DOMAIN}", message.to), "groupchat"),
         };
+
+        if self.sends_chat_states && message.kind == Kind::Chat {
+            let state = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
+            let xml =
+                format!("<message to='{to}' type='chat' id='{CHAT_STATE_PREFIX}{id}'>{state}</message>");
+            // A failed connection must not keep the message out of the unacknowledged ones.
+            drop(self.send(connection, xml, None).await);
+        }
+
         let xml = format!("<message to='{to}' type='{kind}' id='{id}'><body>{id}</body></message>");
         self.send(connection, xml, Some(message)).await
     }
@@ -431,6 +451,13 @@ impl Client {
     fn take(&mut self, received: &Element) {
         let (me, Some(session)) = (self.role.number, &mut self.session) else { return };
         match received.name.as_str() {
+            "message" if received.has("<composing") && received.attr("type") == Some("chat") => {
+                let next =
+                    received.attr("id").and_then(|id| Message::read(id.strip_prefix(CHAT_STATE_PREFIX)?));
+                if let Some((message, of)) = next {
+                    self.oracle.received_chat_state(me, session.number, &message, of);
+                }
+            }
             "message" => {
                 let Some((message, of)) = received.attr("id").and_then(Message::read) else { return };
                 match received.attr("type") {
