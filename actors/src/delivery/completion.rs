@@ -263,6 +263,11 @@ impl CompletionState {
         self.state.load(Ordering::Acquire) & !WATCHED == 0
     }
 
+    /// Whether some completions are not settled yet, and none was dropped.
+    pub fn is_open(&self) -> bool {
+        !self.is_safe() && self.state.load(Ordering::Acquire) & LOST == 0
+    }
+
     /// Whether a function is registered already.
     pub fn is_watched(&self) -> bool {
         self.state.load(Ordering::Acquire) & WATCHED != 0
@@ -290,6 +295,11 @@ impl Completion {
         let (completion, open) = CompletionState::new();
         open.watch(then);
         completion
+    }
+
+    /// The state of this completion and all its clones. `None`: nobody waits for it.
+    pub fn state(&self) -> Option<Arc<CompletionState>> {
+        self.0.clone()
     }
 
     /// Everything that this completion represents is safe.

@@ -106,6 +106,7 @@ impl<M: EntityKind> EntityActor<M> {
             || !self.commits.is_empty()
             || self.writes.is_some()
             || !self.inbox.is_empty()
+            || self.unreplicated.has_open_input()
             || self.exit.is_eviction();
         waits || !self.tracker.is_settled() || !self.unacked.is_clear() || self.exit.is_handover()
     }

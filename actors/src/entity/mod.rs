@@ -40,6 +40,7 @@ mod socket_copies;
 mod timer;
 mod trace;
 pub mod unacked_inputs;
+mod unreplicated_steps;
 mod writes;
 
 use std::any::Any;
@@ -60,6 +61,7 @@ use self::inbox::Inbox;
 use self::lifecycle::{Exit, State};
 use self::queries::Continuations;
 use self::timer::Timers;
+use self::unreplicated_steps::UnreplicatedSteps;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::DeliveryTracker;
@@ -92,6 +94,7 @@ pub struct EntityActor<M: EntityKind> {
     keys: idle::NeededKeys,
     /// Inputs of clients that are not safe yet.
     unacked: UnackedInputs<Input>,
+    unreplicated: UnreplicatedSteps,
     duplicates: Duplicates,
     continuations: Continuations<M>,
     /// The writes of accepted inputs that the store has not confirmed.
@@ -146,6 +149,7 @@ impl<M: EntityKind> EntityActor<M> {
             inbox: Inbox::default(),
             commits: CommitPipeline::default(),
             keys: idle::NeededKeys::default(),
+            unreplicated: UnreplicatedSteps::default(),
             duplicates: Duplicates::default(),
             continuations: Continuations::default(),
             writes: None,
@@ -409,6 +413,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
+        self.remove_finished_steps(ctx);
         self.passivate_later(ctx);
         self.count_sessions();
         self.measure_later(ctx);

@@ -11,7 +11,7 @@ use super::requests::RequestUpdates;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::exactly_once;
-use crate::delivery::tracker::{TrackerDelta, writes_of};
+use crate::delivery::tracker::{Item, TrackerDelta, writes_of};
 use crate::runtime::mailbox::{after_mailbox, later};
 
 /// Settled effects are reported to the backup with the next change, or after this time.
@@ -47,7 +47,9 @@ impl<M: EntityKind> EntityActor<M> {
         let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
         let (has_requests, is_only_request) = (!updates.all.is_empty(), updates.is_only_change);
         delta.pending_earlier = self.record_requests(updates, now);
-        if out.changed && !self.context.membership.is_alone() {
+        if !out.changed {
+            self.unreplicated.add(delivery, &out.effects);
+        } else if !self.context.membership.is_alone() {
             let keyed =
                 exactly_once::keyed_responses(self.name_hash, delivery, (has_requests, random), &out.effects);
             keyed.into_iter().for_each(|(index, response)| out.effects[index] = response);
@@ -56,12 +58,17 @@ impl<M: EntityKind> EntityActor<M> {
                 self.tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
                 self.keys.add();
             }
+            if out.effects.iter().any(|effect| Item::receiver_of(effect).is_some()) {
+                delta.pending_earlier.extend(self.replicate_open_steps(now, ctx));
+            }
+
             let key = exactly_once::inherited_key(delivery, &out.effects);
             delta.pending = match is_only_request {
                 true => self.tracker.add_pending_of_request(&out.effects, key, now),
                 false => self.tracker.add_pending(&out.effects, key, now),
             };
         }
+
         if has_requests {
             self.settle_repeated();
         }

@@ -265,6 +265,19 @@ pub fn inherited_key<M: Machine>(
     })
 }
 
+/// The key of the input, if a step without changes passes on the stanza of a client or an occupant.
+/// The later stanzas of that sender must not overtake it (RFC 6120 §10.1).
+pub fn ordered_key<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> Option<IdempotencyKey> {
+    let is_passing = delivery.routed == RoutedInput::Passing && delivery.replies == 0;
+    let is_passed_on = |effect: &Effect<M>| match effect {
+        Effect::Route(_) if delivery.origin.is_some() => true,
+        Effect::Route(stanza) | Effect::Fanout { stanza, .. } => is_passing && input::is_direct(stanza),
+        _ => false,
+    };
+
+    delivery.key.filter(|_| effects.iter().any(is_passed_on))
+}
+
 /// The kind of the entity that has run a step.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {

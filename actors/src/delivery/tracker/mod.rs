@@ -194,7 +194,7 @@ pub enum Item {
 pub struct TrackerDelta {
     /// The inputs that the earlier steps of a batch have handled, oldest first.
     pub seen_earlier: Vec<IdempotencyKey>,
-    /// The effects of these steps, and the requests that the last step has opened.
+    /// The effects of these steps and of unsafe steps without changes, and the requests that the last step has opened.
     pub pending_earlier: Vec<PendingEffects>,
     /// The input that was handled.
     pub seen: Option<IdempotencyKey>,
@@ -253,6 +253,11 @@ impl Item {
             }
             Effect::Socket(..) | Effect::Query(..) | Effect::Ask(..) | Effect::Connect(_) => return None,
         })
+    }
+
+    /// The persistent forms of the effects that have a receiver.
+    pub fn routed<M: Machine>(effects: &[Effect<M>]) -> Vec<Self> {
+        effects.iter().filter(|effect| Self::receiver_of(effect).is_some()).filter_map(Self::of).collect()
     }
 
     /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
@@ -386,7 +391,13 @@ impl DeliveryTracker {
         self.push(vec![Item::Request(Box::new(request))], None, now)
     }
 
-    fn push(&mut self, items: Vec<Item>, key: Option<IdempotencyKey>, now: ClusterTime) -> PendingEffects {
+    /// Records these items as the pending effects of one step. `key` becomes [`PendingEffects::key`].
+    pub fn push(
+        &mut self,
+        items: Vec<Item>,
+        key: Option<IdempotencyKey>,
+        now: ClusterTime,
+    ) -> PendingEffects {
         self.last = self.last.wrapping_add(simulation::sequence_step());
         let pending = PendingEffects { number: self.last, at: seconds(now), key, items };
         self.all_pending.push_back(pending.clone());

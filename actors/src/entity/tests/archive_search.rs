@@ -55,6 +55,7 @@ async fn an_archived_message_is_dropped_again_after_a_later_message_of_its_sourc
             .unwrap();
     }
 
-    let entries = ARCHIVE.page(JULIET, Page { limit: 10, ..Page::default() }).read(&*store).await.unwrap();
+    let entries =
+        ARCHIVE.page(JULIET, Page { limit: 10, ..Page::default() }).read(&*context.storage).await.unwrap();
     assert_eq!(entries.len(), 2);
 }

@@ -124,3 +124,57 @@ fn a_refused_change_stays_refused_after_the_failover_of_its_room() {
         assert_eq!(scene.store.find("tybalt"), []);
     });
 }
+
+/// Expects the messages with the bodies `0.` to `5.` in this order, and then only a further message of the sender.
+async fn expect_in_order(sender: &User, receiver: &User) {
+    for number in 0..6 {
+        let message = receiver.expect("<body>").await;
+        assert!(message.has(&format!("<body>{number}.")), "{number}: {}", message.xml);
+    }
+
+    sender.chat(&receiver.address, "last");
+    assert!(receiver.expect("<body>").await.has("last"));
+}
+
+/// Regression: the replica had only the archived messages, so the next owner sent them first.
+#[test]
+fn archived_messages_do_not_overtake_others_in_the_failover_of_their_sender() {
+    around_owner(0, async |scene, [owner, backup, third]| {
+        let account = account_at(&scene, [third, backup], "receiver").await;
+        let receiver = User::connect(&scene, third, &account, "r").await.unwrap();
+        let sender = User::connect(&scene, backup, "u1", "r").await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+
+        stall(&scene, owner, third);
+        for number in 0..6 {
+            let hint = if number % 2 == 0 { "<no-store xmlns='urn:xmpp:hints'/>" } else { "" };
+            let to = &receiver.address;
+            sender.send(&format!("<message to='{to}' type='chat'><body>{number}.</body>{hint}</message>"));
+        }
+        sleep(Duration::from_millis(200)).await;
+        scene.nodes.kill(owner, false);
+
+        expect_in_order(&sender, &receiver).await;
+    });
+}
+
+/// Regression: the replica had only the messages to all occupants, so the next owner sent them first.
+#[test]
+fn room_messages_do_not_overtake_private_ones_in_the_failover_of_their_room() {
+    around_owner(0, async |scene, [owner, backup, third]| {
+        let room = room_at(&scene, [owner, backup]);
+        let sender = occupant(&scene, [backup, third], &room, "sender").await;
+        let receiver = occupant(&scene, [third, backup], &room, "receiver").await;
+        sleep(Duration::from_secs(5)).await;
+
+        stall(&scene, owner, third);
+        for number in [0, 2, 4] {
+            sender.chat(&format!("{room}/receiver"), &format!("{number}."));
+            sender.say(&room, &format!("{}.", number + 1));
+        }
+        sleep(Duration::from_millis(200)).await;
+        scene.nodes.kill(owner, false);
+
+        expect_in_order(&sender, &receiver).await;
+    });
+}
