@@ -68,7 +68,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut added = Vec::new();
         for step in self.unreplicated.local.drain(..).filter(|step| step.input.is_open()) {
             reached!("unreplicated-stanza-becomes-pending");
-            let pending = self.tracker.push(step.items, Some(step.key), now);
+            let pending = self.tracker.add_routed(step.items, step.key, now);
             self.unreplicated.pending.push_back((pending.number, step.input));
             added.push(pending);
         }

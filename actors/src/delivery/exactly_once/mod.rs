@@ -271,6 +271,10 @@ pub fn ordered_key<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]
     let is_passing = delivery.routed == RoutedInput::Passing && delivery.replies == 0;
     let is_passed_on = |effect: &Effect<M>| match effect {
         Effect::Route(_) if delivery.origin.is_some() => true,
+        // A room keeps no chat state in its history.
+        Effect::Fanout { stanza, .. } if stanza.kind == Kind::Message(MessageType::Groupchat) => {
+            delivery.replies == 0
+        }
         Effect::Route(stanza) | Effect::Fanout { stanza, .. } => is_passing && input::is_direct(stanza),
         _ => false,
     };

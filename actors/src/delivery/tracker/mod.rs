@@ -255,9 +255,13 @@ impl Item {
         })
     }
 
-    /// The persistent forms of the effects that have a receiver.
+    /// The effects that have a receiver, for [`DeliveryTracker::add_routed`]. Each fan-out has its whole list.
     pub fn routed<M: Machine>(effects: &[Effect<M>]) -> Vec<Self> {
-        effects.iter().filter(|effect| Self::receiver_of(effect).is_some()).filter_map(Self::of).collect()
+        let item = |effect: &Effect<M>| match effect {
+            Effect::Fanout { stanza, to } => Some(Self::Fanout(stanza.clone(), to.clone())),
+            other => Self::receiver_of(other).and_then(|_| Self::of(other)),
+        };
+        effects.iter().filter_map(item).collect()
     }
 
     /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
@@ -375,15 +379,42 @@ impl DeliveryTracker {
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
         }
-        let mut pending = self.push(items, key, now);
+
         let lists = effects.iter().filter_map(|effect| match effect {
             Effect::Fanout { stanza, to } if is_long(stanza, to) => Some(to),
             _ => None,
         });
+        Some(self.push_with_lists(items, lists, key, now))
+    }
+
+    /// Records the result of [`Item::routed`] as the pending effects of one step. `key` is the key of its input.
+    pub fn add_routed(&mut self, items: Vec<Item>, key: IdempotencyKey, now: ClusterTime) -> PendingEffects {
+        let mut lists = Vec::new();
+        let take_long_list = |item| match item {
+            Item::Fanout(stanza, to) if is_long(&stanza, &to) => {
+                lists.push(to);
+                Item::LongFanout(stanza, Difference::default())
+            }
+            other => other,
+        };
+        let items = items.into_iter().map(take_long_list).collect();
+
+        self.push_with_lists(items, lists.iter(), Some(key), now)
+    }
+
+    /// `lists` has the receivers of each [`Item::LongFanout`].
+    fn push_with_lists<'a>(
+        &mut self,
+        items: Vec<Item>,
+        lists: impl Iterator<Item = &'a Vec<Jid>>,
+        key: Option<IdempotencyKey>,
+        now: ClusterTime,
+    ) -> PendingEffects {
+        let mut pending = self.push(items, key, now);
         for ((log, difference), to) in pending.long_fanouts().zip(lists) {
             *difference = self.large.get_or_insert_default().receivers[log].append(self.last, to);
         }
-        Some(pending)
+        pending
     }
 
     /// Records an open request.
@@ -391,13 +422,7 @@ impl DeliveryTracker {
         self.push(vec![Item::Request(Box::new(request))], None, now)
     }
 
-    /// Records these items as the pending effects of one step. `key` becomes [`PendingEffects::key`].
-    pub fn push(
-        &mut self,
-        items: Vec<Item>,
-        key: Option<IdempotencyKey>,
-        now: ClusterTime,
-    ) -> PendingEffects {
+    fn push(&mut self, items: Vec<Item>, key: Option<IdempotencyKey>, now: ClusterTime) -> PendingEffects {
         self.last = self.last.wrapping_add(simulation::sequence_step());
         let pending = PendingEffects { number: self.last, at: seconds(now), key, items };
         self.all_pending.push_back(pending.clone());

@@ -133,8 +133,29 @@ mod tests {
     use muster_proto::machine::{ClusterTime, Effect};
     use muster_proto::room::Room;
 
-    use super::super::{DeliveryTracker, Item, TrackerDelta, fanouts_of};
+    use super::super::{DeliveryTracker, IdempotencyKey, Item, TrackerDelta, fanouts_of};
     use super::*;
+
+    #[test]
+    fn a_replica_gets_the_long_list_of_a_step_without_changes_as_a_difference() {
+        let now = ClusterTime::from_millis(1);
+        let stanza = Stanza::message(MessageType::Groupchat);
+        let to = Vec::from_iter(
+            (0..LONG_MIN).map(|number| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap()),
+        );
+        let effects = [Effect::<Room>::Fanout { stanza: stanza.clone(), to: to.clone() }];
+        let mut owner = DeliveryTracker::default();
+        let mut replica = DeliveryTracker::default();
+
+        let first = owner.add_pending(&effects, None, now);
+        let second = owner.add_routed(Item::routed(&effects), IdempotencyKey::single(1), now);
+        assert!(encoded_len(&second) < 100);
+        for pending in [first, Some(second)] {
+            replica.apply(TrackerDelta { pending, ..TrackerDelta::default() }, now);
+        }
+
+        assert_eq!(replica.to_repeat()[1].items, [Item::Fanout(stanza, to)]);
+    }
 
     #[test]
     fn a_replica_gets_each_receiver_once_and_repeats_the_exact_lists() {

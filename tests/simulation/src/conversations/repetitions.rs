@@ -11,6 +11,8 @@ use crate::leftovers::key_retention;
 use crate::network::HostId;
 use crate::sites::User;
 
+const NO_STORE: &str = "<no-store xmlns='urn:xmpp:hints'/>";
+
 /// The first of these addresses that has this owner and this backup node.
 fn address_at(scene: &FaultTargets, nodes: [HostId; 2], address: impl Fn(usize) -> String) -> String {
     let is_there = |address: &String| {
@@ -147,7 +149,7 @@ fn archived_messages_do_not_overtake_others_in_the_failover_of_their_sender() {
 
         stall(&scene, owner, third);
         for number in 0..6 {
-            let hint = if number % 2 == 0 { "<no-store xmlns='urn:xmpp:hints'/>" } else { "" };
+            let hint = if number % 2 == 0 { NO_STORE } else { "" };
             let to = &receiver.address;
             sender.send(&format!("<message to='{to}' type='chat'><body>{number}.</body>{hint}</message>"));
         }
@@ -158,9 +160,9 @@ fn archived_messages_do_not_overtake_others_in_the_failover_of_their_sender() {
     });
 }
 
-/// Regression: the replica had only the messages to all occupants, so the next owner sent them first.
+/// Regression: the replica had only the messages of the room's history, so the next owner sent them first.
 #[test]
-fn room_messages_do_not_overtake_private_ones_in_the_failover_of_their_room() {
+fn room_messages_do_not_overtake_private_or_unstored_ones_in_the_failover_of_their_room() {
     around_owner(0, async |scene, [owner, backup, third]| {
         let room = room_at(&scene, [owner, backup]);
         let sender = occupant(&scene, [backup, third], &room, "sender").await;
@@ -168,8 +170,12 @@ fn room_messages_do_not_overtake_private_ones_in_the_failover_of_their_room() {
         sleep(Duration::from_secs(5)).await;
 
         stall(&scene, owner, third);
-        for number in [0, 2, 4] {
-            sender.chat(&format!("{room}/receiver"), &format!("{number}."));
+        sender.chat(&format!("{room}/receiver"), "0.");
+        sender.say(&room, "1.");
+        for number in [2, 4] {
+            sender.send(&format!(
+                "<message to='{room}' type='groupchat'><body>{number}.</body>{NO_STORE}</message>"
+            ));
             sender.say(&room, &format!("{}.", number + 1));
         }
         sleep(Duration::from_millis(200)).await;
