@@ -43,6 +43,11 @@ impl<'a> Peer<'a> {
         Self { sid: it.sid, socket: it.socket, client: None, queue: Some(&it.queue) }
     }
 
+    /// The address of this peer, if it is the client of that session.
+    pub(crate) fn client_of(&self, sid: SessionId) -> Option<&'a FullJid> {
+        self.client.filter(|_| self.sid == sid)
+    }
+
     fn device(&self) -> Option<String> {
         self.client.map(|client| format!("device {}", client.resource().as_str()))
     }

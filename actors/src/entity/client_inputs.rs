@@ -11,7 +11,7 @@ use muster_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use muster_proto::stream::StreamError;
 
 use super::ack_requests::ACK_WAIT_MAX;
-use super::{Call, EntityActor, EntityKind, State, input};
+use super::{Call, EntityActor, EntityKind, State, input, resumptions};
 use crate::context::NodeContext;
 use crate::delivery::completion::{CompletionState, DeliveryContext};
 use crate::delivery::exactly_once::{self, Connection, Treatment, Turn};
@@ -187,6 +187,11 @@ impl<M: EntityKind> EntityActor<M> {
         if is_closing {
             self.unacked.report_promptly(sid);
         }
+        if let Some((number, stanza)) = number.zip(input::stanza(&input)) {
+            self.unacked.set_last_digest(sid, resumptions::digest(stanza));
+            self.refuse_unless_repeated(sid, number, stanza, &completion);
+        }
+
         let mut delivery = DeliveryContext { origin: Some(origin), ..DeliveryContext::new(completion, None) };
         let mut treatment = Treatment::Run;
         if !is_alone
@@ -211,10 +216,14 @@ impl<M: EntityKind> EntityActor<M> {
             None => self.confirm_duplicate(delivery, ctx),
         }
 
-        // An ignored stanza is safe at once. Its number would acknowledge the client's repetition, which can still be unsafe.
-        if number.is_some_and(|number| !self.has_accepted(sid, number)) {
-            reached!("stanza-is-not-accepted");
-            self.unacked.remove_last_number(sid);
+        match number {
+            Some(number) if self.has_accepted(sid, number) => self.finish_repetitions(sid, number),
+            // An ignored stanza is safe at once. Its number would acknowledge the client's repetition, which can still be unsafe.
+            Some(_) => {
+                reached!("stanza-is-not-accepted");
+                self.unacked.remove_last_number(sid);
+            }
+            None => {}
         }
 
         self.advance_session(sid, ctx);
@@ -309,7 +318,11 @@ impl<M: EntityKind> EntityActor<M> {
                 ClientInput::Event { .. } | ClientInput::AckRequest { .. } => {
                     self.handle_input(input, delivery, ctx)
                 }
-                ClientInput::Resumption | ClientInput::Other => self.feed(input, delivery, true, ctx),
+                ClientInput::Resumption => {
+                    self.feed(input, delivery, true, ctx);
+                    self.expect_repetitions();
+                }
+                ClientInput::Other => self.feed(input, delivery, true, ctx),
             }
         }
     }

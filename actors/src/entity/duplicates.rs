@@ -2,13 +2,14 @@
 //!
 //! The entity does not know which work belongs to that attempt. So the repetition waits for all work that is open when it arrives.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix::Context;
 use muster_cluster::reached;
 use muster_proto::machine::SessionId;
 use muster_proto::sm_queue::is_ahead;
 
+use super::resumptions::ExpectedRepetitions;
 use super::{EntityActor, EntityKind};
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::tracker::SOURCES_MAX;
@@ -25,9 +26,18 @@ struct Waiting {
     unverified_sources: BTreeSet<u64>,
     /// The number of the last pending effects that a former owner has left with the key of their input.
     last_inherited: Option<u32>,
+    after_resumption: BTreeMap<SessionId, ExpectedRepetitions>,
 }
 
 impl Duplicates {
+    pub(super) fn expected_repetitions(&mut self) -> &mut BTreeMap<SessionId, ExpectedRepetitions> {
+        &mut self.0.get_or_insert_default().after_resumption
+    }
+
+    pub(super) fn expected_repetitions_of(&self, sid: SessionId) -> Option<&ExpectedRepetitions> {
+        self.0.as_ref()?.after_resumption.get(&sid)
+    }
+
     pub(super) fn set_last_inherited(&mut self, number: u32) {
         self.0.get_or_insert_default().last_inherited = Some(number);
     }

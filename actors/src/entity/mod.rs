@@ -34,6 +34,7 @@ mod queries;
 mod questions;
 mod replica;
 mod requests;
+mod resumptions;
 mod session_count;
 mod size;
 mod socket_copies;

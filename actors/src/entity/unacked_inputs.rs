@@ -40,6 +40,8 @@ struct ClientQueue<I> {
 struct Entry<I> {
     origin: (SocketId, u64),
     number: Option<u32>,
+    /// The [digest](super::resumptions::digest) of its stanza, or 0.
+    digest: u64,
     /// Whether the socket is informed when it is safe.
     is_due: bool,
     /// The approximate memory of the input, here and at its socket.
@@ -102,8 +104,22 @@ impl<I> UnackedInputs<I> {
         let is_due = is_due(origin.1) || bytes >= LARGE_STANZA_BYTES;
         self.push(
             sid,
-            Entry { origin, number, is_due, bytes: INPUT_BYTES + bytes, state: State::Open(open) },
+            Entry { origin, number, digest: 0, is_due, bytes: INPUT_BYTES + bytes, state: State::Open(open) },
         );
+    }
+
+    /// The newest input of the session has a stanza with this digest.
+    pub fn set_last_digest(&mut self, sid: SessionId, digest: u64) {
+        if let Some(entry) = self.last_entry(sid) {
+            entry.digest = digest;
+        }
+    }
+
+    /// The session, the number and the digest of each stanza that does not count as handled yet.
+    pub fn stanzas(&self) -> impl Iterator<Item = (SessionId, u32, u64)> {
+        self.queues.iter().flat_map(|queue| {
+            queue.entries.iter().filter_map(|entry| Some((queue.sid, entry.number?, entry.digest)))
+        })
     }
 
     /// The newest input of the session does not count as a stanza of its managed stream.
@@ -118,7 +134,14 @@ impl<I> UnackedInputs<I> {
         let is_due = is_due(origin.1);
         self.push(
             sid,
-            Entry { origin, number: None, is_due, bytes: INPUT_BYTES, state: State::Waits(Box::new(input)) },
+            Entry {
+                origin,
+                number: None,
+                digest: 0,
+                is_due,
+                bytes: INPUT_BYTES,
+                state: State::Waits(Box::new(input)),
+            },
         )
     }
 

@@ -81,3 +81,23 @@ fn an_old_owner_that_promotes_its_own_replica_handles_the_unsafe_stanzas_again()
         assert_eq!(handled_count(&mut client).await, before);
     });
 }
+
+/// Regression: the session took the new message for the repetition, and acknowledged it.
+#[test]
+fn a_new_stanza_in_place_of_a_repetition_gets_an_error() {
+    around_owner(0, async |scene, [_, backup, third]| {
+        let message =
+            |id| format!("<message to='u0@{DOMAIN}' type='chat' id='{id}'><body>hi</body></message>");
+        let (mut replaced, id) = log_in(&scene, third).await;
+        scene.store.fail_writes(Some(StoreError::Unavailable("the disk is full".into())));
+        replaced.send(&[message("omitted"), message("repeated")].concat()).await.unwrap();
+
+        let mut client = Connection::open(&scene.network, backup, "u1").await.unwrap();
+        client.send(&format!("<resume xmlns='{SM}' previd='{id}' h='0'/>")).await.unwrap();
+        assert_eq!(wait_for(&mut client, "<resumed").await.attr("h"), Some("0"));
+        client.send(&[message("repeated"), message("new")].concat()).await.unwrap();
+
+        let error = wait_for(&mut client, "<message").await;
+        assert!(error.attr("id") == Some("new") && error.has("<unexpected-request"), "{}", error.xml);
+    });
+}

@@ -1,0 +1,92 @@
+//! Checks the repetitions of a client that has resumed while some of its stanzas were unsafe (XEP-0198 §5).
+//!
+//! The count `h` of such a resumption omits stanzas that the session has accepted. The session ignores their numbers afterwards.
+//! A client need not repeat them, so a new stanza can have one of these numbers. Its sender gets an error in place of a silent loss.
+
+use std::collections::BTreeSet;
+
+use muster_cluster::hash64;
+use muster_proto::machine::SessionId;
+use muster_proto::sm_queue::is_ahead;
+use muster_proto::stanza::{Condition, Stanza};
+
+use super::{EntityActor, EntityKind, State};
+use crate::delivery::completion::{Completion, DeliveryContext};
+
+/// The accepted stanzas of one session that a resumption has not acknowledged. The window of its socket bounds them.
+pub(super) struct ExpectedRepetitions {
+    first: u32,
+    last: u32,
+    /// The [`digest`] and the number of each stanza. The digest is 0 if a socket has repeated only the number of an answered request.
+    digests: BTreeSet<(u64, u32)>,
+}
+
+impl ExpectedRepetitions {
+    /// Whether the session would ignore this stanza, although it has accepted no equal one.
+    fn would_lose(&self, number: u32, digest: u64) -> bool {
+        let has_used_number = !is_ahead(self.first, number) && !is_ahead(number, self.last);
+        let is_known = self.digests.range((digest, 0)..=(digest, u32::MAX)).next().is_some();
+
+        has_used_number && !is_known && !self.digests.contains(&(0, number))
+    }
+}
+
+/// A number that a repetition of the stanza has too. A client can add a delay (XEP-0203), so the content counts only without an id.
+pub(super) fn digest(stanza: &Stanza) -> u64 {
+    let identity = stanza.id.as_ref().map_or(&stanza.inner[..], |id| id.as_bytes());
+    let to = stanza.to.as_ref().map_or("", |to| to.as_str());
+    hash64(identity) ^ hash64(to.as_bytes()).rotate_left(1)
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Records the stanzas that the count of a resumption omits. Forgets those of ended sessions.
+    pub(super) fn expect_repetitions(&mut self) {
+        let State::Ready(machine) = &self.state else { return };
+        let sessions = self.duplicates.expected_repetitions();
+
+        for (sid, number, digest) in self.unacked.stanzas() {
+            let new = || ExpectedRepetitions { first: number, last: number, digests: BTreeSet::new() };
+            let expected = sessions.entry(sid).or_insert_with(new);
+            if is_ahead(number, expected.last) {
+                expected.last = number;
+            }
+            expected.digests.insert((digest, number));
+        }
+
+        sessions.retain(|sid, _| machine.has_connection(*sid));
+    }
+
+    /// Refuses a stanza that has the number of an expected repetition, and is none. `completion` is that of its input.
+    pub(super) fn refuse_unless_repeated(
+        &self,
+        sid: SessionId,
+        number: u32,
+        stanza: &Stanza,
+        completion: &Completion,
+    ) {
+        let expected = self.duplicates.expected_repetitions_of(sid);
+        if !expected.is_some_and(|expected| expected.would_lose(number, digest(stanza))) {
+            return;
+        }
+
+        let State::Ready(machine) = &self.state else { return };
+        let Some(client) = machine.peers().iter().find_map(|peer| peer.client_of(sid)).cloned() else {
+            return;
+        };
+        let text = "The server expected the repetition of an unacknowledged stanza. Send this stanza again.";
+        if let Some(error) = stanza.error(Condition::UnexpectedRequest.text(text)) {
+            self.context.route(error.with_to(client), DeliveryContext::new(completion.clone(), None));
+        }
+    }
+
+    /// The session has accepted the stanza of that number. A later one than all expected repetitions ends the check.
+    pub(super) fn finish_repetitions(&mut self, sid: SessionId, number: u32) {
+        if self
+            .duplicates
+            .expected_repetitions_of(sid)
+            .is_some_and(|expected| is_ahead(number, expected.last))
+        {
+            self.duplicates.expected_repetitions().remove(&sid);
+        }
+    }
+}
