@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use crate::NodeId;
 use crate::map::HashMap;
 
+// queue: A link whose connections have carried only pings | one for each peer | – | {LINK_CLOSURE}, without jitter | One of its nodes has no slots meanwhile.
+
 /// The durations of consecutive closures. A view removes one of the two nodes within the first one.
 pub const LINK_CLOSURE: Backoff = Backoff::millis(25_000, 240_000);
 

@@ -394,11 +394,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     heal(&scene);
     oracle.set_phase(Phase::Rest);
     platform.iter().for_each(Platform::rest);
-    wait_for_closed_links(&nodes).await;
-    let settle = if single { SETTLE } else { SETTLE_LONG };
-    sleep(settle.min(REST)).await;
-    look_under_way(&scene, &oracle).await;
-    sleep(settle.saturating_sub(REST)).await;
+    settle(&scene, &oracle, if single { SETTLE } else { SETTLE_LONG }).await;
     clients.extend(sleepers.iter().map(|role| begin(role, &mut rng)));
     exchange_last_messages(&oracle, &roles).await;
     let epoch = converged(&scene, &oracle);
@@ -485,6 +481,15 @@ pub(crate) fn heal(scene: &FaultTargets) {
             scene.nodes.start(place);
         }
     }
+}
+
+/// Gives the healed cluster this time to recover, and checks that its deliveries end.
+async fn settle(scene: &FaultTargets, oracle: &Oracle, time: Duration) {
+    wait_for_closed_links(&scene.nodes).await;
+
+    sleep(time.min(REST)).await;
+    look_under_way(scene, oracle).await;
+    sleep(time.saturating_sub(REST)).await;
 }
 
 /// Waits while a link stays closed because it has carried only pings. A longer closure than documented fails the later checks.
