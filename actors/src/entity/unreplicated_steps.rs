@@ -25,7 +25,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The steps without changes whose stanzas can still be on their way. The windows of their senders bound them.
 #[derive(Default)]
-pub(super) struct UnreplicatedSteps {
+pub(super) struct UnreplicatedSteps(Option<Box<OpenSteps>>);
+
+#[derive(Default)]
+struct OpenSteps {
     /// The steps that only this node knows, oldest first.
     local: VecDeque<LocalStep>,
     /// The steps that have become pending effects, oldest first. Each has its number in the tracker, and its input.
@@ -40,21 +43,22 @@ struct LocalStep {
 }
 
 impl UnreplicatedSteps {
-    /// Whether a stanza of these steps can still be on its way.
+    /// Whether a stanza that only this node knows can still be on its way.
     pub(super) fn has_open_input(&self) -> bool {
-        self.local.iter().any(|step| step.input.is_open())
+        self.0.iter().flat_map(|steps| &steps.local).any(|step| step.input.is_open())
     }
 
     /// Remembers a step without changes, if later stanzas must not overtake its own.
     pub(super) fn add<M: EntityKind>(&mut self, delivery: &DeliveryContext, effects: &[Effect<M>]) {
         let Some(key) = exactly_once::ordered_key(delivery, effects) else { return };
         let Some(input) = delivery.completion.state() else { return };
+        let local = &mut self.0.get_or_insert_default().local;
 
         // One slow receiver must not keep the later steps in memory.
-        if self.local.len() == self.local.capacity() {
-            self.local.retain(|step| step.input.is_open());
+        if local.len() == local.capacity() {
+            local.retain(|step| step.input.is_open());
         }
-        self.local.push_back(LocalStep { key, items: Item::routed(effects), input });
+        local.push_back(LocalStep { key, items: Item::routed(effects), input });
     }
 }
 
@@ -65,11 +69,13 @@ impl<M: EntityKind> EntityActor<M> {
         now: ClusterTime,
         ctx: &mut Context<Self>,
     ) -> Vec<PendingEffects> {
+        let Some(steps) = &mut self.unreplicated.0 else { return Vec::new() };
+
         let mut added = Vec::new();
-        for step in self.unreplicated.local.drain(..).filter(|step| step.input.is_open()) {
+        for step in steps.local.drain(..).filter(|step| step.input.is_open()) {
             reached!("unreplicated-stanza-becomes-pending");
             let pending = self.tracker.add_routed(step.items, step.key, now);
-            self.unreplicated.pending.push_back((pending.number, step.input));
+            steps.pending.push_back((pending.number, step.input));
             added.push(pending);
         }
 
@@ -79,25 +85,29 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Forgets the oldest steps, as far as their inputs are no longer open.
     pub(super) fn remove_finished_steps(&mut self, ctx: &mut Context<Self>) {
-        while self.unreplicated.local.pop_front_if(|step| !step.input.is_open()).is_some() {}
-        while let Some((number, _)) = self.unreplicated.pending.pop_front_if(|(_, input)| !input.is_open()) {
+        let Some(mut steps) = self.unreplicated.0.take() else { return };
+
+        while steps.local.pop_front_if(|step| !step.input.is_open()).is_some() {}
+        while let Some((number, _)) = steps.pending.pop_front_if(|(_, input)| !input.is_open()) {
             self.on_effects_safe(number, ctx);
         }
 
-        if self.unreplicated.local.is_empty() && self.unreplicated.pending.is_empty() {
-            self.unreplicated.local.shrink_to_fit();
-            self.unreplicated.pending.shrink_to_fit();
+        if !steps.local.is_empty() || !steps.pending.is_empty() || steps.has_timer {
+            self.unreplicated.0 = Some(steps);
         }
     }
 
     fn check_open_steps_later(&mut self, ctx: &mut Context<Self>) {
-        if self.unreplicated.pending.is_empty() || self.unreplicated.has_timer {
+        let Some(steps) = &mut self.unreplicated.0 else { return };
+        if steps.pending.is_empty() || steps.has_timer {
             return;
         }
 
-        self.unreplicated.has_timer = true;
+        steps.has_timer = true;
         later(ctx, CHECK_INTERVAL, |owner: &mut Self, ctx| {
-            owner.unreplicated.has_timer = false;
+            if let Some(steps) = &mut owner.unreplicated.0 {
+                steps.has_timer = false;
+            }
             owner.after_step(ctx);
             owner.check_open_steps_later(ctx);
         });

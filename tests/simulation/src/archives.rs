@@ -54,6 +54,11 @@ pub fn check_commit_times(store: &Store, oracle: &Oracle) {
         let Some((message, _)) = is_archive.then(|| written(&xml)).flatten() else { continue };
         let Some(delivery) = deliveries.get(&message).filter(|it| it.is_accepted()) else { continue };
 
+        // A peer without stream management gets no acknowledgement. Its message counts as accepted when it is sent.
+        if delivery.acked == delivery.at {
+            continue;
+        }
+
         // A new owner repeats writes, and a client repeats messages in its next session.
         let is_first = archived.insert((log.owner.clone(), message.clone()));
         if is_first && delivery.acked < Some(committed_at) {

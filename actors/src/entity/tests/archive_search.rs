@@ -6,6 +6,7 @@ use muster_cluster::{Epoch, Slot};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::hooks::Features;
 use muster_proto::options::Limits;
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::{Page, StoreError};
 
@@ -55,7 +56,7 @@ async fn an_archived_message_is_dropped_again_after_a_later_message_of_its_sourc
             .unwrap();
     }
 
-    let entries =
-        ARCHIVE.page(JULIET, Page { limit: 10, ..Page::default() }).read(&*context.storage).await.unwrap();
-    assert_eq!(entries.len(), 2);
+    let page = Page { limit: 10, ..Page::default() };
+    let delivered = OFFLINE.page(JULIET, page).read(&*context.storage).await.unwrap();
+    assert_eq!(Vec::from_iter(delivered.iter().map(|(_, message)| message.id.as_deref())), [Some("m2")]);
 }

@@ -99,8 +99,10 @@ fn an_acknowledgement_that_waits_for_another_site_is_found() {
 
 #[test]
 fn an_entry_that_is_handled_twice_is_found() {
-    let fault = SiteFault::Resets(VERONA);
-    is_caught_among_sites(sabotage::SITE_DEDUP_OFF, Invariant::Archived, &[act(1, 20, fault)]);
+    // An inbox stores its cursor even after its connection has broken. So only a death repeats its entries.
+    let kill = |(at, node)| act(at, 2, SiteFault::Inside(VERONA, Fault::Kill(node, false)));
+    let acts = [(1, 0), (7, 1), (13, 0), (19, 1)].map(kill);
+    is_caught_among_sites(sabotage::SITE_DEDUP_OFF, Invariant::Archived, &acts);
 }
 
 #[test]
