@@ -172,6 +172,7 @@ impl SmQueue {
 
     /// Records that the stanzas of the client up to `number` are handled.
     pub(crate) fn set_inbound_handled(&mut self, number: u32) {
+        debug_assert!(!is_ahead(self.inbound_handled, number), "no acknowledgement is undone");
         self.inbound_handled = number;
         self.pending.last.take_if(|last| *last == number);
     }

@@ -133,6 +133,8 @@ impl<M: EntityKind> EntityActor<M> {
             Kind::Message(MessageType::Chat | MessageType::Normal) => {
                 M::FANS_OUT && !stanza.trace.is_awaited()
             }
+            // A room changes nothing for a message that its history does not keep.
+            Kind::Message(MessageType::Groupchat) => M::FANS_OUT && !classify(stanza).is_for_room_archive(),
             Kind::Message(_) | Kind::Presence(_) => false,
         }
     }

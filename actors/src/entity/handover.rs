@@ -87,6 +87,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
         debug_assert!(to == STORE || self.commits.is_empty(), "an entity moves only with committed changes");
+        debug_assert!(self.continuations.is_empty(), "an entity moves only without open queries");
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
         tracker.copies = None;

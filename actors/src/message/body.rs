@@ -137,6 +137,10 @@ impl<M: EntityKind> AnyMachine for HandedOver<M> {
 
     fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
         let replica = to_bytes(&self.0).and_then(|bytes| from_bytes::<M>(&bytes));
+        if replica.is_none() {
+            tracing::error!("{} cannot be read from its own snapshot; report this bug", M::NAME);
+        }
+
         Some(Box::new(replica.unwrap_or_else(|| self.0.clone())))
     }
 }

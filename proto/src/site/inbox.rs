@@ -108,6 +108,16 @@ impl Inbox {
             return None;
         }
         let entry = self.waiting.pop_front()?;
+        debug_assert!(
+            self.routed.is_none_or(|(last, _)| !last.covers(entry.cursor)),
+            "entries are routed once and in order"
+        );
+        debug_assert!(
+            self.open.is_empty()
+                || self.routed.is_some_and(|(last, _)| last.producer == entry.cursor.producer),
+            "a producer begins after all entries of the previous one are safe"
+        );
+
         self.waiting_bytes -= entry.bytes;
         self.open.insert(entry.cursor.number, (now, entry.bytes));
         self.routed = Some((entry.cursor, entry.is_notice()));

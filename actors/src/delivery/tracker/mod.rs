@@ -673,6 +673,7 @@ impl DeliveryTracker {
             self.done(number);
         }
         for mut pending in delta.pending_earlier.into_iter().chain(delta.pending) {
+            debug_assert!(is_ahead(pending.number, self.last), "a replica gets each step once and in order");
             self.last = pending.number;
             for (log, difference) in pending.long_fanouts() {
                 self.large.get_or_insert_default().receivers[log].push(self.last, std::mem::take(difference));

@@ -91,6 +91,7 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, number: u64, at: Timestamp, bytes: u64) {
+        debug_assert!(number > self.last, "no number of an entry is used twice");
         if self.head == self.tail {
             self.head_at = at;
         }
@@ -141,6 +142,7 @@ impl Log {
     }
 
     pub(super) fn status(&self, written: u64) -> Status {
+        debug_assert!(written <= self.last, "only an appended entry is sent");
         Status {
             segments: self.segments.clone(),
             trimmed: self.trimmed.number,

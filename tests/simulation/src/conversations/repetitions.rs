@@ -13,11 +13,15 @@ use crate::sites::User;
 
 const NO_STORE: &str = "<no-store xmlns='urn:xmpp:hints'/>";
 
-/// The first of these addresses that has this owner and this backup node.
-fn address_at(scene: &FaultTargets, nodes: [HostId; 2], address: impl Fn(usize) -> String) -> String {
+/// The first of these addresses whose preference list begins with these nodes: the owner, the backup node and their successors.
+fn address_at<const N: usize>(
+    scene: &FaultTargets,
+    nodes: [HostId; N],
+    address: impl Fn(usize) -> String,
+) -> String {
     let is_there = |address: &String| {
         let ring = scene.nodes.ask(nodes[0], |system| system.ring(&address.parse().unwrap())).unwrap();
-        ring.preference[..2] == nodes.map(|place| name(place).to_string())
+        ring.preference[..N] == nodes.map(|place| name(place).to_string())
     };
     (0..).map(address).find(is_there).unwrap()
 }
@@ -29,7 +33,7 @@ async fn account_at(scene: &FaultTargets, nodes: [HostId; 2], prefix: &str) -> S
     address.split_once('@').unwrap().0.to_owned()
 }
 
-fn room_at(scene: &FaultTargets, nodes: [HostId; 2]) -> String {
+fn room_at<const N: usize>(scene: &FaultTargets, nodes: [HostId; N]) -> String {
     address_at(scene, nodes, |number| format!("r{number}@conference.{DOMAIN}"))
 }
 
@@ -182,5 +186,27 @@ fn room_messages_do_not_overtake_private_or_unstored_ones_in_the_failover_of_the
         scene.nodes.kill(owner, false);
 
         expect_in_order(&sender, &receiver).await;
+    });
+}
+
+/// Regression: the snapshot for a new backup node had the key of the message, but not its fan-out. So the next owner dropped the repetition.
+#[test]
+fn an_unstored_room_message_survives_the_failover_after_a_snapshot() {
+    around_owner(0, async |scene, [owner, backup, next_backup, fourth, fifth]| {
+        let room = room_at(&scene, [owner, backup, next_backup]);
+        let sender = occupant(&scene, [fourth, fifth], &room, "sender").await;
+        let receiver = occupant(&scene, [fifth, fourth], &room, "receiver").await;
+        sleep(Duration::from_secs(5)).await;
+
+        stall(&scene, owner, fifth);
+        sender.send(&format!("<message to='{room}' type='groupchat'><body>first</body>{NO_STORE}</message>"));
+        sleep(Duration::from_millis(200)).await;
+        scene.nodes.kill(backup, false);
+        sleep(Duration::from_secs(5)).await;
+        scene.nodes.kill(owner, false);
+        sender.say(&room, "second");
+
+        let next = receiver.expect("<body>").await;
+        assert!(next.has("first"), "{}", next.xml);
     });
 }
