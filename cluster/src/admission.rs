@@ -216,5 +216,5 @@ async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
 }
 
 async fn replace(register: &dyn ViewRegister, view: &View, next: &View) -> Result<bool, RegisterError> {
-    register.compare_and_set(view.epoch.0, next.epoch.0, next.to_bytes()).await
+    register.compare_and_set(view.epoch, next.epoch, next.to_bytes()).await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 
-use crate::clock;
+use crate::{Epoch, Incarnation, clock};
 
 /// Holds the current view and replaces it by compare-and-set on its epoch.
 #[async_trait]
@@ -17,19 +17,24 @@ pub trait ViewRegister: Send + Sync + 'static {
     /// The store cannot be reached.
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError>;
 
-    /// Replaces the view of `expected` epoch (0: none yet) by `view` of `epoch`. False if another epoch is there.
+    /// Replaces the view of `expected` epoch ([`Epoch::ZERO`]: none yet) by `view` of `epoch`. False if another epoch is there.
     /// Both epochs may be equal.
     ///
     /// # Errors
     /// The store cannot be reached; whether the view was replaced is not known.
-    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError>;
+    async fn compare_and_set(
+        &self,
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+    ) -> Result<bool, RegisterError>;
 
     /// Takes or extends the lease key for `holder`, for at most 10 s from now on. False if another node holds the key,
     /// or if the registered view has another epoch. The store's own clock ends the lease.
     ///
     /// # Errors
     /// The store cannot be reached; whether the key was taken is not known.
-    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError>;
+    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError>;
 }
 
 /// The store cannot be reached.
@@ -45,11 +50,11 @@ pub struct MemoryRegister {
 
 #[derive(Debug, Default)]
 struct RegisterState {
-    epoch: u64,
+    epoch: Epoch,
     view: Option<Vec<u8>>,
     is_unavailable: bool,
     /// The holder of the lease key, and when its time ends.
-    key: Option<(u64, Duration)>,
+    key: Option<(Incarnation, Duration)>,
 }
 
 impl MemoryRegister {
@@ -59,7 +64,7 @@ impl MemoryRegister {
     }
 
     /// Restores an older view, as an asynchronous failover of a store does.
-    pub fn roll_back(&self, epoch: u64, view: Option<Vec<u8>>) {
+    pub fn roll_back(&self, epoch: Epoch, view: Option<Vec<u8>>) {
         let mut held = self.state.lock();
         held.epoch = epoch;
         held.view = view;
@@ -77,7 +82,12 @@ impl ViewRegister for MemoryRegister {
         Ok(self.reached()?.view.clone())
     }
 
-    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+    async fn compare_and_set(
+        &self,
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+    ) -> Result<bool, RegisterError> {
         let mut held = self.reached()?;
         if held.epoch != expected {
             return Ok(false);
@@ -87,7 +97,7 @@ impl ViewRegister for MemoryRegister {
         Ok(true)
     }
 
-    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
         let mut held = self.reached()?;
         let now = clock::now();
         let is_taken = held.key.is_some_and(|(by, until)| by != holder && now < until);

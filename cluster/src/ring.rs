@@ -16,8 +16,7 @@ mod update;
 use update::ViewDiff;
 
 use crate::map::HashMap;
-use crate::slot::hash64;
-use crate::{Epoch, Incarnation, Member, NodeId, Role, Slot, State, View};
+use crate::{Epoch, Incarnation, Member, NodeId, Role, Slot, State, View, hash64};
 
 const NO_MEMBER: u16 = u16::MAX;
 /// Keeps [`MemberSeed::correction`] finite for a share of one half or more.

@@ -139,18 +139,16 @@ async fn check_partition(
         return Ok(());
     }
     let owns = |slot: Slot| context.membership.owns(Role::Sessions, slot);
-    let own: BTreeSet<Slot> =
-        sleeping::partition_slots(partition).map(Slot).filter(|slot| owns(*slot)).collect();
+    let own: BTreeSet<Slot> = sleeping::partition_slots(partition).filter(|slot| owns(*slot)).collect();
     let mut due = &own - &last.slots;
     let table = if index == Index::Sleeping { &SLEEPING } else { &ANNOUNCED };
     let mut pages = table.pages(sleeping::partition_name(partition), PAGE_SIZE);
     while let Some(first) = due.first().copied() {
         // A page begins in a due slot, so a node skips the long lists of other nodes.
-        pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first.0));
+        pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
         let Some(fields) = pages.next_names(&*context.storage).await? else { break };
         let (mut pause, mut stanzas, mut announced) = (Duration::ZERO, Vec::new(), Vec::new());
         for (slot, account) in fields.iter().filter_map(|field| sleeping::read_field(field)) {
-            let slot = Slot(slot);
             due = due.split_off(&slot);
             if due.contains(&slot) && owns(slot) {
                 pause += match index {
@@ -233,9 +231,9 @@ mod tests {
     fn the_index_uses_the_slots_of_the_cluster() {
         for number in 0..100 {
             let account: BareJid = format!("u{number}@capulet.lit").parse().unwrap();
-            let slot = Slot::of(account.as_str().as_bytes()).0;
+            let slot = Slot::of(account.as_str().as_bytes());
             let partition =
-                (0..PARTITIONS).find(|it| sleeping::partition_slots(*it).contains(&slot)).unwrap();
+                (0..PARTITIONS).find(|it| sleeping::partition_slots(*it).any(|other| other == slot)).unwrap();
             let field = sleeping::slot_prefix(slot) + account.as_str();
             let expected = SLEEPING.set(sleeping::partition_name(partition), field.as_str(), &());
             assert_eq!(sleeping::index_write(&account, true), expected);

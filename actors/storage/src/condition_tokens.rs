@@ -19,14 +19,14 @@ const TOKEN_PREFIX: &str = "token/";
 
 /// The record owner of a lock that the store keeps in this slot. A batch is atomic only within a slot.
 pub fn lock_in_slot(slot: Slot, name: &str) -> String {
-    format!("/{}/lock/{name}", slot.0)
+    format!("/{slot}/lock/{name}")
 }
 
 /// The slot that the key of a token or a lock names, and the rest of its name. `None`: the key names no slot.
 /// The table does not matter, because the replay of a batch replaces it.
-pub(super) fn named_slot(key: &Key) -> Option<(u16, &str)> {
+pub(super) fn named_slot(key: &Key) -> Option<(Slot, &str)> {
     let (slot, name) = key.owner.strip_prefix('/')?.split_once('/')?;
-    let slot = slot.parse().ok().filter(|slot| usize::from(*slot) < slots::SLOTS)?;
+    let slot = slot.parse().ok().filter(|number| *number < Slot::COUNT).map(Slot)?;
 
     Some((slot, name))
 }
@@ -122,7 +122,7 @@ mod tests {
 
         let tokens = require_tokens(&locks_of(&batch), &mut batch);
 
-        assert_eq!(slots::slot(&lock), 7);
+        assert_eq!(slots::slot(&lock), Slot(7));
         assert_eq!(slots::of_batch(&tokens), [slots::slot(&record)]);
         assert_eq!(locks_of(&batch), [lock]);
     }

@@ -26,7 +26,7 @@ struct State {
     maps: HashMap<RecordKey, BTreeMap<String, Vec<u8>>>,
     logs: HashMap<RecordKey, BTreeMap<u64, Vec<u8>>>,
     epochs: HashMap<Slot, Epoch>,
-    batch_numbers: HashMap<(u16, u64), u64>,
+    batch_numbers: HashMap<(Slot, u64), u64>,
     closed: bool,
 }
 

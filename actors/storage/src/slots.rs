@@ -10,27 +10,27 @@ use super::condition_tokens::named_slot;
 pub(super) const SLOTS: usize = Slot::COUNT as usize;
 
 /// The slot of a record: that of its owner.
-pub(super) fn slot(key: &Key) -> u16 {
-    named_slot(key).map_or_else(|| Slot::of(key.owner.as_bytes()).0, |(slot, _)| slot)
+pub(super) fn slot(key: &Key) -> Slot {
+    named_slot(key).map_or_else(|| Slot::of(key.owner.as_bytes()), |(slot, _)| slot)
 }
 
 /// The slot of a query.
-pub(super) fn of_query(query: &Query) -> u16 {
+pub(super) fn of_query(query: &Query) -> Slot {
     slot(query.key())
 }
 
 /// The slot of these queries. `None`: they have several slots, or none.
-pub(super) fn of_queries(queries: &[Query]) -> Option<u16> {
+pub(super) fn of_queries(queries: &[Query]) -> Option<Slot> {
     let mut slots = queries.iter().map(of_query);
     slots.next().filter(|first| slots.all(|slot| slot == *first))
 }
 
 /// The slots of a batch, without duplicates. The slot of its fence comes first.
-pub(super) fn of_batch(batch: &Batch) -> Vec<u16> {
+pub(super) fn of_batch(batch: &Batch) -> Vec<Slot> {
     let (mut slots, mut seen) = (Vec::with_capacity(1), [0_u64; SLOTS / 64]);
-    let fence = batch.fence.iter().map(|fence| fence.slot.0);
+    let fence = batch.fence.iter().map(|fence| fence.slot);
     for slot in fence.chain(batch.writes.iter().map(|write| slot(write.key()))) {
-        let (word, bit) = (&mut seen[usize::from(slot) / 64], 1 << (slot % 64));
+        let (word, bit) = (&mut seen[slot.index() / 64], 1 << (slot.index() % 64));
         if *word & bit == 0 {
             *word |= bit;
             slots.push(slot);

@@ -88,7 +88,7 @@ impl Record {
         if let Some(identity) = &self.new_identity {
             fields.insert("identity".to_owned(), serde_json::to_value(identity).map_err(malformed)?);
         }
-        let epoch = self.view.epoch.0;
+        let epoch = self.view.epoch;
         register.compare_and_set(epoch, epoch, Value::Object(fields).to_string().into_bytes()).await
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation, confi
 }
 
 pub(super) async fn propose(register: &dyn ViewRegister, expected: Epoch, view: View) -> Input {
-    let call = register.compare_and_set(expected.0, view.epoch.0, view.to_bytes());
+    let call = register.compare_and_set(expected, view.epoch, view.to_bytes());
     match timeout(REGISTER_TIME_MAX, call).await {
         Ok(Ok(is_agreed)) => Input::Proposed(is_agreed),
         Ok(Err(error)) => unavailable(&error),
@@ -49,7 +49,7 @@ pub(super) async fn claim(
     epoch: Epoch,
     requested_at: Duration,
 ) -> Input {
-    let granted = match timeout(REGISTER_TIME_MAX, register.claim(me.0, epoch.0, PROMISE)).await {
+    let granted = match timeout(REGISTER_TIME_MAX, register.claim(me, epoch, PROMISE)).await {
         Ok(Ok(granted)) => granted,
         Ok(Err(error)) => {
             tracing::debug!(%error, "the lease key");

@@ -116,7 +116,7 @@ async fn a_store_that_was_restored_onto_other_and_fewer_nodes_is_recovered() {
     let _old = original.form(["a", "b", "c"]).await;
     let backup = original.stored().await;
     for stage in [&restored, &copy] {
-        stage.register.roll_back(backup.epoch.0, Some(backup.to_bytes()));
+        stage.register.roll_back(backup.epoch, Some(backup.to_bytes()));
     }
     let (a, x) = (restored.start("a").await, restored.start("x").await);
     a.sees("a", State::Joining).await;
@@ -137,7 +137,7 @@ async fn an_owner_that_finds_itself_removed_does_not_keep_its_incarnation() {
     let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let view = stage.stored().await.without(&id("a"));
-    stage.register.roll_back(view.epoch.0, Some(view.to_bytes()));
+    stage.register.roll_back(view.epoch, Some(view.to_bytes()));
     ends_as(&a, Liveness::Evicted).await;
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_cluster::{Incarnation, Liveness, Role, Slot, State, ViewRegister};
+use muster_cluster::{Epoch, Incarnation, Liveness, Role, Slot, State, ViewRegister};
 use tokio::time::timeout;
 
 use crate::fixture::{Fixture, PATIENCE};
@@ -139,7 +139,7 @@ async fn while_the_store_is_away_the_view_is_frozen_and_messages_go_on() {
 async fn a_store_that_rolled_back_is_given_the_highest_view_again() {
     let stage = Fixture::simulated();
     let [a, _b] = stage.form(["a", "b"]).await;
-    stage.register.roll_back(0, None);
+    stage.register.roll_back(Epoch::ZERO, None);
     let restored = async {
         while stage.register.load().await.unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use muster_cluster::{
-    Addresses, Cluster, Config, Endpoint, Inbox, MemoryRegister, Network, NodeId, Peer, RegisterError,
-    RoutingTable, Secret, State, ViewRegister,
+    Addresses, Cluster, Config, Endpoint, Epoch, Inbox, Incarnation, MemoryRegister, Network, NodeId, Peer,
+    RegisterError, RoutingTable, Secret, State, ViewRegister,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -61,12 +61,17 @@ impl ViewRegister for RemoteRegister {
         self.register.load().await
     }
 
-    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+    async fn compare_and_set(
+        &self,
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+    ) -> Result<bool, RegisterError> {
         tokio::time::sleep(Duration::from_millis(self.latency_ms.load(Ordering::Relaxed))).await;
         self.register.compare_and_set(expected, epoch, view).await
     }
 
-    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
         self.register.claim(holder, epoch, time).await
     }
 }

@@ -84,7 +84,7 @@ async fn a_node_with_another_gossip_key_is_heard_by_nobody() {
     config.network.as_mut().unwrap().keys = Secret(vec![8; 32]).into();
     // The identity in the view would refuse the node.
     let view = View { identity: None, ..a.cluster.table().view().clone() };
-    stage.register.roll_back(view.epoch.0, Some(view.to_bytes()));
+    stage.register.roll_back(view.epoch, Some(view.to_bytes()));
     let c = stage.start_with(config).await;
     c.join().await;
     // Links and the register make it a member; gossip knows nothing of it, and it nothing of others.

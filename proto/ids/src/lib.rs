@@ -1,8 +1,12 @@
 //! Identifiers that the cluster and the state machines share.
 
+mod slot;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use slot::{Slot, hash64};
 
 /// One run of a node's process: microseconds since 1970 at its start, below 2^53, higher at each start.
 /// No node has the default value.

@@ -3,10 +3,8 @@
 //! Such an account has no timer, so its entity ends. Its owner keeps a [`Summary`] and a compressed snapshot, finds the account in
 //! [`SLEEPING`], and checks its rooms once an hour.
 
-use std::ops::Range;
-
 use jid::BareJid;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use muster_ids::Slot;
 
 use super::Session;
 use crate::hooks::Cx;
@@ -25,9 +23,7 @@ crate::store::table! {
 
 /// The number of records of [`SLEEPING`].
 pub const PARTITIONS: u16 = 16;
-const SLOTS_PER_PARTITION: u16 = 1_024;
-/// The seed of the cluster's hash for slots.
-const SLOT_SEED: u64 = 0x6d75_7374_6572_2031;
+const SLOTS_PER_PARTITION: u16 = Slot::COUNT / PARTITIONS;
 /// The id of a [`check_request`].
 const CHECK_ID: &str = "check-devices";
 /// The name of the feature state that has the sleeping devices of an account.
@@ -64,26 +60,25 @@ pub fn partition_name(partition: u16) -> String {
 }
 
 /// The slots of a partition below [`PARTITIONS`].
-pub fn partition_slots(partition: u16) -> Range<u16> {
-    partition * SLOTS_PER_PARTITION..(partition + 1) * SLOTS_PER_PARTITION
+pub fn partition_slots(partition: u16) -> impl Iterator<Item = Slot> {
+    (partition * SLOTS_PER_PARTITION..(partition + 1) * SLOTS_PER_PARTITION).map(Slot)
 }
 
 /// The beginning of all fields of a slot. Prefixes sort like their slots.
-pub fn slot_prefix(slot: u16) -> String {
-    format!("{slot:05} ")
+pub fn slot_prefix(slot: Slot) -> String {
+    format!("{:05} ", slot.0)
 }
 
 /// The slot and the account of a field. `None`: the field is damaged.
-pub fn read_field(field: &str) -> Option<(u16, BareJid)> {
+pub fn read_field(field: &str) -> Option<(Slot, BareJid)> {
     let (slot, account) = field.split_once(' ')?;
-    Some((slot.parse().ok()?, BareJid::stored(account).ok()?))
+    Some((Slot(slot.parse().ok()?), BareJid::stored(account).ok()?))
 }
 
 /// The record and the field of an account in an index by slot.
 pub(crate) fn index_entry(account: &BareJid) -> (String, String) {
-    let hash = xxh3_64_with_seed(account.as_str().as_bytes(), SLOT_SEED);
-    let slot = (hash % u64::from(PARTITIONS * SLOTS_PER_PARTITION)) as u16;
-    (partition_name(slot / SLOTS_PER_PARTITION), slot_prefix(slot) + account.as_str())
+    let slot = Slot::of(account.as_str().as_bytes());
+    (partition_name(slot.0 / SLOTS_PER_PARTITION), slot_prefix(slot) + account.as_str())
 }
 
 /// Adds an account to [`SLEEPING`], or removes it.

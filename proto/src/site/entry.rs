@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
+use muster_ids::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::SiteId;
@@ -115,7 +116,7 @@ pub struct Header {
     /// Its class.
     pub class: Class,
     /// The slot of its sender.
-    pub slot: u16,
+    pub slot: Slot,
     /// The totals of all earlier entries. So the size of a backlog follows from its first and its last entry.
     pub before: Totals,
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_ids::Slot;
 use serde_json::json;
 
 use super::entry::{Class, Content, Header};
@@ -66,7 +67,7 @@ fn route(inbox: &mut Inbox, now: Duration) -> Vec<u64> {
 fn an_entry_keeps_all_parts_of_a_stanza() {
     let mut iq = stanza("<iq type='set' id='1' to='a@b/c' xml:lang='de'><q xmlns='urn:q'>\"ü\"\n</q></iq>");
     (iq.extra, iq.trace) = (Some(" xmlns:x='urn:x' x:y='z'".into()), Trace::awaited(9));
-    let header = Header { at: Timestamp(5), class: Class::Request, slot: 7, ..Header::default() };
+    let header = Header { at: Timestamp(5), class: Class::Request, slot: Slot(7), ..Header::default() };
     let entry = header.encode(&Content::Stanza(iq.clone()).encode());
     let (read, json) = Header::split(&entry).unwrap();
     let content = Content::decode(json).unwrap();

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
+use muster_ids::Slot;
 use serde::{Deserialize, Serialize};
 
 pub use self::homes::{HomeRegistry, Location};
@@ -51,8 +52,8 @@ pub struct Partition(pub u8);
 
 impl Partition {
     /// The partition for the entries that addresses of this slot send.
-    pub fn of_slot(slot: u16) -> Self {
-        Self((slot % u16::from(PARTITIONS)) as u8)
+    pub fn of_slot(slot: Slot) -> Self {
+        Self((slot.0 % u16::from(PARTITIONS)) as u8)
     }
 
     /// All partitions.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use muster_actors::storage::Record;
 use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
-use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
+use muster_cluster::{Epoch, Incarnation, MemoryRegister, RegisterError, ViewRegister};
 use muster_proto::store::{Key, Page, Query, Reply, Select, StoreError, Write};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -40,7 +40,7 @@ struct Shared {
     /// The nodes that do not reach the store.
     cut: Mutex<BTreeSet<HostId>>,
     /// All agreed views, for a rollback.
-    views: Mutex<Vec<(u64, Vec<u8>)>>,
+    views: Mutex<Vec<(Epoch, Vec<u8>)>>,
     /// The number of calls of [`Store::lose_writes`].
     losses: AtomicU64,
     /// The writers of each slot.
@@ -60,7 +60,7 @@ struct Shared {
 /// The content of a store at one moment, as a standby or a backup has it.
 pub struct Snapshot {
     memory: Memory,
-    views: Vec<(u64, Vec<u8>)>,
+    views: Vec<(Epoch, Vec<u8>)>,
 }
 
 impl Default for Store {
@@ -346,8 +346,8 @@ enum Job {
     Queries(Vec<Query>, AnswerCallback<Vec<Reply>>),
     Write(Batch, AnswerCallback<()>),
     Load(Answer<Option<Vec<u8>>>),
-    Set(u64, u64, Vec<u8>, Answer<bool>),
-    Claim(u64, u64, Duration, Answer<bool>),
+    Set(Epoch, Epoch, Vec<u8>, Answer<bool>),
+    Claim(Incarnation, Epoch, Duration, Answer<bool>),
 }
 
 /// The connection of a node to the store.
@@ -425,11 +425,16 @@ impl ViewRegister for StoreConnection {
         self.ask(Job::Load).await
     }
 
-    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+    async fn compare_and_set(
+        &self,
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+    ) -> Result<bool, RegisterError> {
         self.ask(|answer| Job::Set(expected, epoch, view, answer)).await
     }
 
-    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
         self.ask(|answer| Job::Claim(holder, epoch, time, answer)).await
     }
 }

@@ -131,7 +131,7 @@ impl Request for NewRecord {
 
 /// The log that has the stanzas of an address.
 pub(super) fn partition_of(address: &BareJid) -> Partition {
-    Partition::of_slot(Slot::of(address.as_str().as_bytes()).0)
+    Partition::of_slot(Slot::of(address.as_str().as_bytes()))
 }
 
 impl Homes {

@@ -79,7 +79,7 @@ crate::parts::part! {
 impl Logs {
     /// Remembers that an entry which needs a repair has not reached its outbox.
     pub(crate) fn note_loss(&self, append: &Append) {
-        self.losses.lock().entry((append.site, append.partition)).or_default().insert(Slot(append.slot));
+        self.losses.lock().entry((append.site, append.partition)).or_default().insert(append.slot);
     }
 
     fn statuses(&self, site: SiteId) -> Vec<(Partition, Status)> {
@@ -106,7 +106,7 @@ impl Request for ReportOutboxes {
 
 /// The partition for the stanzas that this address sends, and for the orders to it.
 pub fn partition_of(address: &Jid) -> Partition {
-    Partition::of_slot(Slot::of(address.to_bare().as_str().as_bytes()).0)
+    Partition::of_slot(Slot::of(address.to_bare().as_str().as_bytes()))
 }
 
 pub(crate) fn outbox_slot((site, partition): LogId) -> Slot {
@@ -146,7 +146,7 @@ impl Logs {
             return self.count_refused_entry(site, Refusal::Oversized);
         }
         self.append(
-            Append { site, partition, class: Class::Reserved, slot: 0, sender: 0, content },
+            Append { site, partition, class: Class::Reserved, slot: Slot(0), sender: 0, content },
             delivery,
         );
     }

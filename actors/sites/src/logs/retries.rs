@@ -169,6 +169,7 @@ impl Logs {
 #[cfg(test)]
 mod tests {
     use muster_cluster::Incarnation;
+    use muster_cluster::Slot;
     use muster_proto::site::entry::Class;
     use muster_proto::site::{Partition, SiteId};
     use muster_proto::stanza::Stanza;
@@ -179,7 +180,7 @@ mod tests {
     const LOG: LogId = (SiteId(1), Partition(3));
 
     fn entry(content: String) -> Append {
-        Append { site: LOG.0, partition: LOG.1, class: Class::Reserved, slot: 0, sender: 0, content }
+        Append { site: LOG.0, partition: LOG.1, class: Class::Reserved, slot: Slot(0), sender: 0, content }
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Logs {
                 return delivery.completion.settle();
             }
             _ => {
-                let (slot, encoded) = (Slot::of(sender.to_bare().as_str().as_bytes()).0, content.encode());
+                let (slot, encoded) = (Slot::of(sender.to_bare().as_str().as_bytes()), content.encode());
                 if encoded.len() <= CONTENT_BYTES_MAX {
                     let (partition, sender) =
                         (Partition::of_slot(slot), hash64(self.options.load().quota_key(sender).as_bytes()));

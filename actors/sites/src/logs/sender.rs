@@ -11,7 +11,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_actors::extension::DeliveryContext;
 use muster_actors::{EntityKind, now, sabotage};
-use muster_cluster::{Slot, simulation};
+use muster_cluster::simulation;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
 use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
 use muster_proto::site::outbox::{self, Event, Input, Outbox, SITE_LOG, Status};
@@ -272,7 +272,7 @@ impl OutboxTask {
                 && repaired_at.is_none_or(|at| at.elapsed() >= REPAIR_INTERVAL)
             {
                 repaired_at = Some(Instant::now());
-                let slots = status.lost_slots.iter().copied().map(Slot).collect();
+                let slots = status.lost_slots.iter().copied().collect();
                 self.logs.report_lost_room_traffic(self.id.0, self.id.1, slots);
                 self.tell_outbox(Input::LossReported(status.lost_slots));
             }

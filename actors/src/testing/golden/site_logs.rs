@@ -1,6 +1,6 @@
 //! The records of the logs between sites.
 
-use muster_cluster::Epoch;
+use muster_cluster::{Epoch, Slot};
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::site::entry::Class;
@@ -23,7 +23,7 @@ pub(super) fn append() -> outbox::Input {
         site: SITE,
         partition: PARTITION,
         class: Class::Message,
-        slot: 19,
+        slot: Slot(19),
         sender: 5,
         content,
     })

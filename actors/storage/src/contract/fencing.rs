@@ -20,7 +20,7 @@ fn put(owner: &str, value: &str) -> Write {
 }
 
 fn slot_of(owner: &str) -> Slot {
-    Slot(slots::slot(&document(owner)))
+    slots::slot(&document(owner))
 }
 
 async fn a_newer_owner_shuts_out_the_older(store: &StoreUnderTest) {

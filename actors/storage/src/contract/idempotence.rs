@@ -29,7 +29,7 @@ fn put(owner: &str, value: &str) -> Write {
 }
 
 fn slot_of(owner: &str) -> Slot {
-    Slot(slots::slot(&document(owner)))
+    slots::slot(&document(owner))
 }
 
 async fn once(store: &Arc<dyn Backend>, writer: u64, number: u64, batch: Batch) -> Result<(), StoreError> {

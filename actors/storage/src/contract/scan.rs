@@ -44,7 +44,7 @@ pub(crate) async fn holds(config: &Config) {
     let config = &Config { compresses_archives: true, ..config.clone() };
     let store = crate::open(config).await.unwrap();
     store.write(Batch::fenced(Slot(7), Epoch(3), vec![])).await.unwrap();
-    assert!(store.register().compare_and_set(0, 1, b"view".to_vec()).await.unwrap());
+    assert!(store.register().compare_and_set(Epoch(0), Epoch(1), b"view".to_vec()).await.unwrap());
     assert_eq!(records(config, || ()).await, [""; 0]);
 
     let odd = "a:b}:{*\n李@x";

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
+use muster_cluster::Slot;
 use tokio_postgres::{Client, Error};
 
 use super::super::slots::SLOTS;
@@ -107,14 +108,14 @@ impl Placement {
     }
 
     /// The shard that has this slot.
-    pub(super) fn shard(&self, slot: u16) -> &Shard {
-        &self.shards[self.of_slot[usize::from(slot)]]
+    pub(super) fn shard(&self, slot: Slot) -> &Shard {
+        &self.shards[self.of_slot[slot.index()]]
     }
 
     /// One slot of each worker.
-    pub(super) fn sample_slots(&self) -> Vec<u16> {
+    pub(super) fn sample_slots(&self) -> Vec<Slot> {
         let mut slots = BTreeMap::new();
-        for (slot, at) in (0_u16..).zip(&self.of_slot) {
+        for (slot, at) in Slot::all().zip(&self.of_slot) {
             slots.entry(self.shards[*at].worker).or_insert(slot);
         }
         slots.into_values().collect()
@@ -217,7 +218,7 @@ mod tests {
             placement.on_shard("f(slots, _slots, 'slots')"),
             "IF _shard[i] < 9 THEN f(slots_7, _slots, 'slots'); ELSE f(slots_9, _slots, 'slots'); END IF"
         );
-        assert_eq!(placement.sample_slots(), [2, 0]);
+        assert_eq!(placement.sample_slots(), [Slot(2), Slot(0)]);
         let before = placement.identity();
         placement.shards[1].started = 2;
         assert_ne!(placement.identity(), before);

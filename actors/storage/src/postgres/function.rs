@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
-use muster_cluster::hash64;
+use muster_cluster::{Epoch, Slot, hash64};
 use muster_store::Key;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error, Row};
@@ -18,7 +18,7 @@ use super::super::{compression, slots};
 use super::citus::{self, Placement};
 use super::connection::Connection;
 use super::schema;
-use super::session::{STARTED, Value, run};
+use super::session::{STARTED, Value, run, signed};
 
 /// One execution of a statement within a function, with its arguments. A statement reads `field` as `_field[i]`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct Call<'a> {
     pub(super) joined: usize,
     /// The index of the query, or the first slot of the batch.
     pub(super) request: usize,
-    pub(super) slot: u16,
+    pub(super) slot: Slot,
     /// With Citus: the id of the shard of the slot. [`Function::execute`] sets it.
     pub(super) shard: i64,
     pub(super) owner: &'a str,
@@ -41,7 +41,7 @@ pub(super) struct Call<'a> {
     pub(super) before: i64,
     pub(super) limit: i64,
     pub(super) tag: Option<u32>,
-    pub(super) epoch: i64,
+    pub(super) epoch: Epoch,
     pub(super) writer: Option<u64>,
 }
 
@@ -66,7 +66,7 @@ static PARAMETERS: [Parameter; 16] = [
     ("_statement", "INT", Type::INT4_ARRAY, |call| Value::index(call.statement)),
     ("_joined", "INT", Type::INT4_ARRAY, |call| Value::index(call.joined)),
     ("_request", "INT", Type::INT4_ARRAY, |call| Value::index(call.request)),
-    ("_slot", "INT", Type::INT4_ARRAY, |call| Value::Int(Some(call.slot.into()))),
+    ("_slot", "INT", Type::INT4_ARRAY, |call| Value::Int(Some(call.slot.0.into()))),
     ("_shard", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.shard))),
     ("_owner", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.owner.as_bytes())),
     ("_collection", "TEXT", Type::TEXT_ARRAY, |call| Value::Text(call.collection)),
@@ -77,7 +77,7 @@ static PARAMETERS: [Parameter; 16] = [
     ("_before", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.before))),
     ("_limit", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.limit))),
     ("_tag", "INT", Type::INT4_ARRAY, |call| Value::Int(call.tag.map(u32::cast_signed))),
-    ("_epoch", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.epoch))),
+    ("_epoch", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(signed(call.epoch.0)))),
     ("_writer", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(call.writer.map(u64::cast_signed))),
 ];
 

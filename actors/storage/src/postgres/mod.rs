@@ -33,6 +33,7 @@ use super::remote::recent_writes::RecentWrites;
 use super::remote::worker::Workers;
 use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
+use muster_cluster::Slot;
 pub(super) use scan::scan;
 use server::Server;
 pub(super) use standbys::asynchronous_standbys;
@@ -63,7 +64,7 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
         let allows_multi_slot = !server.is_distributed;
         Ok(Workers { of_slots, register: StoreWorker::new(server, none), allows_multi_slot })
     };
-    let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;
+    let of_slot = |slot: Slot, workers: usize| slot.index() % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
     let factor = if store.is_sharded() { CITUS_DELAY_FACTOR } else { 1 };
     Ok(store.with_commit_delay(factor * COMMIT_DELAY))

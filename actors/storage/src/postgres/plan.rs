@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use muster_cluster::Slot;
+
 use super::super::remote::{Request, RequestBody};
 
 /// Requests that are sent together, as indices into the group: first all queries, then all writes.
@@ -29,7 +31,7 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
         let mut round = Round::default();
         let (mut written, mut postponed) = (HashSet::new(), HashSet::new());
         waiting.retain(|(at, writes)| {
-            let is_blocked = |slot: u16| postponed.contains(&slot) || written.contains(&slot);
+            let is_blocked = |slot: Slot| postponed.contains(&slot) || written.contains(&slot);
             if group[*at].slots().any(is_blocked) {
                 postponed.extend(group[*at].slots());
                 return true;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_cluster::{Epoch, Incarnation};
 use tokio_postgres::{Client, Error};
 
 use super::super::remote::LEASE_KEY_TIME_MAX;
@@ -36,13 +37,18 @@ pub(super) async fn load(session: &PostgresSession) -> Result<Option<Vec<u8>>, E
 }
 
 /// Replaces the view if it has the expected epoch. 0 expects no view. Returns whether it was replaced.
-pub(super) async fn swap(client: &Client, expected: u64, epoch: u64, view: &[u8]) -> Result<bool, Error> {
-    let text = if expected == 0 { FIRST_VIEW } else { NEXT_VIEW };
-    Ok(!run(client, text, &[number(expected), number(epoch), Value::Bytes(view)]).await?.is_empty())
+pub(super) async fn swap(client: &Client, expected: Epoch, epoch: Epoch, view: &[u8]) -> Result<bool, Error> {
+    let text = if expected == Epoch::ZERO { FIRST_VIEW } else { NEXT_VIEW };
+    Ok(!run(client, text, &[number(expected.0), number(epoch.0), Value::Bytes(view)]).await?.is_empty())
 }
 
 /// Takes the lease key if the view has this epoch. Returns whether the holder has the key.
-pub(super) async fn claim(client: &Client, holder: u64, epoch: u64, time: Duration) -> Result<bool, Error> {
-    let (holder, time) = (holder.to_be_bytes(), time.min(LEASE_KEY_TIME_MAX).as_millis());
-    Ok(!run(client, CLAIM, &[number(epoch), Value::Bytes(&holder), number(time)]).await?.is_empty())
+pub(super) async fn claim(
+    client: &Client,
+    holder: Incarnation,
+    epoch: Epoch,
+    time: Duration,
+) -> Result<bool, Error> {
+    let (holder, time) = (holder.0.to_be_bytes(), time.min(LEASE_KEY_TIME_MAX).as_millis());
+    Ok(!run(client, CLAIM, &[number(epoch.0), Value::Bytes(&holder), number(time)]).await?.is_empty())
 }

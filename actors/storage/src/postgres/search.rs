@@ -119,7 +119,7 @@ struct Index<'a> {
 impl Index<'_> {
     /// Runs a statement. Its first parameters are the slot, the owner and the collection.
     async fn run(&self, sql: &str, more: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
-        let (slot, owner) = (i32::from(slots::slot(self.archive)), self.archive.owner.as_bytes());
+        let (slot, owner) = (i32::from(slots::slot(self.archive).0), self.archive.owner.as_bytes());
         let key: [Parameter<'_>; 3] =
             [(&slot, Type::INT4), (&owner, Type::BYTEA), (&self.archive.collection, Type::TEXT)];
         self.client.query_typed(sql, &[&key[..], more].concat()).await

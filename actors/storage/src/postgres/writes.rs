@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_cluster::Slot;
 use muster_store::{StoreError, Write};
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
@@ -136,12 +137,12 @@ pub(super) async fn write(
         rows => rows?,
     };
     let rows = BTreeMap::<i32, Option<i64>>::from_iter(rows.iter().map(|row| (row.get(0), row.get(1))));
-    let number = |slot: u16| Some((slot, (*rows.get(&slot.into())?)?.unsigned_abs()));
+    let number = |slot: Slot| Some((slot, (*rows.get(&slot.0.into())?)?.unsigned_abs()));
     let mut outcomes = Vec::with_capacity(batches.len());
     for (batch, id) in batches {
         let of_condition = batch.conditions().next().map(|(key, _)| slots::slot(key));
-        let first_slot = batch.fence.map(|fence| fence.slot.0).or(of_condition);
-        if first_slot.is_some_and(|slot| rows.get(&slot.into()) == Some(&None)) {
+        let first_slot = batch.fence.map(|fence| fence.slot).or(of_condition);
+        if first_slot.is_some_and(|slot| rows.get(&slot.0.into()) == Some(&None)) {
             outcomes.push(Err(StoreError::Stale));
             continue;
         }
@@ -173,14 +174,14 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
     let (mut calls, mut records) = (Vec::new(), Vec::new());
     for (batch, batch_id) in batches {
         let slots = slots::of_batch(batch);
-        let Some(request) = slots.first().copied().map(usize::from) else { continue };
+        let Some(request) = slots.first().copied().map(Slot::index) else { continue };
         let (writer, id) = (batch_id.map(|id| id.writer), batch_id.map_or(0, |id| signed(id.number)));
         let check =
             |sql: Sql, slot| Call { statement: sql as usize, request, slot, writer, id, ..Call::default() };
         if let Some(FencingToken { slot, epoch, source }) = batch.fence {
             let sql = if source.is_some() { Sql::PartFence } else { Sql::Fence };
             let tag = source.map(|source| source.0.into());
-            calls.push(Call { epoch: signed(epoch.0), tag, ..check(sql, slot.0) });
+            calls.push(Call { epoch, tag, ..check(sql, slot) });
         }
         calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
         let numbered = access_log::numbered_slots(batch, *batch_id);
@@ -208,7 +209,7 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
 }
 
 /// The order of keys. It keeps the writes to one table together.
-fn key<'a>(call: &Call<'a>) -> (bool, &'a str, u16, &'a str) {
+fn key<'a>(call: &Call<'a>) -> (bool, &'a str, Slot, &'a str) {
     (call.is_archive(), call.collection, call.slot, call.owner)
 }
 

@@ -1,17 +1,19 @@
 //! Maps Muster's slots to the workers of a Redis Cluster. Each server owns a range of hash slots, so each worker serves such a
 //! range.
 
+use muster_cluster::Slot;
+
 /// The number of hash slots (Redis Cluster specification, "Key distribution model").
 pub(super) const HASH_SLOTS: usize = 16_384;
 
 /// The index of the worker that serves a slot.
-pub(super) fn worker(slot: u16, workers: usize) -> usize {
+pub(super) fn worker(slot: Slot, workers: usize) -> usize {
     if workers == 1 { 0 } else { hash_slot(slot.to_string().as_bytes()) * workers / HASH_SLOTS }
 }
 
 /// A slot that belongs to this worker.
-pub(super) fn slot_of_worker(number: usize, workers: usize) -> u16 {
-    (0..=u16::MAX).find(|slot| worker(*slot, workers) == number).unwrap_or(0)
+pub(super) fn slot_of_worker(number: usize, workers: usize) -> Slot {
+    (0..=u16::MAX).map(Slot).find(|slot| worker(*slot, workers) == number).unwrap_or_default()
 }
 
 /// Redis' slot of a hash tag: CRC16 (XMODEM) modulo 16384.
@@ -38,9 +40,9 @@ mod tests {
     #[test]
     fn every_worker_has_its_share_of_the_slots() {
         let mut shares = [0; 16];
-        (0..16_384).for_each(|slot| shares[worker(slot, 16)] += 1);
+        Slot::all().for_each(|slot| shares[worker(slot, 16)] += 1);
         assert!(shares.iter().all(|share| (900..1_150).contains(share)), "{shares:?}");
         assert!((0..16).all(|number| worker(slot_of_worker(number, 16), 16) == number));
-        assert_eq!(worker(9_999, 1), 0);
+        assert_eq!(worker(Slot(9_999), 1), 0);
     }
 }

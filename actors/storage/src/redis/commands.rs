@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
+use muster_cluster::Slot;
 use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
 use redis::{Cmd, Value, cmd};
@@ -30,7 +31,7 @@ fn names_key(prefix: &str, key: &Key) -> Option<String> {
 }
 
 /// The key of the number of a writer's last batch in a slot.
-pub(super) fn mark_key(prefix: &str, slot: u16, writer: u64) -> String {
+pub(super) fn mark_key(prefix: &str, slot: Slot, writer: u64) -> String {
     format!("{prefix}:{{{slot}}}:mark:{writer:016x}")
 }
 
@@ -52,13 +53,13 @@ pub(super) fn of_request(
         }
         RequestBody::Swap { expected, epoch, view, .. } => {
             let mut swap = script::call(ScriptKind::Swap, by);
-            swap.arg(1).arg(register::key(prefix)).arg(*expected).arg(*epoch).arg(&view[..]);
+            swap.arg(1).arg(register::key(prefix)).arg(expected.0).arg(epoch.0).arg(&view[..]);
             vec![swap]
         }
         RequestBody::Claim { holder, epoch, time, .. } => {
             let mut claim = script::call(ScriptKind::Claim, by);
             claim.arg(2).arg(register::key(prefix)).arg(register::lease_key(prefix));
-            claim.arg(*epoch).arg(*holder).arg(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            claim.arg(epoch.0).arg(holder.0).arg(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             vec![claim]
         }
         RequestBody::Close(_) => vec![],

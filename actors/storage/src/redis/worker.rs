@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use muster_cluster::Slot;
 use muster_store::StoreError;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, Value, cmd};
@@ -26,7 +27,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct StoreWorker {
     server: Arc<Server>,
     /// A slot of this worker, to check whether its part of a cluster is reachable.
-    slot: u16,
+    slot: Slot,
     link: Option<Link>,
     /// The generation of the master when the connection was opened.
     master_generation: u64,
@@ -149,7 +150,7 @@ impl Replay for StoreWorker {
 
 impl StoreWorker {
     /// A worker that connects when it is first used.
-    pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
+    pub(super) fn new(server: Arc<Server>, slot: Slot) -> Self {
         Self {
             recent: RecentWrites::new(server.config(), 1),
             needs_replay: true,
@@ -190,7 +191,7 @@ impl StoreWorker {
     }
 
     /// Sends a command for each slot that only its master answers.
-    async fn probe_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), String> {
+    async fn probe_slots(&mut self, slots: impl IntoIterator<Item = Slot>) -> Result<(), String> {
         let probe = |slot| {
             let mut probe = cmd("EXISTS");
             probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
@@ -207,7 +208,7 @@ impl StoreWorker {
     /// Sends the commands of each request, and returns their results. An error or the timeout ends the connection.
     async fn exchange(
         &mut self,
-        commands: Vec<(u16, Vec<Cmd>)>,
+        commands: Vec<(Slot, Vec<Cmd>)>,
         replicas: u32,
     ) -> Result<Vec<Vec<Value>>, String> {
         let values = within(self.server.config().timeout(), self.round_trip(commands, replicas)).await;
@@ -216,7 +217,7 @@ impl StoreWorker {
 
     async fn round_trip(
         &mut self,
-        commands: Vec<(u16, Vec<Cmd>)>,
+        commands: Vec<(Slot, Vec<Cmd>)>,
         replicas: u32,
     ) -> RedisResult<Vec<Vec<Value>>> {
         let count = commands.len();
@@ -232,7 +233,7 @@ impl StoreWorker {
             }
             Some(Link::Cluster(connection)) => {
                 // A pipeline goes to one server. Different slots have no order.
-                let mut slots: BTreeMap<u16, (Vec<usize>, Vec<Cmd>)> = BTreeMap::new();
+                let mut slots: BTreeMap<Slot, (Vec<usize>, Vec<Cmd>)> = BTreeMap::new();
                 let counts: Vec<_> = commands.iter().map(|(_, commands)| commands.len()).collect();
                 for (at, (slot, commands)) in commands.into_iter().enumerate() {
                     let (places, all) = slots.entry(slot).or_default();

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use muster_cluster::hash64;
+use muster_cluster::{Slot, hash64};
 use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{Key, Write};
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use crate::{Batch, BatchId, budget, slots};
 pub(crate) const ACCESS_WRITER: u64 = 0;
 
 /// The slot and the number of a change.
-pub(crate) type ChangeId = (u16, u64);
+pub(crate) type ChangeId = (Slot, u64);
 
 type Listener = Arc<dyn Fn(Vec<AccessChange>) + Send + Sync>;
 
@@ -97,7 +97,7 @@ pub(crate) fn receipt_writer(id: BatchId) -> u64 {
 }
 
 /// The slots in which the server must give this batch a number, in rising order.
-pub(crate) fn numbered_slots(batch: &Batch, id: Option<BatchId>) -> BTreeSet<u16> {
+pub(crate) fn numbered_slots(batch: &Batch, id: Option<BatchId>) -> BTreeSet<Slot> {
     if id.is_none_or(|id| id.writer == ACCESS_WRITER) {
         return BTreeSet::new();
     }
@@ -129,7 +129,7 @@ struct Kept {
     changes: BTreeMap<ChangeId, Entry>,
     shares: BTreeMap<BTreeSet<&'static str>, Share>,
     /// The highest number of each slot, and its time. It stays after its change, and then reveals a loss.
-    last: BTreeMap<u16, (u64, Instant)>,
+    last: BTreeMap<Slot, (u64, Instant)>,
 }
 
 /// The changes that write to the same set of tables.
@@ -250,9 +250,9 @@ impl AccessChanges {
     pub(super) async fn missing(
         &self,
         server: &mut impl Replay,
-        own: &BTreeSet<u16>,
+        own: &BTreeSet<Slot>,
     ) -> Result<Missing, String> {
-        let newest = |(slot, (last, at)): (&u16, &(u64, Instant))| (own.contains(slot), *at, *slot, *last);
+        let newest = |(slot, (last, at)): (&Slot, &(u64, Instant))| (own.contains(slot), *at, *slot, *last);
         let mut slots = Vec::from_iter(self.kept.lock().last.iter().map(newest));
         slots.sort_unstable();
         let (others, own) = slots.split_at(slots.partition_point(|(is_own, ..)| !is_own));
@@ -363,7 +363,7 @@ mod tests {
         nodes
     }
 
-    fn slot() -> u16 {
+    fn slot() -> Slot {
         slots::slot(&credentials("a@x"))
     }
 
@@ -448,9 +448,14 @@ mod tests {
         write(&nodes, 0, 1, 1);
         let (room, mut server) = (ROOM.key("hall@x"), Server::default());
         for number in 1..=100 {
-            insert(&nodes[2], (slot() ^ 1, number), Write::Put(room.clone(), vec![0; 500]), Instant::now());
+            insert(
+                &nodes[2],
+                (Slot(slot().0 ^ 1), number),
+                Write::Put(room.clone(), vec![0; 500]),
+                Instant::now(),
+            );
         }
-        server.marks.insert((slot() ^ 1, ACCESS_WRITER), 100);
+        server.marks.insert((Slot(slot().0 ^ 1), ACCESS_WRITER), 100);
         replay(&nodes[2], &mut server, Duration::ZERO);
         assert_eq!((server.values, nodes[2].losses()), (vec![1], 0));
     }
@@ -494,7 +499,7 @@ mod tests {
     fn a_writer_finds_a_change_that_no_other_node_has_behind_many_newer_ones() {
         let (nodes, mut server) = ([RecentWrites::new(&Config::default(), 1)], Server::default());
         write(&nodes, 0, 1, 1);
-        for slot in (0..1_000).filter(|it| *it != slot()) {
+        for slot in (0..1_000).map(Slot).filter(|it| *it != slot()) {
             insert(&nodes[0], (slot, 1), Write::Put(credentials("b@x"), vec![2]), Instant::now() + AGE_MAX);
             server.marks.insert((slot, ACCESS_WRITER), 1);
         }
@@ -506,10 +511,10 @@ mod tests {
     fn a_node_reads_only_the_marks_of_the_newest_changes() {
         let (node, began) = (RecentWrites::new(&Config::default(), 1), Instant::now());
         let mut server = Server::default();
-        for slot in 0..4_000 {
-            let at = began + Duration::from_millis(slot.into());
+        for slot in (0..4_000).map(Slot) {
+            let at = began + Duration::from_millis(slot.0.into());
             insert(&node, (slot, 1), Write::Put(credentials("a@x"), vec![1]), at);
-            server.marks.extend((slot < 3_400).then_some(((slot, ACCESS_WRITER), 1)));
+            server.marks.extend((slot < Slot(3_400)).then_some(((slot, ACCESS_WRITER), 1)));
         }
         replay(&node, &mut server, Duration::ZERO);
         assert_eq!((server.values.len(), server.marks_read), (600, 3 * GROUP_MAX));

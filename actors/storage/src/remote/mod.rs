@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_cluster::ViewRegister;
+use muster_cluster::{Epoch, Incarnation, Slot, ViewRegister};
 use muster_store::{Query, Reply, StoreError};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -50,7 +50,7 @@ struct WorkerPool {
     /// All workers for queries and writes.
     all: Vec<WorkerHandle>,
     /// Maps a slot and the number of workers to the index of a worker.
-    of_slot: fn(u16, usize) -> usize,
+    of_slot: fn(Slot, usize) -> usize,
     /// Whether one batch may contain several slots. If not, it is split.
     allows_multi_slot: bool,
 }
@@ -75,9 +75,9 @@ pub(super) struct Request {
     /// Its content.
     pub(super) body: RequestBody,
     /// The slot that contains its keys.
-    pub(super) slot: u16,
+    pub(super) slot: Slot,
     /// The further slots of a batch.
-    other_slots: Vec<u16>,
+    other_slots: Vec<Slot>,
     /// Its share of a group. The first query of a [`Storage::query_all`] stands for all.
     bytes: usize,
     /// When it was made.
@@ -97,9 +97,9 @@ pub(super) enum RequestBody {
     /// Reads the view register.
     Load(AnswerSender<Option<Vec<u8>>>),
     /// Replaces the view in the register.
-    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: AnswerSender<bool> },
+    Swap { expected: Epoch, epoch: Epoch, view: Vec<u8>, answer: AnswerSender<bool> },
     /// Takes the lease key.
-    Claim { holder: u64, epoch: u64, time: Duration, answer: AnswerSender<bool> },
+    Claim { holder: Incarnation, epoch: Epoch, time: Duration, answer: AnswerSender<bool> },
     /// Ends the worker after all earlier requests, or after the timeout. The worker then drops the sender.
     Close(oneshot::Sender<()>),
 }
@@ -138,7 +138,7 @@ impl RemoteStore {
         pending
     }
 
-    fn admit(&self, slot: u16, bytes: usize, has_timeout: bool) -> Result<Permit, StoreError> {
+    fn admit(&self, slot: Slot, bytes: usize, has_timeout: bool) -> Result<Permit, StoreError> {
         if self.closed.load(Ordering::SeqCst) {
             return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
@@ -215,7 +215,7 @@ impl Storage for RemoteStore {
         self.closed.store(true, Ordering::SeqCst);
         let close = |worker: &WorkerHandle| {
             let (done, ended) = oneshot::channel();
-            worker.send(RequestBody::Close(done), 0, None);
+            worker.send(RequestBody::Close(done), Slot(0), None);
             ended
         };
         futures_util::future::join_all(Vec::from_iter(self.all_workers().map(close))).await;
@@ -237,12 +237,12 @@ impl Backend for RemoteStore {
 }
 
 impl WorkerPool {
-    fn of(&self, slot: u16) -> &WorkerHandle {
+    fn of(&self, slot: Slot) -> &WorkerHandle {
         &self.all[(self.of_slot)(slot, self.all.len())]
     }
 
     /// The worker for collected messages of this slot. They share the last one, unless they could pass an earlier request there.
-    fn for_messages(&self, slot: u16) -> &WorkerHandle {
+    fn for_messages(&self, slot: Slot) -> &WorkerHandle {
         let own = self.of(slot);
         let shared = self.all.last().unwrap_or(own);
         let has_room = shared.is_reachable() && shared.unanswered() < SHARED_REQUESTS_MAX;
@@ -259,7 +259,7 @@ impl WorkerHandle {
         self.state.unanswered.load(Ordering::SeqCst)
     }
 
-    fn send(&self, body: RequestBody, slot: u16, permit: Option<Permit>) {
+    fn send(&self, body: RequestBody, slot: Slot, permit: Option<Permit>) {
         self.submit(Request::new(body, slot, permit));
     }
 
@@ -271,7 +271,7 @@ impl WorkerHandle {
 }
 
 impl Request {
-    fn new(body: RequestBody, slot: u16, permit: Option<Permit>) -> Self {
+    fn new(body: RequestBody, slot: Slot, permit: Option<Permit>) -> Self {
         let bytes = match &body {
             RequestBody::Query(query, _) => budget::bytes_of_query(query),
             RequestBody::Write(batch, ..) => budget::bytes_of(&batch.writes).max(1),
@@ -282,7 +282,7 @@ impl Request {
     }
 
     /// All slots that contain its keys.
-    pub(super) fn slots(&self) -> impl Iterator<Item = u16> {
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         std::iter::once(self.slot).chain(self.other_slots.iter().copied())
     }
 

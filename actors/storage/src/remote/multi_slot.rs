@@ -19,14 +19,14 @@ use super::super::pending::AnswerSender;
 use super::super::{Batch, BatchId, FencingToken, Pending, slots};
 use super::{RequestBody, WorkerPool};
 
-type Part = (u16, Batch);
+type Part = (Slot, Batch);
 
 /// Writes the slot of the fence and those with a condition one after the other. If none is stale, writes all other slots at once.
 pub(super) fn write(
     runtime: &Handle,
     workers: &WorkerPool,
     (batch, batch_id): (&Batch, Option<BatchId>),
-    touched: &[u16],
+    touched: &[Slot],
     answer: AnswerSender<()>,
     permit: Permit,
 ) {
@@ -64,7 +64,7 @@ fn send(workers: &WorkerPool, batch_id: Option<BatchId>, (slot, part): Part) -> 
 }
 
 /// Splits the batch by slots, in the order of `touched`. The slot of the fence comes first.
-fn split(batch: &Batch, touched: &[u16]) -> Vec<Part> {
+fn split(batch: &Batch, touched: &[Slot]) -> Vec<Part> {
     let fence_in = |slot| {
         batch.fence.map(|fence| FencingToken {
             slot,
@@ -72,10 +72,8 @@ fn split(batch: &Batch, touched: &[u16]) -> Vec<Part> {
             ..fence
         })
     };
-    let mut parts: Vec<Part> = touched
-        .iter()
-        .map(|slot| (*slot, Batch { fence: fence_in(Slot(*slot)), ..Batch::default() }))
-        .collect();
+    let mut parts: Vec<Part> =
+        touched.iter().map(|slot| (*slot, Batch { fence: fence_in(*slot), ..Batch::default() })).collect();
 
     for write in &batch.writes {
         let slot = slots::slot(write.key());

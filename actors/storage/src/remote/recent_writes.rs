@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_cluster::Slot;
 use muster_store::StoreError;
 use parking_lot::Mutex;
 
@@ -33,7 +34,7 @@ pub(super) const GROUP_MAX: usize = 512;
 const GROUP_BYTES: usize = 1024 * 1024;
 
 /// The slot and the writer of a mark.
-pub(crate) type MarkKey = (u16, u64);
+pub(crate) type MarkKey = (Slot, u64);
 
 /// A new connection to a server. An error is a text for the log, and ends the connection. The worker limits the time of its calls.
 pub(crate) trait Replay: Send {
@@ -89,7 +90,7 @@ impl RecentWrites {
     /// Adds an acknowledged batch. `slot` is its first slot, and `changes` are the numbers that the server has given it.
     pub(crate) fn push(
         &self,
-        slot: u16,
+        slot: Slot,
         batch: Arc<Batch>,
         id: BatchId,
         changes: Vec<ChangeId>,
@@ -107,7 +108,7 @@ impl RecentWrites {
     }
 
     /// The slots of the batches that are too old at `now`.
-    pub(crate) fn expired_slots(&self, now: Instant) -> BTreeSet<u16> {
+    pub(crate) fn expired_slots(&self, now: Instant) -> BTreeSet<Slot> {
         let kept = self.kept.lock();
         let expired = kept.batches.iter().take_while(|(it, _)| now.duration_since(it.at) > self.time_max);
         expired.map(|(it, _)| it.mark.0).collect()
@@ -308,7 +309,7 @@ mod tests {
                 let at = |second| began + Duration::from_secs(second);
                 for number in 1..=5 {
                     let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);
-                    recent.push(7, Arc::new(batch), BatchId::new(1, number), vec![], at(number));
+                    recent.push(Slot(7), Arc::new(batch), BatchId::new(1, number), vec![], at(number));
                     recent.trim(at(number));
                 }
                 let fails = matches!(outcome, Err(StoreError::Unavailable(_)));

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_cluster::{RegisterError, ViewRegister};
+use muster_cluster::{Epoch, Incarnation, RegisterError, Slot, ViewRegister};
 
 use super::super::Pending;
 use super::{RequestBody, WorkerHandle};
 
 /// The slot that contains the keys of the register.
-pub(crate) const SLOT: u16 = 0;
+pub(crate) const SLOT: Slot = Slot(0);
 
 /// The view register.
 pub(super) struct Register {
@@ -31,13 +31,18 @@ impl ViewRegister for Register {
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 
-    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+    async fn compare_and_set(
+        &self,
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+    ) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
         self.worker.send(RequestBody::Swap { expected, epoch, view, answer }, SLOT, None);
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 
-    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
         self.worker.send(RequestBody::Claim { holder, epoch, time, answer }, SLOT, None);
         pending.await.map_err(|error| RegisterError(error.to_string()))

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use muster_backoff::Backoff;
-use muster_cluster::critical;
+use muster_cluster::{Slot, critical};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{self, Instant};
@@ -70,7 +70,7 @@ pub(crate) struct Workers<W> {
 pub(crate) async fn open<W: Worker, F: Future<Output = Result<Workers<W>, StartError>> + Send + 'static>(
     config: &Config,
     thread_name: &str,
-    of_slot: fn(u16, usize) -> usize,
+    of_slot: fn(Slot, usize) -> usize,
     connect: impl FnOnce() -> F + Send + 'static,
 ) -> Result<RemoteStore, StartError> {
     let first = Arc::new(RuntimeThread::start(thread_name).await?);

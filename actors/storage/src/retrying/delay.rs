@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use muster_cluster::Slot;
+
 /// The state of the commit delay. Requests have the rising ids of the queue.
 #[derive(Default)]
 pub(super) struct Delay {
     /// The first request of each slot that waits.
-    waiting: BTreeMap<u16, u64>,
+    waiting: BTreeMap<Slot, u64>,
     /// The last request before the end of the previous delay.
     last_due: u64,
     is_running: bool,
@@ -21,13 +23,13 @@ impl Delay {
     }
 
     /// Lets the first request of a slot wait. Returns whether it begins a new delay.
-    pub(super) fn add(&mut self, slot: u16, id: u64) -> bool {
+    pub(super) fn add(&mut self, slot: Slot, id: u64) -> bool {
         self.waiting.insert(slot, id);
         !std::mem::replace(&mut self.is_running, true)
     }
 
     /// Removes the waiting request of a slot.
-    pub(super) fn take(&mut self, slot: u16) -> Option<u64> {
+    pub(super) fn take(&mut self, slot: Slot) -> Option<u64> {
         self.waiting.remove(&slot)
     }
 

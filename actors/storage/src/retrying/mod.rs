@@ -174,7 +174,7 @@ impl Shared {
 
     /// As [`Queue::can_bypass`]. Takes the lock only if a request of the slot waits.
     fn can_bypass(&self, query: &Query) -> bool {
-        !self.busy_slots[usize::from(slots::of_query(query))].load(Ordering::Acquire)
+        !self.busy_slots[slots::of_query(query).index()].load(Ordering::Acquire)
             || self.queue().can_bypass(query)
     }
 

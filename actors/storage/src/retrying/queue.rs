@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_backoff::Backoff;
-use muster_cluster::simulation;
+use muster_cluster::{Slot, simulation};
 use muster_store::{Query, QueueState, Reply, StoreError};
 use tokio::time::Instant;
 
@@ -35,11 +35,11 @@ pub(super) struct Queue {
     last_id: u64,
     bytes: usize,
     entries: BTreeMap<u64, Entry>,
-    slots: HashMap<u16, VecDeque<u64>>,
+    slots: HashMap<Slot, VecDeque<u64>>,
     /// For each slot, whether `slots` has it. Queries read this without the lock of the queue.
     pub(super) busy_slots: Arc<[AtomicBool]>,
     /// Slots that have become empty. They stay busy until the store has their last query.
-    idle_slots: Vec<u16>,
+    idle_slots: Vec<Slot>,
     /// Requests that may be first in all their slots now.
     ready: Vec<u64>,
     /// Requests that have a timeout or were sent. Only these need a periodic check.
@@ -53,7 +53,7 @@ pub(super) struct Queue {
 }
 
 struct Entry {
-    slots: Vec<u16>,
+    slots: Vec<Slot>,
     bytes: usize,
     queued_at: Instant,
     body: RequestBody,
@@ -203,7 +203,7 @@ impl Queue {
 
     fn push(
         &mut self,
-        slots: Vec<u16>,
+        slots: Vec<Slot>,
         bytes: usize,
         queued_at: Instant,
         body: RequestBody,
@@ -220,7 +220,7 @@ impl Queue {
         self.last_id += 1;
         for slot in &slots {
             self.slots.entry(*slot).or_default().push_back(self.last_id);
-            self.busy_slots[usize::from(*slot)].store(true, Ordering::Release);
+            self.busy_slots[slot.index()].store(true, Ordering::Release);
             // The new request can end the delay of its slot.
             self.ready.extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
         }
@@ -256,13 +256,13 @@ impl Queue {
             }
         }
         for slot in self.idle_slots.drain(..) {
-            self.busy_slots[usize::from(slot)].store(self.slots.contains_key(&slot), Ordering::Release);
+            self.busy_slots[slot.index()].store(self.slots.contains_key(&slot), Ordering::Release);
         }
         sent
     }
 
     /// Whether the first write of this slot can wait for the commit delay. It cannot if any request of the slot is not a message.
-    fn can_wait(&self, id: u64, slot: u16) -> bool {
+    fn can_wait(&self, id: u64, slot: Slot) -> bool {
         let is_message = |entry: &Entry| match &entry.body {
             RequestBody::Write { batch, alone: false, .. } => batch.only_archives_messages(),
             _ => false,

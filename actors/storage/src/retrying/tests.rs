@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use muster_cluster::{Epoch, Slot};
+use muster_cluster::Epoch;
 use muster_store::{Key, Write, collection};
 
 use super::super::contract::{self, StoreUnderTest, all, document, log};
@@ -236,7 +236,7 @@ fn a_failed_request_does_not_affect_others_of_its_group() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
         store.be(FaultMode::Silent);
-        let slot = Slot(slots::slot(&document("bad@x")));
+        let slot = slots::slot(&document("bad@x"));
         let batch = |owner: &str, epoch| {
             Batch::fenced(slot, Epoch(epoch), vec![Write::Put(document(owner), vec![1])])
         };
@@ -330,7 +330,7 @@ fn archive(owner: &str) -> Key {
 fn message(owner: &str, id: u64) -> Batch {
     let writes = vec![Write::Append(archive(owner), id, b"<message/>".to_vec())];
     let retry = Retry::UntilWritten { held_bytes: 0 };
-    Batch { retry, ..Batch::fenced(Slot(slots::slot(&archive(owner))), Epoch(1), writes) }
+    Batch { retry, ..Batch::fenced(slots::slot(&archive(owner)), Epoch(1), writes) }
 }
 
 #[test]

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_cluster::{ViewRegister, priority};
+use muster_cluster::{Epoch, Incarnation, Slot, ViewRegister, priority};
 use muster_metrics::Outage;
 use muster_store::{Query, Reply, StoreError};
 use rusqlite::Connection;
@@ -64,21 +64,21 @@ struct Shared {
 /// A request to a thread.
 enum Request {
     /// Queries of one slot.
-    Query { queries: Queries, slot: u16, permit: Permit },
+    Query { queries: Queries, slot: Slot, permit: Permit },
     /// A batch and the slots it touches.
     Write {
         batch: Arc<Batch>,
         batch_id: Option<BatchId>,
-        slots: Vec<u16>,
+        slots: Vec<Slot>,
         answer: AnswerSender<()>,
         permit: Permit,
     },
     /// Reads the view register.
     Load { answer: AnswerSender<Option<Vec<u8>>> },
     /// Replaces the view in the register.
-    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: AnswerSender<bool> },
+    Swap { expected: Epoch, epoch: Epoch, view: Vec<u8>, answer: AnswerSender<bool> },
     /// Takes the lease key.
-    Claim { holder: u64, epoch: u64, time: Duration, answer: AnswerSender<bool> },
+    Claim { holder: Incarnation, epoch: Epoch, time: Duration, answer: AnswerSender<bool> },
     /// Ends the thread after all earlier requests.
     Close { done: oneshot::Sender<()> },
 }
@@ -190,7 +190,7 @@ impl Backend for Sqlite {
 }
 
 impl Sqlite {
-    fn send_queries(&self, slot: u16, queries: Queries) {
+    fn send_queries(&self, slot: Slot, queries: Queries) {
         let permit = match self.shared.admit(queries.all().iter().map(budget::bytes_of_query).sum()) {
             Ok(permit) => permit,
             Err(error) => return queries.answer(Err(error)),

@@ -2,6 +2,7 @@
 
 use std::sync::mpsc::Receiver;
 
+use muster_cluster::Slot;
 use rusqlite::Connection;
 
 use super::super::budget::Permit;
@@ -10,7 +11,7 @@ use super::{Queries, Request, Shared, Worker, errors, search};
 /// The maximum number of requests that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
 
-type ReadRequest = (Queries, u16, Permit);
+type ReadRequest = (Queries, Slot, Permit);
 
 /// Serves requests until the thread is told to close or its sender is dropped.
 pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, writer: &Worker, shared: &Shared) {
@@ -63,7 +64,7 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, writer:
     }
 }
 
-fn forward(request: Request, slots: &[u16], writer: &Worker, shared: &Shared) {
+fn forward(request: Request, slots: &[Slot], writer: &Worker, shared: &Shared) {
     shared.loads.forwarded(slots);
     writer.send(request);
     shared.loads.reader_done(slots);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_cluster::{RegisterError, ViewRegister};
+use muster_cluster::{Epoch, Incarnation, RegisterError, ViewRegister};
 
 use super::super::Pending;
 use super::{Request, Worker};
@@ -28,13 +28,18 @@ impl ViewRegister for Register {
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 
-    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+    async fn compare_and_set(
+        &self,
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+    ) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
         self.writer.send(Request::Swap { expected, epoch, view, answer });
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 
-    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
         self.writer.send(Request::Claim { holder, epoch, time, answer });
         pending.await.map_err(|error| RegisterError(error.to_string()))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
-use muster_cluster::clock;
+use muster_cluster::{Epoch, Incarnation, Slot, clock};
 use muster_store::{FieldRange, Key, Page, Query, Reply, Size, Write};
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
@@ -201,7 +201,7 @@ pub(super) fn check_conditions(connection: &Connection, batch: &crate::Batch) ->
 pub(super) fn record_batch_id(
     connection: &Connection,
     batch_id: BatchId,
-    slots: &[u16],
+    slots: &[Slot],
 ) -> rusqlite::Result<bool> {
     let mut fresh = true;
     let mut note = connection.prepare_cached(
@@ -209,7 +209,7 @@ pub(super) fn record_batch_id(
          ON CONFLICT DO UPDATE SET number = excluded.number, at = excluded.at WHERE number < excluded.number",
     )?;
     for (at, slot) in slots.iter().enumerate() {
-        let noted = note.execute(params![slot, writer(batch_id), signed(batch_id.number)])? > 0;
+        let noted = note.execute(params![slot.0, writer(batch_id), signed(batch_id.number)])? > 0;
         if at == 0 {
             fresh = noted;
         }
@@ -221,11 +221,11 @@ pub(super) fn record_batch_id(
 pub(super) fn has_batch_id(
     connection: &Connection,
     batch_id: BatchId,
-    slots: &[u16],
+    slots: &[Slot],
 ) -> rusqlite::Result<bool> {
     connection
         .prepare_cached("SELECT 1 FROM marks WHERE slot = ?1 AND writer = ?2 AND number >= ?3")?
-        .exists(params![slots.first(), writer(batch_id), signed(batch_id.number)])
+        .exists(params![slots.first().map(|slot| slot.0), writer(batch_id), signed(batch_id.number)])
 }
 
 /// The writer id with the same bits, because SQLite has no unsigned integers.
@@ -313,19 +313,19 @@ pub(super) fn load(connection: &Connection) -> rusqlite::Result<Option<Vec<u8>>>
 /// Registers a view if the present one has the expected epoch. 0: there must be none.
 pub(super) fn swap(
     connection: &Connection,
-    expected: u64,
-    epoch: u64,
+    expected: Epoch,
+    epoch: Epoch,
     view: &[u8],
 ) -> rusqlite::Result<bool> {
     let found: Option<i64> = connection
         .prepare_cached("SELECT epoch FROM register WHERE key = 'view'")?
         .query_row([], |row| row.get(0))
         .optional()?;
-    if found.unwrap_or(0) != signed(expected) {
+    if found.unwrap_or(0) != signed(expected.0) {
         return Ok(false);
     }
     let sql = "INSERT OR REPLACE INTO register (key, epoch, view) VALUES ('view', ?1, ?2)";
-    run(connection, sql, params![signed(epoch), view])?;
+    run(connection, sql, params![signed(epoch.0), view])?;
     Ok(true)
 }
 
@@ -333,8 +333,8 @@ pub(super) fn swap(
 /// file run on one machine, so its clock measures the time. After a restart of the machine no node holds the key.
 pub(super) fn claim(
     connection: &Connection,
-    holder: u64,
-    epoch: u64,
+    holder: Incarnation,
+    epoch: Epoch,
     time: Duration,
 ) -> rusqlite::Result<bool> {
     let found = |key: &str| {
@@ -343,12 +343,12 @@ pub(super) fn claim(
             .query_row([key], |row| Ok((row.get::<_, i64>(0)?, row.get::<_, Vec<u8>>(1)?)))
             .optional()
     };
-    let (now, holder) = (clock::now(), holder.to_be_bytes());
+    let (now, holder) = (clock::now(), holder.0.to_be_bytes());
     let time_of = |until: i64| Duration::from_millis(until.unsigned_abs());
     let is_taken = |(until, by): &(i64, Vec<u8>)| {
         by[..] != holder && now < time_of(*until) && time_of(*until) - now <= LEASE_KEY_TIME_MAX
     };
-    if found("view")?.map_or(0, |(epoch, _)| epoch) != signed(epoch)
+    if found("view")?.map_or(0, |(epoch, _)| epoch) != signed(epoch.0)
         || found("lease")?.is_some_and(|it| is_taken(&it))
     {
         return Ok(false);

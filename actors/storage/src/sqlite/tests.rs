@@ -203,7 +203,7 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
     let slot = slots::of_query(&Query::Count(archive()));
     let messages = |count: usize| {
         let writes = vec![Write::Append(archive(), 1, b"<message/>".to_vec()); count];
-        Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(Slot(slot), Epoch(1), writes) }
+        Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(slot, Epoch(1), writes) }
     };
     let offline = vec![Write::Append(Key::new("offline", "romeo@x"), 1, vec![7])];
     let urgent = [
@@ -228,7 +228,7 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
         assert_eq!(store.query(Query::Count(archive())).await, Ok(Reply::Count(1)));
         assert_eq!(waiting.await, Ok(()));
         let waiting = store.write(messages(1));
-        assert_eq!(store.register().compare_and_set(0, 1, vec![]).await, Ok(true));
+        assert_eq!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![]).await, Ok(true));
         assert_eq!(store.waiting(), 1, "the register has passed the message");
         store.close().await;
         assert_eq!(waiting.await, Ok(()));

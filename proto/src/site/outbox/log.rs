@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use muster_ids::Slot;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Timestamp;
@@ -55,7 +56,7 @@ pub struct Log {
     /// The entries up to this position are removed from the store.
     pub(super) trimmed: Checkpoint,
     /// The slots of the senders whose presence or room traffic was refused or has expired, until its repair begins.
-    pub(super) lost_slots: BTreeSet<u16>,
+    pub(super) lost_slots: BTreeSet<Slot>,
 }
 
 impl Log {
@@ -179,7 +180,7 @@ pub struct Status {
     /// The time of the oldest, if there are any.
     pub oldest: Timestamp,
     /// The slots of the senders whose presence or room traffic was lost, and needs a repair.
-    pub lost_slots: Vec<u16>,
+    pub lost_slots: Vec<Slot>,
 }
 
 impl Status {

@@ -11,6 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use jid::BareJid;
+use muster_ids::Slot;
 use serde::{Deserialize, Serialize};
 
 pub use self::log::{Backlog, Segment, Status};
@@ -105,7 +106,7 @@ pub enum Input {
     /// The other site has all entries up to this number. The number falls if that site was restored.
     Confirmed(u64),
     /// The repair of the lost presence and room traffic of these slots begins.
-    LossReported(Vec<u16>),
+    LossReported(Vec<Slot>),
     /// Load the machine, and set its timer.
     Wake,
 }
@@ -120,7 +121,7 @@ pub struct Append {
     /// The class of the content.
     pub class: Class,
     /// The slot of the sender.
-    pub slot: u16,
+    pub slot: Slot,
     /// The hash of the sender whose share pays for the entry.
     pub sender: u64,
     /// An encoded [`Content`].

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use muster_ids::Slot;
+
 use super::*;
 use crate::hooks::Features;
 use crate::machine::Effect;
@@ -106,7 +108,7 @@ impl Fixture {
             site: TOKYO,
             partition: Partition(3),
             class,
-            slot: 19,
+            slot: Slot(19),
             sender,
             content,
         }));
@@ -162,7 +164,7 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
     fixture.step(|outbox, step| {
         let (partition, class, content) = (Partition(3), Class::Message, chat("a").encode());
         outbox.handle(
-            Input::Append(Append { site: TOKYO, partition, class, slot: 0, sender: 1, content }),
+            Input::Append(Append { site: TOKYO, partition, class, slot: Slot(0), sender: 1, content }),
             step,
         );
         held = std::mem::take(&mut step.out.effects);
@@ -223,16 +225,16 @@ fn a_full_outbox_refuses_messages_and_takes_notices_and_errors() {
         "{errors:?}"
     );
     fixture.append(3, &room_message());
-    assert_eq!((fixture.stored(), fixture.status().lost_slots, fixture.errors.len()), (4, vec![19], 0));
+    assert_eq!((fixture.stored(), fixture.status().lost_slots, fixture.errors.len()), (4, vec![Slot(19)], 0));
     let mut error = chat("a").stanza().unwrap().clone();
     error.kind = Kind::Message(MessageType::Error);
     fixture.append(1, &Content::Stanza(error));
     let last = fixture.append(1, &notice());
     assert_eq!(fixture.stored(), 6);
     fixture.restart();
-    assert_eq!(fixture.status().lost_slots, [19]);
+    assert_eq!(fixture.status().lost_slots, [Slot(19)]);
     fixture.input(Input::Confirmed(last));
-    fixture.input(Input::LossReported(vec![19]));
+    fixture.input(Input::LossReported(vec![Slot(19)]));
     fixture.append(1, &chat("a"));
     assert_eq!((fixture.stored(), fixture.status().lost_slots), (7, vec![]));
     fixture.queue = QueueState::Full;
@@ -275,7 +277,10 @@ fn expired_messages_return_once_and_notices_stay() {
     let errors = fixture.take_errors();
     assert_eq!(errors.len(), 300);
     assert!(errors[299].contains("id='m299'") && errors[299].contains("remote-server-timeout"));
-    assert_eq!((fixture.stored(), fixture.status().entries, fixture.status().lost_slots), (2, 2, vec![19]));
+    assert_eq!(
+        (fixture.stored(), fixture.status().entries, fixture.status().lost_slots),
+        (2, 2, vec![Slot(19)])
+    );
     fixture.input(Input::Confirmed(last));
     assert_eq!(fixture.status().backlog(fixture.now), Backlog::default());
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use muster_cluster::{Epoch, Slot};
+use muster_cluster::Epoch;
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 use tokio_postgres::Client;
 
@@ -50,7 +50,7 @@ fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
                 Write::Trim(key.clone(), 1),
                 Write::Put(document(&key.owner), vec![]),
             ];
-            let batch = Arc::new(Batch::fenced(Slot(slots::slot(key)), Epoch(1), changes));
+            let batch = Arc::new(Batch::fenced(slots::slot(key), Epoch(1), changes));
             writes.push(store.write_once(BatchId::new(1, number), batch));
         }
         let queries: Vec<_> = keys.iter().map(|key| store.query(Query::Count(key.clone()))).collect();
@@ -72,7 +72,7 @@ fn message(archive: &Key) -> Batch {
     let writes = vec![Write::Append(archive.clone(), 1, b"<message/>".to_vec())];
     Batch {
         retry: Retry::UntilWritten { held_bytes: 0 },
-        ..Batch::fenced(Slot(slots::slot(archive)), Epoch(1), writes)
+        ..Batch::fenced(slots::slot(archive), Epoch(1), writes)
     }
 }
 
@@ -86,7 +86,7 @@ fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
         let (client, keys) = (connect(&server).await, archives(40));
         // The query waits for the lock on the first connection. The last connection is the shared one.
         let (blocked, free): (Vec<_>, Vec<_>) =
-            keys.iter().partition(|key| slots::slot(key).is_multiple_of(4));
+            keys.iter().partition(|key| slots::slot(key).0.is_multiple_of(4));
         client.batch_execute("BEGIN; LOCK TABLE fields").await.unwrap();
         let counted = store.query(Query::Count(blocked[0].clone()));
         until_blocked(&client, 1).await;
@@ -114,11 +114,8 @@ fn each_batch_of_a_group_has_its_own_outcome() {
         let store = open(&Config { connections: 1, ..config(&server) }).await;
         let (client, keys) = (connect(&server).await, archives(15));
         let write = |key: &Key, number, epoch, id| {
-            let batch = Batch::fenced(
-                Slot(slots::slot(key)),
-                Epoch(epoch),
-                vec![Write::Append(key.clone(), id, vec![])],
-            );
+            let batch =
+                Batch::fenced(slots::slot(key), Epoch(epoch), vec![Write::Append(key.clone(), id, vec![])]);
             store.write_once(BatchId::new(1, number), Arc::new(batch))
         };
         for key in &keys {
@@ -154,7 +151,7 @@ fn a_write_that_waits_behind_a_newer_owner_is_stale() {
         let config = config(&server);
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
         let fenced = |epoch, value| {
-            Batch::fenced(Slot(slots::slot(&document("a@x"))), Epoch(epoch), put("a@x", value).writes)
+            Batch::fenced(slots::slot(&document("a@x")), Epoch(epoch), put("a@x", value).writes)
         };
         old.write(fenced(1, "first")).await.unwrap();
         // The new owner has raised the epoch, and has not committed.
@@ -175,7 +172,7 @@ fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
     contract::run(async {
         let config = config(&server);
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
-        let slot = Slot(slots::slot(&document("a@x")));
+        let slot = slots::slot(&document("a@x"));
         old.write(Batch::fenced(slot, Epoch(1), put("a@x", "first").writes)).await.unwrap();
         client.batch_execute("BEGIN; SELECT FROM documents FOR UPDATE").await.unwrap();
         let older = old.write(Batch::fenced(slot, Epoch(1), put("a@x", "old").writes));

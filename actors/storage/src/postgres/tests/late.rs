@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use muster_cluster::Epoch;
 use muster_dev::postgres::Postgres;
 use muster_store::{Query, StoreError};
 use rustix::process::{Pid, Signal, kill_process};
@@ -63,7 +64,7 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
         let other_name = other.name.clone();
         let committing = format!("{COMMITTING} AND application_name <> '{other_name}'");
         let (mut written, register) = (store.write(message()), store.register());
-        assert!(register.compare_and_set(0, 1, vec![]).await.is_err());
+        assert!(register.compare_and_set(Epoch(0), Epoch(1), vec![]).await.is_err());
         let waiting = until(&client, 2, &committing).await;
         // Each further connection for checks proves that a timeout has passed.
         let mut checker = 0;
@@ -163,7 +164,7 @@ fn the_register_does_not_wait_behind_a_write() {
         locker.batch_execute("BEGIN; LOCK TABLE documents").await.unwrap();
         let written = write(&store);
         until(&client, 1, BLOCKED).await;
-        assert_eq!(store.register().compare_and_set(0, 1, vec![]).await, Ok(true));
+        assert_eq!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![]).await, Ok(true));
         assert!(written.now_or_never().is_none());
     });
 }

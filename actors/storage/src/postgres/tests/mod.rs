@@ -10,7 +10,7 @@ mod tables;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_cluster::{Epoch, Slot};
+use muster_cluster::Epoch;
 use muster_dev::postgres::Postgres;
 use muster_store::{Query, StoreError, Write};
 use rustix::process::Signal;
@@ -133,7 +133,7 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
         let store = open(&config(&server)).await;
         let slot = slots::slot(&document("a@x"));
         let batch = |epoch, value: &str| {
-            Arc::new(Batch::fenced(Slot(slot), Epoch(epoch), vec![Write::Put(document("a@x"), value.into())]))
+            Arc::new(Batch::fenced(slot, Epoch(epoch), vec![Write::Put(document("a@x"), value.into())]))
         };
         assert_eq!(store.write_once(BatchId::new(1, 1), batch(7, "new")).await, Ok(()));
         // Both are sent at once: the first is stale, the second is not.

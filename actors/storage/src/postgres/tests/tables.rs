@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use muster_cluster::Epoch;
 use muster_store::{Key, Page, Query, Reply, Write, collection};
 use tokio_postgres::Client;
 
@@ -163,7 +164,7 @@ fn the_contract_refuses_a_database_that_is_in_use() {
         store.write(put("a@x", "1")).await.unwrap();
         assert!(external::open_if_unused(&config).await.is_err());
         store.write(Batch::unfenced(vec![Write::Remove(document("a@x"))])).await.unwrap();
-        assert!(store.register().compare_and_set(0, 1, vec![]).await.unwrap());
+        assert!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![]).await.unwrap());
         assert!(external::open_if_unused(&config).await.is_err());
     });
 }

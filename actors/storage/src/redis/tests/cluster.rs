@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use muster_cluster::{Epoch, Slot};
+use muster_cluster::Epoch;
 use muster_kit::{free_port, wait_until};
 use muster_store::{StoreError, Write};
 use redis::Value;
@@ -125,7 +125,7 @@ fn a_stale_batch_touches_no_other_server() {
         let store = StoreUnderTest(
             open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await,
         );
-        let slot = Slot(slots::slot(&document("a@x")));
+        let slot = slots::slot(&document("a@x"));
         store.try_write(Batch::fenced(slot, Epoch(5), vec![])).await.unwrap();
         let owners: Vec<_> = (0..50).map(|n| format!("{n}@y")).collect();
         let writes: Vec<_> = owners.iter().map(|owner| Write::Put(document(owner), vec![1])).collect();

@@ -144,7 +144,7 @@ fn a_repeated_request_writes_so_that_it_waits_for_replicas() {
             let (before, id) = (changes(), crate::BatchId::new(1, 1));
             assert_eq!(store.write_once(id, Arc::new(put("a@x", "1"))).await, Ok(()));
             let between = changes();
-            assert_eq!(store.register().compare_and_set(0, 1, vec![1]).await, Ok(true));
+            assert_eq!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![1]).await, Ok(true));
             assert!(before != between && between != changes());
         }
     });
@@ -162,7 +162,7 @@ fn scripts_that_redis_has_forgotten_are_sent_again() {
                 assert_eq!(outcome, Ok(()));
             }
             server.command(&["SCRIPT", "FLUSH"]).unwrap();
-            assert_eq!(store.0.register().compare_and_set(n, n + 1, vec![]).await, Ok(true));
+            assert_eq!(store.0.register().compare_and_set(Epoch(n), Epoch(n + 1), vec![]).await, Ok(true));
         }
         assert_eq!(store.document("7@x").await.as_deref(), Some(&b"2"[..]));
     });

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use futures_util::future::join_all;
-use muster_cluster::{Epoch, Slot};
+use muster_cluster::Epoch;
 use muster_store::Query;
 
 use super::*;
@@ -122,7 +122,7 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
     let mut server = Fixture::start(&["appendonly no"]);
     contract::run(async {
         let store = retrying(&Config { timeout_ms: 500, ..config(&server) }).await;
-        let fence = |epoch| Batch::fenced(Slot(slots::slot(&document("0@x"))), Epoch(epoch), vec![]);
+        let fence = |epoch| Batch::fenced(slots::slot(&document("0@x")), Epoch(epoch), vec![]);
         assert_eq!(store.write(fence(5)).await, Ok(()));
         let written = load(&store, async {
             wait(300).await;
